@@ -3,7 +3,7 @@
 use alloc::string::String;
 
 use crate::api::{Event, NameConflict, Output};
-use crate::spec::Outcome;
+use crate::spec::ChildOutcome;
 use crate::types::{Blob, ChildKey, Generation, MemberId, Stamp};
 use crate::wire::entry::{DeletionReason, EndedEntry, Entry, Key, RankInputs};
 use crate::wire::message::Message;
@@ -74,7 +74,7 @@ impl Effect {
         key: ChildKey,
         generation: Generation,
         stamp: Stamp,
-        outcome: Outcome,
+        outcome: ChildOutcome,
     ) -> Self {
         Self::put(
             &Key::Ended(key.0, key.1, generation),

@@ -9,7 +9,7 @@ pub use crate::messages::frame::CallKey;
 pub use crate::messages::peer::{Arrival, Peer, RemoteCall};
 pub use crate::node::{NodeInternals, Tables};
 #[cfg(feature = "network")]
-pub use crate::testing::{follower, hosts, network};
+pub use crate::testing::{copy_model, hosts, network};
 pub use crate::types::time::millis;
 pub use crate::types::{HybridClock, Map, Random, Set, Sort, hash64, hash64_seeded, hash128};
 pub use crate::wire::packed_state::counted_bytes;

@@ -91,11 +91,12 @@ pub mod wire;
 #[cfg(feature = "node")]
 pub use crate::api::{
     BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
-    ChildView, ClaimView, Command, Config, ConfigError, Conflict, Delay, Duty, Event, EvictError,
+    ChildView, ClaimView, Command, Config, ConfigError, Conflict, Duty, Event, EvictError,
     ExitReason, Explanation, Failing, GivenUp, Holder, Input, JoinError, JoinFailure, Lease,
     LeaveError, LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published,
-    Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartReason, StartedChild,
-    StateLoss, StopReason, Target, UnknownRegistry, ViewChange, WaitError, WriteError, transport,
+    Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartDelay, StartReason,
+    StartedChild, StateLoss, StopReason, Target, UnknownRegistry, ViewChange, WaitError,
+    WriteError, transport,
 };
 #[cfg(feature = "flight")]
 pub use crate::codec::file_header::DecodeError;
@@ -111,8 +112,8 @@ pub use crate::node::{Node, TimerKind};
 pub use crate::quorum::mode::{Mode, SharedSettings};
 pub use crate::quorum::state::QuorumView;
 pub use crate::spec::{
-    Budget, ChildSpec, FencingToken, Outcome, Restart, VoterChange, VoterRecord, VoterRecordError,
-    VoterSet, VoterStore, Voters, VotersError,
+    Budget, ChildOutcome, ChildSpec, FencingToken, Restart, VoterChange, VoterRecord,
+    VoterRecordError, VoterSet, VoterStore, Voters, VotersError,
 };
 pub use crate::types::{
     Address, Backoff, Blob, ChildId, Generation, IdError, Incarnation, LabelError, Labels,
@@ -123,4 +124,4 @@ pub use crate::types::{
 pub use crate::wire::entry::DeletionReason;
 #[cfg(feature = "node")]
 #[doc(inline)]
-pub use crate::wire::message::{CallFailure, ClaimKey, Envelope, Link};
+pub use crate::wire::message::{CallFailure, ClaimKey, Envelope, LinkStatus};

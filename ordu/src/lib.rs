@@ -110,12 +110,12 @@ pub mod admin {
     pub use crate::api::admin::{Admin, Evict};
     pub use crate::api::credentials::SetCredentialsError;
     #[cfg(feature = "entities")]
-    pub use crate::entity::admin::copy::{Copied, CopyError, copy_store};
+    pub use crate::entity::admin::copy::{CopyError, CopyReport, copy_store};
     #[cfg(feature = "entities")]
     pub use crate::entity::admin::{
-        Backlog, EntityAdmin, EntityAdminError, EntityImport, Entries, EntryKey, KindDeletion,
-        MethodCall, Pending, PublicMethod, StoredCall, StoredEntity, StoredEntry, StoredState,
-        StoredTimer, VersionReport,
+        Backlog, BacklogQueue, EntityAdmin, EntityAdminError, EntityImport, EntryKey,
+        EntrySelection, KindDeletion, MethodCall, PublicMethod, StoredCall, StoredEntity,
+        StoredEntry, StoredState, StoredTimer, VersionReport,
     };
     #[cfg(feature = "entities")]
     pub use crate::entity::collections::stored::StoredCollection;
@@ -201,13 +201,13 @@ pub mod inspect {
     pub use crate::node::operation::QueryError;
     pub use ordu_core::resolution::{Origin, Precedence, Rank};
     pub use ordu_core::{
-        BootstrapProgress, CandidateView, ChildMove, ChildView, ClaimKey, ClaimView, Conflict,
-        Delay, DeletionReason, Duty, Explanation, GivenUp, Incarnation, Link, LinkView, MemberId,
-        MemberStatus, MemberView, Outcome, Published, Quarantined, QuorumView, Scope, Stamp,
-        StateLoss,
+        BootstrapProgress, CandidateView, ChildMove, ChildOutcome, ChildView, ClaimKey, ClaimView,
+        Conflict, DeletionReason, Duty, Explanation, GivenUp, Incarnation, LinkStatus, LinkView,
+        MemberId, MemberStatus, MemberView, Published, Quarantined, QuorumView, Scope, Stamp,
+        StartDelay, StateLoss,
     };
     #[cfg(feature = "entities")]
-    pub use ordu_shards::Presence;
+    pub use ordu_shards::EntityStatus;
 
     pub use crate::api::admin::survey::MemberReport;
     pub use crate::api::admin::tools::Inspection;
@@ -218,7 +218,7 @@ pub mod inspect {
     };
     pub use crate::call::monitor::ProcessEnd;
     #[cfg(feature = "entities")]
-    pub use crate::entity::protocol::EntityPlace;
+    pub use crate::entity::protocol::EntityLocation;
     pub use crate::instance::inspection::NoState;
     pub use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
     pub use crate::telemetry::entity_reports::EntityStats;
@@ -380,7 +380,7 @@ pub use ordu_macros::Versioned;
 ///
 /// Methods follow the rules of [`macro@process`], with a [`Turn`] in place of the context. A method
 /// with `&self` and without `&mut Turn` only reads. For a method with `&self` that returns
-/// `&Log<T>` or `Option<&Log<T>>`, the handle returns a [`Follower`].
+/// `&Log<T>` or `Option<&Log<T>>`, the handle returns a [`LogSubscriber`].
 ///
 /// Each run of a method is a transaction. If the method returns `Err`, also through a type alias,
 /// its changes are rolled back, and the caller gets that error as the reply. Any other reply
@@ -547,7 +547,7 @@ pub use crate::entity::api::turn::Turn;
 #[cfg(feature = "entities")]
 pub use crate::entity::call::entity_call::EntityCall;
 #[cfg(feature = "entities")]
-pub use crate::entity::call::follow::{FollowError, Follower};
+pub use crate::entity::call::subscriber::{LogSubscriber, SubscribeError};
 #[doc(inline)]
 #[cfg(feature = "entities")]
 pub use crate::entity::collections::{Log, Map, Position};

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use ordu_core::internal::publications::{Author, PUBLICATION_HEADER_BYTES, PublicationStamp};
 use ordu_core::internal::services::{
-    ASK_MAILBOX, ASK_ROOM, ASK_STATE, CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER,
+    ASK_CAPACITY, ASK_MAILBOX, ASK_STATE, CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER,
 };
 use ordu_core::placement::Placement;
 use ordu_core::{Blob, CallFailure, ChildSpec, Name, Restart, WallTime};
 use ordu_fixtures::golden::{Samples, assert_golden, read_golden};
 use ordu_shards::{
-    Action, AttemptId, CallId, ClockReading, Control, EntityRecord, JobAttempt, JobReport, Queue,
-    Repair, Repeat, Request, Response, RollbackCause, StoredCall, Timer,
+    Action, AttemptId, ClockReading, Control, EncodedCall, EntityCallId, EntityRecord, JobAttempt,
+    JobReport, Queue, Repair, Repeat, Request, Response, RollbackCause, Timer,
 };
 use serde::{Deserialize, Serialize};
 
@@ -26,9 +26,9 @@ use crate::entity::api::job_call::JobOutcome;
 use crate::entity::collections::key::EncodedKey;
 use crate::entity::collections::{Cursor, Log, Map, entry_number};
 use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Splice, Verdict};
-use crate::entity::execution::sweep::{Sweep, Tally};
+use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
 use crate::entity::node_state::awaited_reads::Target;
-use crate::entity::protocol::{EntityPlace, KeysPage, KeysQuery, ShardReply, ShardRequest};
+use crate::entity::protocol::{EntityLocation, KeysPage, KeysQuery, ShardReply, ShardRequest};
 use crate::entity::store::{CommitId, Key, Shard};
 use crate::instance::current::entity_entry;
 use crate::instance::delivery::Delivery;
@@ -95,7 +95,7 @@ fn messages_and_states_match_their_golden_file() {
     let state = codec.pack(&node(), &jar, encode(&jar).unwrap());
     let unread = [Delivery::new(Message::Encoded(call.clone()), None)];
     let handover = HandoverPayload::new(Some(state.clone()), unread.iter()).encode().unwrap();
-    let questions = [ASK_MAILBOX, ASK_STATE, ASK_ROOM].concat();
+    let questions = [ASK_MAILBOX, ASK_STATE, ASK_CAPACITY].concat();
     let store = STORE_NUMBER.to_le_bytes();
     let clock =
         ordu_core::wire::encode(&(CLOCK_NUMBER, ClockReading::new(WallTime::from_millis(9))));
@@ -121,7 +121,7 @@ fn keys_and_shards_keep_their_golden_hashes_and_names() {
 #[test]
 fn requests_to_shards_match_their_golden_file() {
     let key = Name::new("7").unwrap();
-    let id = CallId { origin: 1, number: 3, oldest: 2 };
+    let id = EntityCallId { origin: 1, number: 3, oldest: 2 };
     let call = Action::Call { message: "add".into(), idempotency_key: Some(key.clone()) };
     let attempt = JobAttempt { id: AttemptId { runner: 5, number: 6 }, job: "row".into() };
     let request = |action| {
@@ -134,7 +134,7 @@ fn requests_to_shards_match_their_golden_file() {
             seen: SEEN,
         })
     };
-    let stored = StoredCall {
+    let stored = EncodedCall {
         method: "add".into(),
         message: "add".into(),
         trace: None,
@@ -178,7 +178,7 @@ fn requests_to_shards_match_their_golden_file() {
 
 #[test]
 fn edits_and_reports_match_their_golden_file() {
-    let call = StoredCall { message: "add".into(), ..StoredCall::default() };
+    let call = EncodedCall { message: "add".into(), ..EncodedCall::default() };
     let timer = Timer {
         name: "tick".into(),
         call,
@@ -195,7 +195,7 @@ fn edits_and_reports_match_their_golden_file() {
         [Edit::Replace { tag: 7, splice: Splice::between(b"old", b"odd") }, Edit::Import(import)];
     let invalid = Verdict::Invalid("why".into());
     let verdicts = [Verdict::Done, Verdict::Needless, Verdict::Cleared, Verdict::Stale, invalid];
-    let place = EntityPlace { node: node().id().clone(), shard: 1, presence: <_>::default() };
+    let place = EntityLocation { node: node().id().clone(), shard: 1, presence: <_>::default() };
     let report = MemberReport {
         is_ready: true,
         findings: vec![Finding { code: "alone".into(), text: "why".into(), is_warning: false }],
@@ -213,7 +213,7 @@ fn responses_of_shards_match_their_golden_file() {
         RollbackCause::Panicked { message: text() },
         RollbackCause::Failed { reason: text() },
         RollbackCause::StartFailed { reason: text() },
-        RollbackCause::TimedOut { limit: SECOND },
+        RollbackCause::TimedOut { timeout: SECOND },
         RollbackCause::StateTooLarge { bytes: 2, limit: 1 },
         RollbackCause::EntryTooLarge { bytes: 2, limit: 1 },
         RollbackCause::KeyTooLong { bytes: 2, limit: 1 },
@@ -304,13 +304,13 @@ fn each_variant_has_a_golden_message() {
     let mut samples = Samples::default();
     samples.add_variants("request", frame::<ShardRequest>);
     samples.add_variants("reply", frame::<ShardReply>);
-    samples.add_variants("place", bytes::<EntityPlace>);
+    samples.add_variants("place", bytes::<EntityLocation>);
     samples.add_variants("edit", bytes::<Edit>);
     samples.add_variants("verdict", bytes::<Verdict>);
-    samples.add_variants("tally", bytes::<Tally>);
+    samples.add_variants("version counts", bytes::<VersionCounts>);
     samples.add_variants("report", bytes::<MemberReport>);
     samples.add_variants("inspection", bytes::<Result<String, NoState>>);
-    samples.add_variants("sweep", |sweep: &Sweep| sweep.to_message("jar").to_vec());
+    samples.add_variants("version scan", |scan: &VersionScan| scan.to_message("jar").to_vec());
     let caller = entity_entry("jar", &Name::new("7").unwrap());
     samples.add("entity in the path of a call", &ordu_core::wire::encode(&caller));
     samples.assert_golden("protocol-1/variants.txt");

@@ -87,7 +87,7 @@ impl Transport for Mem {
             let mut failures = 0_u32;
             while hub.network().attempt(id, dial, &address) {
                 failures = failures.saturating_add(1);
-                let at = runtime.now() + REDIAL.pause(failures, &mut random);
+                let at = runtime.now() + REDIAL.delay(failures, &mut random);
                 runtime.sleep_until(at).await;
             }
         }));

@@ -16,7 +16,7 @@ use crate::shared::Shared;
 
 /// Pause after a failed accept. Some errors, such as a lack of file descriptors, disappear with
 /// time.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Accepts connections forever. Dropping the future stops listening.
 pub(crate) async fn accept_all<N: Net>(shared: &Arc<Shared<N>>, listener: N::Listener) {
@@ -36,7 +36,7 @@ pub(crate) async fn accept_all<N: Net>(shared: &Arc<Shared<N>>, listener: N::Lis
             Err(error) => {
                 tracing::debug!(%error, "cannot accept a connection");
                 permits.displace_overdue(net.now());
-                net.sleep_until(net.now() + ACCEPT_PAUSE).await;
+                net.sleep_until(net.now() + ACCEPT_BACKOFF).await;
             }
         }
     }

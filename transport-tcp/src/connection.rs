@@ -14,9 +14,9 @@ use tokio::sync::Semaphore;
 use tokio::task::coop;
 
 use crate::net::{Net, within};
-use crate::outbox::Outbox;
 use crate::session::{MessageDuty, Session};
 use crate::shared::{Delivery, Shared};
+use crate::writer_queue::WriterQueue;
 
 /// If the last write was this recent, other tasks run before the next one, because they probably
 /// have more frames to send. One caller that waits for each reply writes less often.
@@ -74,8 +74,8 @@ impl<N: Net> Connection<N> {
         if self.is_second { self.shared.second_net() } else { &self.shared.net }
     }
 
-    fn outbox(&self) -> &Outbox {
-        if self.is_second { &self.session.second.outbox } else { &self.session.outbox }
+    fn writer_queue(&self) -> &WriterQueue {
+        if self.is_second { &self.session.second.writer_queue } else { &self.session.writer_queue }
     }
 
     /// Sends `out`, and then the frames of the outbox. Sends one record at a time, so that a
@@ -88,16 +88,16 @@ impl<N: Net> Connection<N> {
         mut out: Vec<u8>,
     ) -> io::Result<()> {
         let session = &self.session;
-        let outbox = self.outbox();
+        let writer_queue = self.writer_queue();
         let mut written_at = None;
-        let messages = &session.second.outbox;
-        let mut turns = [outbox, messages];
+        let messages = &session.second.writer_queue;
+        let mut turns = [writer_queue, messages];
         self.send(&mut stream, &out).await?;
         loop {
             out.clear();
             // Take the notice before the frames, so that all frames that were pushed before
             // `Notice::Finished` are sent.
-            let (notice, acks) = outbox.take_notices();
+            let (notice, acks) = writer_queue.take_notices();
             writer.handle_acks(acks, &mut out);
             if notice == Some(Notice::NeedsSecond) {
                 writer.write_notice(Notice::NeedsSecond, &mut out);
@@ -107,13 +107,13 @@ impl<N: Net> Connection<N> {
             let next = |lane| match duty {
                 MessageDuty::Carry => pop_in_turns(&mut turns, lane),
                 MessageDuty::Switch if lane == Lane::Bulk => None,
-                MessageDuty::Switch | MessageDuty::Leave => outbox.pop(lane),
+                MessageDuty::Switch | MessageDuty::Leave => writer_queue.pop(lane),
             };
             if writer.write_frames(next, &mut out) || !out.is_empty() {
                 self.send(&mut stream, &out).await?;
                 written_at = Some(self.net().now());
             } else if writer.is_blocked() {
-                outbox.wait_for_change().await;
+                writer_queue.wait_for_change().await;
             } else if duty == MessageDuty::Switch {
                 writer.write_notice(Notice::Switched, &mut out);
                 self.send(&mut stream, &out).await?;
@@ -126,7 +126,7 @@ impl<N: Net> Connection<N> {
                 writer.shrink(&mut out);
                 tokio::select! {
                     biased;
-                    () = outbox.wait_for_change() => (),
+                    () = writer_queue.wait_for_change() => (),
                     () = messages.wait_for_change(), if duty == MessageDuty::Carry => (),
                 }
                 let now = self.net().now();
@@ -172,7 +172,7 @@ impl<N: Net> Connection<N> {
                     }
                 }
                 if !record.acks.is_empty() {
-                    self.outbox().post_acks(record.acks);
+                    self.writer_queue().post_acks(record.acks);
                 }
                 match record.notice {
                     Some(Notice::Finished) => return Ok(()),
@@ -250,7 +250,7 @@ impl CatchUp {
 }
 
 /// Takes the next frame of `lane`. The outbox that has given the last frame comes second.
-fn pop_in_turns(turns: &mut [&Outbox; 2], lane: Lane) -> Option<Blob> {
+fn pop_in_turns(turns: &mut [&WriterQueue; 2], lane: Lane) -> Option<Blob> {
     let Some(frame) = turns[0].pop(lane) else { return turns[1].pop(lane) };
     turns.reverse();
     Some(frame)

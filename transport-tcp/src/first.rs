@@ -45,7 +45,7 @@ async fn report<N: Net>(session: &Arc<Session>, shared: &Shared<N>, read: BoxFut
     // Remove the session from the table before its end is reported, because the caller can dial
     // again immediately after the report.
     shared.end(session);
-    session.outbox.close();
+    session.writer_queue.close();
     session.second.close().await;
     if is_connected {
         shared.closed.cancels(shared.report(Delivery::Disconnected(Arc::clone(session)))).await;

@@ -25,7 +25,6 @@ mod dial;
 mod first;
 mod greet;
 mod net;
-mod outbox;
 mod permits;
 mod runtime;
 mod second;
@@ -37,6 +36,7 @@ mod tcp;
 mod testing;
 #[cfg(test)]
 mod tests;
+mod writer_queue;
 
 pub use crate::config::{BindError, Config, Limits};
 pub use crate::net::Net;

@@ -50,7 +50,7 @@ pub(crate) async fn open<N: Net>(
     };
     let opened = async {
         second.needed().await;
-        session.outbox.post(Notice::NeedsSecond);
+        session.writer_queue.post(Notice::NeedsSecond);
         tokio::join!(fall_back, connect);
     };
     session.end.cancels(second.is_open.cancels(opened)).await;

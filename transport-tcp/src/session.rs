@@ -6,8 +6,8 @@ use ordu_core::NodeId;
 use ordu_core::internal::connection::{Handshake, Peer, Proof, SessionId};
 use tokio::sync::{Mutex, MutexGuard, SetOnce, watch};
 
-use crate::outbox::Outbox;
 use crate::signal::Signal;
+use crate::writer_queue::WriterQueue;
 
 /// The state of a session that its tasks and the transport share.
 pub(crate) struct Session {
@@ -17,8 +17,8 @@ pub(crate) struct Session {
     proof: Proof,
     /// An embedded peer has only one connection.
     pub(crate) allows_second: bool,
-    pub(crate) outbox: Outbox,
-    pub(crate) second: Second,
+    pub(crate) writer_queue: WriterQueue,
+    pub(crate) second: MessageConnection,
     /// Raising this signal ends the session.
     pub(crate) end: Signal,
 }
@@ -31,8 +31,8 @@ impl Session {
             incarnation: peer.incarnation,
             proof: handshake.channel().proof(),
             allows_second: handshake.terms().allows_second,
-            outbox: Outbox::default(),
-            second: Second::default(),
+            writer_queue: WriterQueue::default(),
+            second: MessageConnection::default(),
             end: Signal::default(),
         })
     }
@@ -49,13 +49,13 @@ impl Session {
     /// Moves the messages of this side to the second connection, which both sides must have.
     pub(crate) fn switch(&self) {
         self.second.is_open.raise();
-        self.outbox.wake();
+        self.writer_queue.wake();
     }
 
     /// Lets the first connection carry the messages, because the second one is late.
     pub(crate) fn fall_back(&self) {
         self.second.is_late.raise();
-        self.outbox.wake();
+        self.writer_queue.wake();
     }
 }
 
@@ -71,9 +71,9 @@ pub(crate) enum MessageDuty {
 }
 
 #[derive(Default)]
-pub(crate) struct Second {
+pub(crate) struct MessageConnection {
     /// Accepts frames before the connection opens.
-    pub(crate) outbox: Outbox,
+    pub(crate) writer_queue: WriterQueue,
     /// What has authenticated the peer, once the connection is admitted.
     pub(crate) proof: SetOnce<Proof>,
     /// Raised once the caller has handled all frames before the peer's `Notice::Switched`.
@@ -92,7 +92,7 @@ pub(crate) struct Second {
     delivery: Mutex<()>,
 }
 
-impl Second {
+impl MessageConnection {
     /// Lets the connection open, unless it has.
     pub(crate) fn request(&self) {
         // To raise the signal takes a lock.
@@ -134,7 +134,7 @@ impl Second {
 
     /// Drops the queued frames of an ended session, and waits for a frame that is being delivered.
     pub(crate) async fn close(&self) {
-        self.outbox.close();
+        self.writer_queue.close();
         drop(self.turn().await);
     }
 }

@@ -17,10 +17,10 @@ use crate::accept;
 use crate::config::{BindError, Config};
 use crate::dial::Dial;
 use crate::net::{Net, within};
-use crate::outbox::PushError;
 use crate::session::Session;
 use crate::shared::{Delivery, EVENTS_MAX, Messages, Shared};
 use crate::signal::Signal;
+use crate::writer_queue::PushError;
 
 /// How long [`Transport::close`] waits until queued frames are sent.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -192,15 +192,15 @@ impl<N: Net> Transport for Tcp<N> {
         }
         let no_session = || SendError::NoSession { peer: peer.clone() };
         let session = self.shared.route(peer).ok_or_else(no_session)?;
-        let mut outbox = &session.outbox;
+        let mut writer_queue = &session.writer_queue;
         if session.allows_second
             && self.shared.messages.get().is_some()
             && plane_of(&frame) == Plane::Data
         {
             session.second.request();
-            outbox = &session.second.outbox;
+            writer_queue = &session.second.writer_queue;
         }
-        outbox.push(lane, frame).map_err(|error| match error {
+        writer_queue.push(lane, frame).map_err(|error| match error {
             PushError::Full => SendError::QueueFull { peer: peer.clone() },
             PushError::Closed => no_session(),
         })
@@ -222,7 +222,7 @@ impl<N: Net> Transport for Tcp<N> {
 
     async fn close(&self) {
         for session in self.stop() {
-            session.outbox.post(Notice::Finished);
+            session.writer_queue.post(Notice::Finished);
         }
         let shared = &self.shared;
         if within(&*shared.net, DRAIN_TIMEOUT, shared.idle()).await.is_none() {

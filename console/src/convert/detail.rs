@@ -1,6 +1,8 @@
 //! Explains one child, as data and in sentences.
 
-use ordu_core::{ChildError, ChildId, ClaimView, Delay, DeletionReason, Explanation, Node, NodeId};
+use ordu_core::{
+    ChildError, ChildId, ClaimView, DeletionReason, Explanation, Node, NodeId, StartDelay,
+};
 use serde_json::{Value, json};
 
 use crate::convert::cluster::row;
@@ -127,14 +129,14 @@ fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
     sentences
 }
 
-fn delay_text(delay: Delay) -> &'static str {
+fn delay_text(delay: StartDelay) -> &'static str {
     match delay {
-        Delay::TooFewMembers => "too few members are up",
-        Delay::MaybePartitioned => "failovers are paused, because the network may be split",
-        Delay::StrategyFailed => "the strategy failed",
-        Delay::NoMemberChosen => "the strategy chose no member",
-        Delay::NoQuorum => "there is no quorum",
-        Delay::AwaitsState => "its state is still on the way",
+        StartDelay::TooFewMembers => "too few members are up",
+        StartDelay::MaybePartitioned => "failovers are paused, because the network may be split",
+        StartDelay::StrategyFailed => "the strategy failed",
+        StartDelay::NoMemberChosen => "the strategy chose no member",
+        StartDelay::NoQuorum => "there is no quorum",
+        StartDelay::AwaitsState => "its state is still on the way",
         _ => "the start is delayed",
     }
 }

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::Uri;
 use ordu::Name;
 use ordu::admin::{
-    CallRole, EntityAdmin, Entries, StoredCall, StoredCollection, StoredEntity, StoredState,
+    CallRole, EntityAdmin, EntrySelection, StoredCall, StoredCollection, StoredEntity, StoredState,
 };
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -152,12 +152,12 @@ impl Export {
         state: &StoredState,
         collection: &StoredCollection,
     ) -> Result<bool, ApiError> {
-        let mut which = Entries::First;
+        let mut which = EntrySelection::First;
         let mut count = 0;
         loop {
             let page = self.admin.entries(key, state, collection, which, PAGE).await?;
             let Some(last) = page.last() else { return Ok(count == collection.entries()) };
-            which = Entries::After(last.raw_key.clone());
+            which = EntrySelection::After(last.raw_key.clone());
             count += page.len() as u64;
             if collection.entries() < count {
                 return Ok(false);

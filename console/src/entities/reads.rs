@@ -8,7 +8,7 @@ use axum::http::header::{CONTENT_TYPE, ETAG};
 use axum::response::IntoResponse;
 use futures_util::future::{OptionFuture, try_join_all};
 use ordu::Name;
-use ordu::admin::{EntityAdmin, Entries, Pending, StoredCollection, StoredState};
+use ordu::admin::{BacklogQueue, EntityAdmin, EntrySelection, StoredCollection, StoredState};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
@@ -52,7 +52,7 @@ pub(super) async fn backlog(State(desk): SharedDesk, uri: Uri) -> Answer {
     let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
     let admin = desk.reader(kind).await?;
     let (messages, jobs) =
-        tokio::try_join!(admin.backlog(Pending::Messages), admin.backlog(Pending::Jobs))?;
+        tokio::try_join!(admin.backlog(BacklogQueue::Messages), admin.backlog(BacklogQueue::Jobs))?;
     let shown = |(key, count): &(Name, usize)| (key_text(key.as_bytes()), *count);
     Ok(json(&Backlog {
         messages: messages.entities.iter().map(|(_, count)| count).sum(),
@@ -117,9 +117,9 @@ pub(super) async fn rows(State(desk): SharedDesk, uri: Uri) -> Answer {
     let [kind, key, path, after, limit, last] =
         parameters(&uri, ["kind", "key", "path", "after", "limit", "last"])?;
     let which = match (after.as_deref().map(from_hex), &last) {
-        (None, None) => Entries::First,
-        (None, Some(_)) => Entries::Last,
-        (Some(Some(raw_key)), None) => Entries::After(raw_key.into()),
+        (None, None) => EntrySelection::First,
+        (None, Some(_)) => EntrySelection::Last,
+        (Some(Some(raw_key)), None) => EntrySelection::After(raw_key.into()),
         (Some(_), _) => return Err(bad_request("give `last`, or a page's `next` as `after`")),
     };
     let limit = limit_of(last.or(limit), PAGE_DEFAULT, PAGE_MAX)?;
@@ -144,9 +144,9 @@ pub(super) async fn follow(State(desk): SharedDesk, uri: Uri) -> Answer {
     let log = collection_at(&read_state(&admin, &key).await?, &required(path, "path")?)?;
     let numbers = log.numbers().ok_or_else(|| bad_request("only a log can be followed"))?;
     let recent = numbers.end.saturating_sub(FOLLOW_BEGINS_WITH).max(numbers.start);
-    let follower = Follower { admin, key, log, after: after.unwrap_or(recent - 1) };
+    let subscriber = Follower { admin, key, log, after: after.unwrap_or(recent - 1) };
     let place = desk.open_stream()?;
-    Ok(respond(|writer| follower.run(writer, place)))
+    Ok(respond(|writer| subscriber.run(writer, place)))
 }
 
 struct Follower {
@@ -179,7 +179,7 @@ impl Follower {
             return Err(ApiError::new(ErrorCode::Stale, "another log has replaced this one"));
         }
         self.log = log;
-        let which = Entries::After(self.after.to_be_bytes().into());
+        let which = EntrySelection::After(self.after.to_be_bytes().into());
         let mut lines = Vec::new();
         for entry in self.admin.entries(&self.key, &state, &self.log, which, PAGE_MAX).await? {
             self.after += 1;

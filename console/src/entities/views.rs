@@ -2,13 +2,13 @@
 
 use ordu::WallTime;
 use ordu::admin::{self, StoredCollection, StoredEntry, StoredTimer};
-use ordu::inspect::EntityPlace;
+use ordu::inspect::EntityLocation;
 
 use crate::convert::text::millis;
 use crate::hex::to_hex;
 use crate::model::{CallRole, CallState, Collection, Entry, Json, Place, StoredCall, Timer, Turn};
 
-pub(super) fn place(EntityPlace { node, shard, presence, .. }: EntityPlace) -> Place {
+pub(super) fn place(EntityLocation { node, shard, presence, .. }: EntityLocation) -> Place {
     Place {
         node: node.to_string(),
         shard,
@@ -49,7 +49,7 @@ pub(super) fn timer(timer: &StoredTimer) -> Timer {
 }
 
 /// Without the `place`, the state is the one in the row of the call.
-pub(super) fn stored_call(call: &admin::StoredCall, place: Option<&EntityPlace>) -> StoredCall {
+pub(super) fn stored_call(call: &admin::StoredCall, place: Option<&EntityLocation>) -> StoredCall {
     let (state, next) = state_of(call, place);
     let timer = call.timer.as_ref();
     let role = match call.role {
@@ -81,7 +81,7 @@ pub(super) fn stored_call(call: &admin::StoredCall, place: Option<&EntityPlace>)
 /// turn runs, and whether the whole entity is paused.
 fn state_of(
     call: &admin::StoredCall,
-    place: Option<&EntityPlace>,
+    place: Option<&EntityLocation>,
 ) -> (CallState, Option<WallTime>) {
     let running = place.and_then(|place| place.presence.running_call.as_deref());
     if running.is_some_and(|id| to_hex(id) == call.id) {

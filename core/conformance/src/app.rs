@@ -56,11 +56,11 @@ impl TestApp {
     /// Stores the record of a `Persist`, and returns whether that has succeeded.
     #[must_use = "the node must learn whether the record is stored"]
     pub fn persist(&self, record: &VoterRecord) -> bool {
-        let has_room = !self.is_disk_full.load(Ordering::Relaxed);
-        if has_room {
+        let has_capacity = !self.is_disk_full.load(Ordering::Relaxed);
+        if has_capacity {
             self.record(Fact::Persisted(self.node.clone(), record.clone()));
         }
-        has_room
+        has_capacity
     }
 
     /// Takes an event of the node.

@@ -63,7 +63,7 @@ impl fmt::Display for Duty {
             Self::Start => "start the process, and report `Started` or `StartFailed`",
             Self::StartState => "start the process from `Start::state` if there is one",
             Self::Deliver => {
-                "pass each message to its process in order, and `Answer` a call or an `AwaitRoom`"
+                "pass each message to its process in order, and `Answer` a call or an `AwaitCapacity`"
             }
             Self::Exited => "report `Exited` when a process fails or ends by itself",
             Self::Stop => "stop the process within its grace period, and report `Stopped`",

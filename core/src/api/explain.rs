@@ -114,7 +114,7 @@ pub struct Explanation {
     /// Whether the child is in quarantine, so that no node starts it.
     pub quarantined: bool,
     /// Why `owner` does not start the child yet; `None` if nothing prevents the start.
-    pub delay: Option<Delay>,
+    pub delay: Option<StartDelay>,
 }
 
 /// A node's announcement that it runs a child.
@@ -137,7 +137,7 @@ pub struct ClaimView {
 /// The reason why the start of a child is delayed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Delay {
+pub enum StartDelay {
     /// This node still waits for information about other members, or too few members are up
     /// ([`Config::min_members`](crate::Config::min_members)).
     TooFewMembers,

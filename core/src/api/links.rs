@@ -6,7 +6,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::types::NodeId;
-use crate::wire::message::Link;
+use crate::wire::message::LinkStatus;
 
 /// The direct link between two members, in one direction, as seen by one node.
 ///
@@ -24,7 +24,7 @@ pub struct LinkView {
     pub subject: NodeId,
     /// The state of the session between the members `observer` and `subject`, as `observer` sees
     /// it. The session of a broken link is open if another member carries it.
-    pub session: Link,
+    pub session: LinkStatus,
     /// The time since the member `observer` last received a frame directly from the member
     /// `subject`. Heartbeats that other members relay do not reset this time. If no frame has ever
     /// arrived, the value is the time since `observer` learned of `subject`.
@@ -66,7 +66,7 @@ mod tests {
         let link = |observer: &str, broken| LinkView {
             observer: NodeId::new(observer).unwrap(),
             subject: NodeId::new("c").unwrap(),
-            session: Link::Open,
+            session: LinkStatus::Open,
             silence: Duration::from_millis(1_840),
             age: if observer == "a" { Duration::ZERO } else { Duration::from_millis(200) },
             broken,

@@ -21,7 +21,7 @@ impl Redial {
     /// Records a failed attempt, and returns the time of the next one.
     pub fn retry_at(&mut self, now: Time) -> Time {
         self.failures = self.failures.saturating_add(1);
-        now + BACKOFF.pause(self.failures, &mut self.random)
+        now + BACKOFF.delay(self.failures, &mut self.random)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::connection::crypto::{
 use crate::connection::handshake::{
     Handshake, HandshakeError, Identity, Peer, SessionId, Statement, Verdict,
 };
-use crate::connection::table::{Outcome, Table};
+use crate::connection::table::{Outcome, SessionTable};
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Address, Map, NodeId, Time};
 
@@ -34,7 +34,7 @@ const MET_MAX: usize = 16 * MEMBERS_MAX;
 /// The state that all connections of a node share. `S` is the caller's handle of a session.
 pub struct Endpoint<S> {
     identity: Arc<Identity>,
-    table: Table<S>,
+    table: SessionTable<S>,
     sessions_max: usize,
     /// The peers that have ever had a session, each with its last incarnation that sent a record.
     met: Map<NodeId, Option<u64>>,
@@ -55,7 +55,7 @@ pub enum Admission<S> {
 impl<S: Clone> Endpoint<S> {
     pub fn new(identity: Identity, sessions_max: usize) -> Self {
         Self {
-            table: Table::new(identity.greeting.node.clone()),
+            table: SessionTable::new(identity.greeting.node.clone()),
             identity: Arc::new(identity),
             sessions_max,
             met: Map::new(),

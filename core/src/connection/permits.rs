@@ -90,7 +90,7 @@ impl<K: PartialEq> HandshakePermits<K> {
         let Some(index) = position(&self.waiting, connection) else { return Ok(None) };
         self.answered
             .retain(|holder| holder.connection.is_some() || now < holder.since + FAILED_TLS_HOLD);
-        let rival = self.find_room(now, self.waiting[index].ip)?;
+        let rival = self.find_capacity(now, self.waiting[index].ip)?;
         if !is_answered {
             return Ok(None);
         }
@@ -118,7 +118,7 @@ impl<K: PartialEq> HandshakePermits<K> {
     }
 
     /// Returns the index of the answered connection that must make room; `None` if there is room.
-    fn find_room(&self, now: Time, ip: IpAddr) -> Result<Option<usize>, ConnectError> {
+    fn find_capacity(&self, now: Time, ip: IpAddr) -> Result<Option<usize>, ConnectError> {
         let answered = &self.answered;
         let is_overdue = |holder: &Holder<K>| holder.since + ANSWERED_GRACE <= now;
         let own_permits = answered.iter().filter(|holder| holder.ip == ip).count();

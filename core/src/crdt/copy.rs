@@ -238,7 +238,7 @@ impl JournalCopy {
         staged.until_min = staged.until_min.min(until);
         staged.floor = staged.floor.max(floor);
         let is_complete = staged.until <= to;
-        if size_max < staged.size || is_complete && !self.has_room_for(&staged, size_max) {
+        if size_max < staged.size || is_complete && !self.has_capacity_for(&staged, size_max) {
             // Discard the entries in `staged`. Keeping them would block later deltas, even those
             // that shrink the journal.
             return Err(DeltaError::JournalFull);
@@ -252,7 +252,7 @@ impl JournalCopy {
 
     /// Returns whether the journal would still fit in `size_max` bytes after applying the entries
     /// that are buffered in `staged`.
-    fn has_room_for(&self, staged: &Staged, size_max: usize) -> bool {
+    fn has_capacity_for(&self, staged: &Staged, size_max: usize) -> bool {
         if staged.replaces || self.closed.size().saturating_add(staged.size) <= size_max {
             return true;
         }

@@ -43,7 +43,7 @@ impl Now {
 
 /// Which side has opened a connection.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Origin {
+pub enum Direction {
     /// This node, for the [`Output::Dial`] with this address.
     Dialled(Address),
     /// The peer, from this IP address if your network has any. The driver shares its handshakes
@@ -63,7 +63,7 @@ pub enum Input<T> {
         /// A number that no other open connection has. The shell chooses it.
         connection: u64,
         /// Which side has opened it.
-        origin: Origin,
+        origin: Direction,
     },
     /// An [`Output::Dial`] has opened no connection.
     DialFailed {
@@ -94,7 +94,7 @@ pub enum Input<T> {
         /// What has happened.
         event: ProcessEvent,
     },
-    /// Answers an [`Output::Deliver`] that has a call, and an [`Output::AwaitRoom`].
+    /// Answers an [`Output::Deliver`] that has a call, and an [`Output::AwaitCapacity`].
     Answer {
         /// The call.
         call: CallId,
@@ -176,7 +176,7 @@ pub enum Output<T> {
     /// A peer asks whether it may send more one-way messages. Answer with an empty
     /// [`Input::Answer`] once the process has handled the messages that it has now. So at most 768
     /// of each peer wait.
-    AwaitRoom {
+    AwaitCapacity {
         /// The local id of the process.
         number: u64,
         /// The peer's question.

@@ -13,7 +13,7 @@ use crate::driver::{
 };
 use crate::messages::publications::{Author, PUBLICATION_HEADER_BYTES};
 use crate::messages::services::{
-    ASK_MAILBOX, ASK_ROOM, ASK_STATE, CLOCK_NUMBER, GO_AWAY_NUMBER, ROOM_TIMEOUT,
+    ASK_CAPACITY, ASK_MAILBOX, ASK_STATE, CAPACITY_TIMEOUT, CLOCK_NUMBER, GO_AWAY_NUMBER,
 };
 use crate::messages::{CallInfo, Payload, RouterInput, RouterOutput};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
@@ -33,7 +33,7 @@ impl<T> Driver<T> {
                 return self.tell_node(NodeInput::Request { request_id: id, timeout, command });
             }
             Request::Call { to, payload, timeout } => {
-                if matches!(&*payload, ASK_ROOM | ASK_MAILBOX | ASK_STATE) {
+                if matches!(&*payload, ASK_CAPACITY | ASK_MAILBOX | ASK_STATE) {
                     let reason = "Ordu reserves this payload; change its first byte".into();
                     return self.respond(
                         id,
@@ -68,10 +68,10 @@ impl<T> Driver<T> {
 
     /// Passes `input` to the router. A peer has room while less than `bytes_max` wait for it.
     pub(super) fn route(&mut self, input: RouterInput<u64>, bytes_max: usize) {
-        let has_room = |peer: &NodeId| {
+        let has_capacity = |peer: &NodeId| {
             self.connections.queued_bytes(peer) + self.relay.queued_bytes(peer) < bytes_max
         };
-        self.planes.route_with_room(self.now, input, &has_room);
+        self.planes.route_with_capacity(self.now, input, &has_capacity);
     }
 
     pub(super) fn carry_out_router(&mut self, output: RouterOutput<u64>) {
@@ -93,14 +93,14 @@ impl<T> Driver<T> {
                 }
             }
             RouterOutput::Reply { tag, result } => match self.credits.end_request(tag) {
-                Some(process) => self.handle_room(process, &result),
+                Some(process) => self.handle_capacity(process, &result),
                 None => self.respond(tag, Response::Call(result)),
             },
             RouterOutput::Sent { tag, result } => {
                 if let Some(process) = self.credits.end_request(tag).filter(|_| result.is_ok()) {
                     self.credits.spend(&process);
                     if self.credits.has_full_batch(&process) {
-                        self.ask_for_room(process);
+                        self.ask_for_capacity(process);
                     }
                 }
                 self.respond(tag, Response::Sent(result));
@@ -136,15 +136,18 @@ impl<T> Driver<T> {
         }
     }
 
-    pub(super) fn ask_for_room(&mut self, process: ProcessId) {
+    pub(super) fn ask_for_capacity(&mut self, process: ProcessId) {
         let tag = self.next_request_id();
         self.credits.begin_question(tag, &process);
-        let info = CallInfo { remaining: ROOM_TIMEOUT, ..CallInfo::default() };
+        let info = CallInfo { remaining: CAPACITY_TIMEOUT, ..CallInfo::default() };
         let to = Target::Process(process);
-        self.route(RouterInput::Call { tag, to, info, payload: ASK_ROOM.into() }, REPLY_BYTES_MAX);
+        self.route(
+            RouterInput::Call { tag, to, info, payload: ASK_CAPACITY.into() },
+            REPLY_BYTES_MAX,
+        );
     }
 
-    fn handle_room(&mut self, process: ProcessId, answer: &Result<Payload, CallError>) {
+    fn handle_capacity(&mut self, process: ProcessId, answer: &Result<Payload, CallError>) {
         // After any other error, the messages may still be in the mailbox. The next sweep asks
         // again.
         let is_gone =
@@ -152,7 +155,7 @@ impl<T> Driver<T> {
                 || !self.view().standing(process.node()).hosts(&process);
         self.credits.handle_answer(&process, answer.is_ok() || is_gone);
         if answer.is_ok() && self.credits.has_full_batch(&process) {
-            self.ask_for_room(process);
+            self.ask_for_capacity(process);
         }
     }
 
@@ -165,8 +168,8 @@ impl<T> Driver<T> {
             (Some(call), _, ASK_MAILBOX | ASK_STATE) => {
                 (call, Err(CallFailure::UnknownMethod { method: "inspect".into() }))
             }
-            (Some(call), _, ASK_ROOM) => {
-                return self.outputs.push_back(Output::AwaitRoom { number, call });
+            (Some(call), _, ASK_CAPACITY) => {
+                return self.outputs.push_back(Output::AwaitCapacity { number, call });
             }
             _ => {
                 let output = Output::Deliver { number, payload, call, is_published: false };

@@ -86,7 +86,7 @@ use crate::relay::Relay;
 use crate::types::{Map, NodeId, Time, WallTime};
 
 pub use crate::driver::access::Access;
-pub use crate::driver::interface::{Input, Now, Origin, Output, Request, Response};
+pub use crate::driver::interface::{Direction, Input, Now, Output, Request, Response};
 
 /// With so many bytes in the queue to a peer, new messages to its processes fail as overloaded.
 const CONGESTED_BYTES: usize = 4 << 20;
@@ -401,7 +401,7 @@ impl<T> Driver<T> {
         }
         self.planes.report_gaps();
         for process in self.credits.unasked() {
-            self.ask_for_room(process);
+            self.ask_for_capacity(process);
         }
         for overdue in self.unanswered.sweep(self.now) {
             self.report(overdue.report());

@@ -15,7 +15,7 @@ use crate::connection::crypto::credentials::Credentials;
 use crate::connection::crypto::error::CredentialsError;
 use crate::connection::endpoint::ConnectError;
 use crate::driver::unanswered::Awaited;
-use crate::driver::{Driver, Origin, Output, QUEUED_BYTES_MAX};
+use crate::driver::{Direction, Driver, Output, QUEUED_BYTES_MAX};
 use crate::relay::{RelayCommand, RelayEvent};
 use crate::types::{Address, Blob, NodeId};
 use crate::wire::message::Lane;
@@ -47,15 +47,15 @@ impl<T> Driver<T> {
 }
 
 impl<T> Driver<T> {
-    pub(super) fn handle_connected(&mut self, connection: u64, origin: Origin) {
+    pub(super) fn handle_connected(&mut self, connection: u64, origin: Direction) {
         if self.connections.contains(connection) {
             let detail = format!("a new connection has the number {connection} of an open one");
             self.report(Event::DutyMissed { duty: Duty::Disconnect, detail });
             self.connections.handle_disconnected(self.now, connection);
         }
         let origin = match origin {
-            Origin::Accepted(ip) => connections::Origin::Accepted(ip),
-            Origin::Dialled(address) => {
+            Direction::Accepted(ip) => connections::Origin::Accepted(ip),
+            Direction::Dialled(address) => {
                 self.unanswered.handle_answer(&Awaited::Dial(address.clone()));
                 connections::Origin::Dialled(address)
             }

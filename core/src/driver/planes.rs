@@ -5,7 +5,7 @@
 use core::mem;
 
 use crate::api::{Config, Event, ExitReason, Input, Output, Reply, ViewChange};
-use crate::messages::{Room, Router, RouterInput, RouterOutput};
+use crate::messages::{CapacityCheck, Router, RouterInput, RouterOutput};
 use crate::node::Node;
 use crate::types::{Blob, NodeId, Time};
 use crate::wire::message::Lane;
@@ -97,12 +97,17 @@ impl<T: Clone + Ord> Planes<T> {
 
     /// Handles an input of the router: a message from a user, or an answer from a process.
     pub fn route(&mut self, now: Time, input: RouterInput<T>) {
-        self.route_with_room(now, input, &|_| true);
+        self.route_with_capacity(now, input, &|_| true);
     }
 
-    pub(super) fn route_with_room(&mut self, now: Time, input: RouterInput<T>, has_room: Room<'_>) {
+    pub(super) fn route_with_capacity(
+        &mut self,
+        now: Time,
+        input: RouterInput<T>,
+        has_capacity: CapacityCheck<'_>,
+    ) {
         self.now = self.now.max(now);
-        self.router.handle_with_room(self.now, input, has_room);
+        self.router.handle_with_capacity(self.now, input, has_capacity);
     }
 
     pub(super) fn report_gaps(&mut self) {

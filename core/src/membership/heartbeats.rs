@@ -11,11 +11,11 @@ use core::time::Duration;
 use crate::api::{Event, ExitReason};
 use crate::crdt::Version;
 use crate::membership::{
-    JUMP_MAX, JoinPhase, Membership, MembershipOutput, SenderStatus, Standing,
+    Familiarity, JUMP_MAX, JoinPhase, Membership, MembershipOutput, SenderStatus,
 };
 use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{Incarnation, MemberId, MemberKey, NodeId, PeerTimeout, Set};
-use crate::wire::entry::{MemberEntry, Presence};
+use crate::wire::entry::{MemberEntry, MemberPhase};
 use crate::wire::message::{Heartbeat, HeartbeatRow, Message, Welcome};
 
 /// How many peers a node asks about a missed member with each heartbeat, at least.
@@ -162,13 +162,13 @@ impl Membership {
     pub(crate) fn handle_member(&mut self, member_id: &MemberId, entry: Option<MemberEntry>) {
         let Some((address, presence)) = self.members.set_entry(member_id, entry) else { return };
         match presence {
-            Presence::Bootstrapping | Presence::Active | Presence::Leaving => {
+            MemberPhase::Bootstrapping | MemberPhase::Active | MemberPhase::Leaving => {
                 self.learn_address(member_id.node(), &address);
                 self.outputs.push_back(MembershipOutput::Changed);
             }
             // This node has left and is about to exit. Its own record must stay `Alive`.
-            Presence::Left if self.members.own() == Some(member_id) => (),
-            Presence::Left => {
+            MemberPhase::Left if self.members.own() == Some(member_id) => (),
+            MemberPhase::Left => {
                 self.retire(member_id.key());
                 self.peers.forget_address(member_id.node(), &mut self.outputs);
             }
@@ -218,7 +218,8 @@ impl Membership {
         let mut urgent = Vec::from_iter(self.rivals.key());
         let mut down = Vec::new();
         for member in self.members.not_forgotten().filter(|member| !is_heard(member.node())) {
-            let is_down = matches!(self.members.standing(member.node()), Some((Standing::Down, _)));
+            let is_down =
+                matches!(self.members.familiarity(member.node()), Some((Familiarity::Down, _)));
             if is_down { &mut down } else { &mut urgent }.push(member.key());
         }
         if urgent.is_empty() && down.is_empty() {

@@ -181,7 +181,7 @@ impl MembershipSettings {
 
 /// How well this node knows another. A full table of nodes forgets the lowest standing first.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Standing {
+enum Familiarity {
     NoMember,
     Down,
     /// The member is live, but only other members have reported it.
@@ -329,8 +329,8 @@ impl Membership {
     pub(crate) fn forget_down(&mut self) {
         let unconnected = self.peers.iter().filter(|(_, known)| !known.has_session());
         let down = unconnected.filter_map(|(node, _)| {
-            let (standing, heard) = self.members.standing(node)?;
-            (standing == Standing::Down).then(|| (heard, node.clone()))
+            let (familiarity, heard) = self.members.familiarity(node)?;
+            (familiarity == Familiarity::Down).then(|| (heard, node.clone()))
         });
         if let Some((_, node)) = down.min() {
             let reason = "it is down, and keeps this node from deleting its many records of ended \
@@ -457,7 +457,7 @@ impl Membership {
     }
 
     /// Returns whether a peer has answered this node's join request, but is still joining itself.
-    pub(crate) fn awaits_founder(&self) -> bool {
+    pub(crate) fn awaits_bootstrap_node(&self) -> bool {
         self.peers
             .iter()
             .any(|(node, known)| known.has_answered() && self.members.current(node).is_none())
@@ -525,7 +525,7 @@ impl Membership {
         let now = self.now;
         let forget_after = self.settings.forget_after;
         let is_expired = |(node, known): &(&NodeId, &NodeRecord)| {
-            let is_old = match self.members.standing(node) {
+            let is_old = match self.members.familiarity(node) {
                 Some((_, heard)) => !self.members.is_up(node) && now.since(heard) >= forget_after,
                 None => known.address().is_none() || now.since(known.since()) >= forget_after,
             };
@@ -547,17 +547,17 @@ impl Membership {
     /// `is_connected` is false, forgets a node only if its silence is longer than `silence`, the
     /// silence of the new node.
     fn make_room(&mut self, new: &NodeId, silence: Duration, is_connected: bool) -> bool {
-        if self.peers.has_room_for(new) {
+        if self.peers.has_capacity_for(new) {
             return true;
         }
         let heard = self.now.saturating_sub(silence);
         let candidate = |(node, known): (&NodeId, &NodeRecord)| {
             let (order, last) =
-                self.members.standing(node).unwrap_or((Standing::NoMember, known.since()));
+                self.members.familiarity(node).unwrap_or((Familiarity::NoMember, known.since()));
             let may_go = if is_connected {
-                order < Standing::Met
+                order < Familiarity::Met
             } else {
-                order <= Standing::Down && last < heard
+                order <= Familiarity::Down && last < heard
             };
             let is_free = !known.has_session() && *node != self.settings.id;
             (may_go && is_free).then(|| (order, last, node.clone()))

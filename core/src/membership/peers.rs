@@ -83,7 +83,7 @@ impl Peers {
         self.nodes.iter()
     }
 
-    pub(super) fn has_room_for(&self, node: &NodeId) -> bool {
+    pub(super) fn has_capacity_for(&self, node: &NodeId) -> bool {
         self.nodes.contains_key(node) || self.nodes.len() < MEMBERS_MAX
     }
 
@@ -124,7 +124,7 @@ impl Peers {
         let pause = if session.rejected {
             settings.failure_timeout
         } else {
-            backoff.pause(known.redials, random)
+            backoff.delay(known.redials, random)
         };
         let at = now + pause;
         known.redial_at = Some(at);

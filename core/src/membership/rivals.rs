@@ -63,7 +63,7 @@ impl Rivals {
         self.replacements = self.replacements.saturating_add(1);
         let min = settings.failure_timeout.saturating_mul(2);
         let backoff = Backoff { min, max: settings.forget_after };
-        self.rival_pause = backoff.pause(self.replacements, random);
+        self.rival_pause = backoff.delay(self.replacements, random);
         Some(rival.member_id.incarnation())
     }
 

@@ -32,5 +32,5 @@ pub use crate::messages::interface::{RouterInput, RouterOutput};
 pub use crate::messages::method_call::MethodCall;
 pub use crate::messages::peer::CallInfo;
 pub use crate::messages::read_view::ReadView;
-pub(crate) use crate::messages::router::Room;
+pub(crate) use crate::messages::router::CapacityCheck;
 pub use crate::messages::router::Router;

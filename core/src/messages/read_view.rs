@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::api::{ChildView, Holder, MemberView, Target, ViewChange};
-use crate::messages::routing::{PeerStanding, group_by_node, group_on};
+use crate::messages::routing::{PeerStatus, group_by_node, group_on};
 use crate::types::{Blob, ChildId, MemberId, MemberKey, Name, NodeId, ProcessId, Scope};
 use crate::wire::entry::DeletionReason;
 
@@ -77,8 +77,8 @@ impl ReadView {
         self.standing(node).up_key(node)
     }
 
-    pub(crate) fn standing(&self, node: &NodeId) -> PeerStanding {
-        PeerStanding::of(self.members.get(node))
+    pub(crate) fn standing(&self, node: &NodeId) -> PeerStatus {
+        PeerStatus::of(self.members.get(node))
     }
 
     /// Returns how many processes of `group` run on each incarnation.

@@ -8,7 +8,7 @@ use crate::api::{CallError, CallId, Published, RequestError, Target, ViewChange}
 use crate::messages::deadlines::Deadlines;
 use crate::messages::frame::CallKey;
 use crate::messages::peer::{Arrival, Peer, RemoteCall};
-use crate::messages::routing::{self, Carriage, Mailboxes};
+use crate::messages::routing::{self, ArrivalMode, Mailboxes};
 use crate::messages::services::GO_AWAY_NUMBER;
 use crate::messages::{
     AnswerWhen, CallInfo, EndReason, Payload, ReadView, RouterInput, RouterOutput,
@@ -18,7 +18,7 @@ use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scop
 use crate::wire::message::CallFailure;
 
 /// Tells whether the queue to a peer has room for a new message.
-pub(crate) type Room<'a> = &'a dyn Fn(&NodeId) -> bool;
+pub(crate) type CapacityCheck<'a> = &'a dyn Fn(&NodeId) -> bool;
 
 /// Routes messages to and from the users and processes of a node.
 ///
@@ -144,7 +144,7 @@ impl<T: Clone + Ord> Router<T> {
     /// Handles an input. A call or monitor with the tag of an open one gets a
     /// [`RouterOutput::Reply`] with [`RequestError::DuplicateId`].
     pub fn handle(&mut self, now: Time, input: RouterInput<T>) {
-        self.handle_with_room(now, input, &|_| true);
+        self.handle_with_capacity(now, input, &|_| true);
     }
 
     pub(crate) fn has_open_calls(&self) -> bool {
@@ -164,11 +164,11 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     /// Like [`Router::handle`], but a message or a reply to a peer without room fails.
-    pub(crate) fn handle_with_room(
+    pub(crate) fn handle_with_capacity(
         &mut self,
         now: Time,
         input: RouterInput<T>,
-        has_room: Room<'_>,
+        has_capacity: CapacityCheck<'_>,
     ) {
         for tag in self.deadlines.pop_expired(now) {
             self.handle_timeout(tag);
@@ -197,16 +197,16 @@ impl<T: Clone + Ord> Router<T> {
             RouterInput::Disconnected { peer } => self.handle_disconnected(&peer),
             RouterInput::Frame { from, frame } => self.handle_frame(&from, &frame),
             RouterInput::Call { tag, to, info, payload } => {
-                if let Err(error) = self.call(now, &tag, &to, &info, &payload, has_room) {
+                if let Err(error) = self.call(now, &tag, &to, &info, &payload, has_capacity) {
                     self.outputs.push_back(RouterOutput::Reply { tag, result: Err(error) });
                 }
             }
             RouterInput::Send { tag, to, payload } => {
-                let result = self.send(&to, &payload, has_room);
+                let result = self.send(&to, &payload, has_capacity);
                 self.outputs.push_back(RouterOutput::Sent { tag, result });
             }
             RouterInput::Publish { tag, scope, group, payload } => {
-                let result = self.publish(&(scope, group), &payload, has_room);
+                let result = self.publish(&(scope, group), &payload, has_capacity);
                 self.outputs.push_back(RouterOutput::Sent { tag, result });
             }
             RouterInput::Monitor { tag, process } => self.monitor(tag, process),
@@ -222,7 +222,7 @@ impl<T: Clone + Ord> Router<T> {
             RouterInput::Ended { number, reason } => self.handle_ended(number, &reason),
             RouterInput::Answer { call, mut result } => {
                 if let Some(served) = self.served.remove(&call) {
-                    if result.is_ok() && !has_room(&served.by) {
+                    if result.is_ok() && !has_capacity(&served.by) {
                         let reason = "the queue to the caller is full; make fewer calls".into();
                         result = Err(CallFailure::UnencodableReply { reason });
                     }
@@ -261,9 +261,9 @@ impl<T: Clone + Ord> Router<T> {
         to: &Target,
         info: &CallInfo,
         payload: &Blob,
-        has_room: Room<'_>,
+        has_capacity: CapacityCheck<'_>,
     ) -> Result<(), CallError> {
-        let process = self.reachable(to, payload, has_room)?;
+        let process = self.reachable(to, payload, has_capacity)?;
         let peer = connected(&mut self.peers, process.node())?;
         let when = AnswerWhen::Handled;
         let (key, frame) = peer.call(&process, info, when, payload, tag.clone());
@@ -279,9 +279,9 @@ impl<T: Clone + Ord> Router<T> {
         &mut self,
         to: &Target,
         payload: &Blob,
-        has_room: Room<'_>,
+        has_capacity: CapacityCheck<'_>,
     ) -> Result<Published, CallError> {
-        let process = self.reachable(to, payload, has_room)?;
+        let process = self.reachable(to, payload, has_capacity)?;
         let frame = connected(&mut self.peers, process.node())?.send(&process, payload);
         self.send_frames(process.node(), [frame]);
         Ok(Published { nodes: 1, members: 1, unreachable: 0 })
@@ -291,7 +291,7 @@ impl<T: Clone + Ord> Router<T> {
         &mut self,
         group: &(Scope, Name),
         payload: &Blob,
-        has_room: Room<'_>,
+        has_capacity: CapacityCheck<'_>,
     ) -> Result<Published, CallError> {
         RequestError::check_size("message", payload.len(), PAYLOAD_BYTES_MAX)?;
         if self.me.is_none() {
@@ -299,7 +299,7 @@ impl<T: Clone + Ord> Router<T> {
         }
         let mut published = Published::default();
         for (member_id, members) in self.view.nodes_of_group(group) {
-            if has_room(member_id.node())
+            if has_capacity(member_id.node())
                 && let Ok(peer) = connected(&mut self.peers, member_id.node())
             {
                 let frame = peer.publish(member_id.key(), group, payload);
@@ -308,7 +308,7 @@ impl<T: Clone + Ord> Router<T> {
                 published.members += members;
             } else {
                 published.unreachable += members;
-                if !has_room(member_id.node()) {
+                if !has_capacity(member_id.node()) {
                     self.gaps.insert((member_id, group.clone()));
                 }
             }
@@ -346,7 +346,7 @@ impl<T: Clone + Ord> Router<T> {
         &self,
         target: &Target,
         payload: &Blob,
-        has_room: Room<'_>,
+        has_capacity: CapacityCheck<'_>,
     ) -> Result<ProcessId, CallError> {
         RequestError::check_size("message", payload.len(), PAYLOAD_BYTES_MAX)?;
         let me = self.me.as_ref().ok_or(RequestError::NotReady)?;
@@ -356,7 +356,7 @@ impl<T: Clone + Ord> Router<T> {
             let has_session = self.peers.get(node).is_some_and(Peer::is_connected)
                 && !self.leaving.contains_key(node);
             self.view.standing(node).admit(&process, has_session)?;
-            if !has_room(node) {
+            if !has_capacity(node) {
                 return Err(CallFailure::Overloaded.at(process));
             }
         } else if !self.is_reachable(process.number) {
@@ -548,18 +548,23 @@ struct Inbound<'a, T> {
 }
 
 impl<T: Clone + Ord> Mailboxes for Inbound<'_, T> {
-    fn deliver(&mut self, number: u64, payload: Payload, by: Carriage) -> Result<(), CallFailure> {
-        if let (GO_AWAY_NUMBER, Carriage::Call(call, _)) = (number, &by) {
+    fn deliver(
+        &mut self,
+        number: u64,
+        payload: Payload,
+        by: ArrivalMode,
+    ) -> Result<(), CallFailure> {
+        if let (GO_AWAY_NUMBER, ArrivalMode::Call(call, _)) = (number, &by) {
             self.router.leaving.insert(self.from.clone(), Some(*call));
             return Ok(());
         }
         if !self.router.is_reachable(number) {
             return Err(CallFailure::NoProcess);
         }
-        let is_published = matches!(by, Carriage::Published);
+        let is_published = matches!(by, ArrivalMode::Published);
         let call = match by {
-            Carriage::Call(call, _) => Some(self.router.serve(number, self.from, call, false)),
-            Carriage::Confirmed | Carriage::OneWay | Carriage::Published => None,
+            ArrivalMode::Call(call, _) => Some(self.router.serve(number, self.from, call, false)),
+            ArrivalMode::Confirmed | ArrivalMode::OneWay | ArrivalMode::Published => None,
         };
         self.router.outputs.push_back(RouterOutput::Deliver {
             number,

@@ -15,8 +15,8 @@ use crate::types::{Blob, Incarnation, MemberId, MemberKey, Name, NodeId, Process
 use crate::wire::message::CallFailure;
 
 /// The pause between two attempts is an eighth of the time waited so far, within these limits.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+const BACKOFF_MIN: Duration = Duration::from_millis(1);
+const BACKOFF_MAX: Duration = Duration::from_millis(50);
 
 /// Returns whether `process` runs on `node`, which has the current incarnation `me`.
 ///
@@ -36,9 +36,9 @@ pub fn is_local(node: &NodeId, me: MemberKey, process: &ProcessId) -> Result<boo
 
 /// What the view shows of a peer: its incarnation and whether it is up, if it is a member.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct PeerStanding(Option<(Incarnation, bool)>);
+pub struct PeerStatus(Option<(Incarnation, bool)>);
 
-impl PeerStanding {
+impl PeerStatus {
     /// Returns the standing of a member, or with `None` of another node.
     pub fn of(view: Option<&MemberView>) -> Self {
         Self(view.map(|view| (view.incarnation, view.status != MemberStatus::Down)))
@@ -54,7 +54,7 @@ impl PeerStanding {
         self.0.and_then(|(incarnation, is_up)| is_up.then_some(incarnation))
     }
 
-    /// Like [`PeerStanding::up`], as the key that [`Peer::handle_member`] takes.
+    /// Like [`PeerStatus::up`], as the key that [`Peer::handle_member`] takes.
     pub fn up_key(self, node: &NodeId) -> Option<MemberKey> {
         self.up().map(|incarnation| MemberId::new(node.clone(), incarnation).key())
     }
@@ -115,7 +115,7 @@ pub fn group_on(group: Option<&GroupMembers>, member_id: &MemberId) -> Vec<u64> 
 
 /// How a message has come from a peer.
 #[derive(Debug)]
-pub enum Carriage {
+pub enum ArrivalMode {
     /// The process must answer the call.
     Call(RemoteCall, CallInfo),
     /// The sender waits until the message is in the mailbox.
@@ -133,7 +133,12 @@ pub trait Mailboxes {
     /// # Errors
     ///
     /// Returns why the process does not get the message. A call must stay unanswered then.
-    fn deliver(&mut self, number: u64, payload: Payload, by: Carriage) -> Result<(), CallFailure>;
+    fn deliver(
+        &mut self,
+        number: u64,
+        payload: Payload,
+        by: ArrivalMode,
+    ) -> Result<(), CallFailure>;
 
     /// Adds a monitor to a process. Returns `false` if the process does not exist.
     fn watch(&mut self, number: u64, monitor: RemoteCall) -> bool;
@@ -162,30 +167,30 @@ pub trait Mailboxes {
 pub fn dispatch<T>(arrival: Arrival<T>, to: &mut impl Mailboxes) -> Option<Arrival<T>> {
     match arrival {
         Arrival::Message { number, payload, call: Some((call, info, AnswerWhen::Handled)) } => {
-            if let Err(failure) = to.deliver(number, payload, Carriage::Call(call, info)) {
+            if let Err(failure) = to.deliver(number, payload, ArrivalMode::Call(call, info)) {
                 to.answer(call, Err(failure));
             }
         }
         Arrival::Message { number, payload, call: Some((call, _, AnswerWhen::Delivered)) } => {
-            let delivered = to.deliver(number, payload, Carriage::Confirmed);
+            let delivered = to.deliver(number, payload, ArrivalMode::Confirmed);
             to.answer(call, delivered.map(|()| &[][..]));
         }
         Arrival::Message { number, payload, call: None } => {
-            deliver_or_count(to, number, payload, Carriage::OneWay);
+            deliver_or_count(to, number, payload, ArrivalMode::OneWay);
         }
         Arrival::Bundle { messages, is_misaddressed } => {
             for (number, payload) in messages {
                 if is_misaddressed {
                     to.count_dropped(number, CallFailure::NoProcess);
                 } else {
-                    deliver_or_count(to, number, payload, Carriage::OneWay);
+                    deliver_or_count(to, number, payload, ArrivalMode::OneWay);
                 }
             }
         }
         Arrival::Misaddressed { number } => to.count_dropped(number, CallFailure::NoProcess),
         Arrival::Group { scope, group, payload } => {
             for number in to.group(scope, group) {
-                deliver_or_count(to, number, payload.clone(), Carriage::Published);
+                deliver_or_count(to, number, payload.clone(), ArrivalMode::Published);
             }
         }
         Arrival::Monitor { number, monitor } => {
@@ -201,7 +206,7 @@ pub fn dispatch<T>(arrival: Arrival<T>, to: &mut impl Mailboxes) -> Option<Arriv
     None
 }
 
-fn deliver_or_count(to: &mut impl Mailboxes, number: u64, payload: Payload, by: Carriage) {
+fn deliver_or_count(to: &mut impl Mailboxes, number: u64, payload: Payload, by: ArrivalMode) {
     if let Err(failure) = to.deliver(number, payload, by) {
         to.count_dropped(number, failure);
     }
@@ -233,6 +238,6 @@ impl<'a> Resend<'a> {
 
     /// Returns the time of the next attempt, if the first one was at `began`.
     pub fn next_attempt(began: Time, now: Time) -> Time {
-        now + (now.since(began) / 8).clamp(PAUSE_MIN, PAUSE_MAX)
+        now + (now.since(began) / 8).clamp(BACKOFF_MIN, BACKOFF_MAX)
     }
 }

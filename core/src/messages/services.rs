@@ -27,10 +27,10 @@ pub const ASK_STATE: &[u8] = b"\xffordu/state";
 
 /// Asks for an answer once the mailbox has room again, which returns the [`CREDITS`] of all earlier
 /// messages. A process that stops refuses the question.
-pub const ASK_ROOM: &[u8] = b"\xffordu/room";
+pub const ASK_CAPACITY: &[u8] = b"\xffordu/room";
 
 /// When a question for room is repeated, because it or its answer may be lost.
-pub const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
+pub const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many one-way messages a node may send to one process of a peer before it must know that the
 /// mailbox has room. A mailbox accepts this many from each peer beyond its capacity.

@@ -1,4 +1,4 @@
-//! Checks the requests of users, and turns each into an [`Order`] for the node.
+//! Checks the requests of users, and turns each into an [`RequestAction`] for the node.
 //!
 //! Only the node that hosts a process can restart the process, or change its names and groups.
 //! Other nodes forward these operations to the hosting node.
@@ -20,11 +20,11 @@ use crate::spec::{ChildSpec, VoterChange};
 use crate::supervisor::Creation;
 use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX, SPEC_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Address, Blob, ChildKey, Map, MemberId, Name, NodeId, ProcessId, Scope};
-use crate::wire::entry::{Entry as _, EvictionEntry, Key, Presence, SharedKey};
+use crate::wire::entry::{Entry as _, EvictionEntry, Key, MemberPhase, SharedKey};
 use crate::wire::message::{ClaimKey, Operation, Refusal};
 
 /// What the node must do for a request.
-pub(super) enum Order {
+pub(super) enum RequestAction {
     Reply(Reply),
     Wait(Wait),
     Start(Scope, ChildSpec),
@@ -53,17 +53,17 @@ pub(super) enum Order {
     Leave,
 }
 
-type WriteOrder = Result<Order, WriteError>;
+type WriteOrder = Result<RequestAction, WriteError>;
 
 /// Returns `order`, or else the order to reply with its error. A node that is in no state for the
 /// request (`is_possible`) replies that it is not ready.
 fn admit<T, E: From<RequestError>>(
     is_possible: bool,
-    order: Result<Order, E>,
+    order: Result<RequestAction, E>,
     reply: fn(Result<T, E>) -> Reply,
-) -> Order {
+) -> RequestAction {
     let order = if is_possible { order } else { Err(RequestError::NotReady.into()) };
-    order.unwrap_or_else(|error| Order::Reply(reply(Err(error))))
+    order.unwrap_or_else(|error| RequestAction::Reply(reply(Err(error))))
 }
 
 /// Converts a refusal from the node that hosts `process` into an error for the user. `name` is the
@@ -77,15 +77,15 @@ pub(super) fn write_error(refusal: Refusal, name: Name, process: ProcessId) -> W
     }
 }
 
-pub(super) struct Admission<'a>(pub(super) &'a Cluster<'a>);
+pub(super) struct RequestValidator<'a>(pub(super) &'a Cluster<'a>);
 
-impl Admission<'_> {
-    pub(super) fn order(&self, command: Command) -> Order {
+impl RequestValidator<'_> {
+    pub(super) fn order(&self, command: Command) -> RequestAction {
         let ready = self.0.is_ready;
         // A leaving node accepts no writes, because it could exit before other members copy them.
-        let active = ready && self.0.presence == Presence::Active;
+        let active = ready && self.0.presence == MemberPhase::Active;
         // The processes of a leaving node can hold names and join groups until they stop.
-        let present = ready && self.0.presence != Presence::Left;
+        let present = ready && self.0.presence != MemberPhase::Left;
         let write = |is_possible, order| admit(is_possible, order, Reply::Write);
         match command {
             Command::Start { scope, spec } => admit(active, start(scope, spec), Reply::Start),
@@ -95,7 +95,9 @@ impl Admission<'_> {
             Command::ReplaceArgs { scope, child, kind, args } => {
                 write(active, self.replace_args((scope, child), &kind, args))
             }
-            Command::Replicate { replicas } => write(ready, Ok(Order::Write(None, replicas))),
+            Command::Replicate { replicas } => {
+                write(ready, Ok(RequestAction::Write(None, replicas)))
+            }
             Command::Release { scope, child } => {
                 admit(active, self.release((scope, child)), Reply::Release)
             }
@@ -109,11 +111,11 @@ impl Admission<'_> {
                 let key = SharedKey::MovesPaused(scope);
                 let is_new = self.0.shared_entries.has_value(&key) != is_paused;
                 let writes = Vec::from_iter(is_new.then(|| (key, is_paused.then(Blob::default))));
-                let order = Order::Decide(writes, |token| Reply::PauseMoves(Ok(token)));
+                let order = RequestAction::Decide(writes, |token| Reply::PauseMoves(Ok(token)));
                 admit(active, Ok(order), Reply::PauseMoves)
             }
             Command::Spawn { precedence } => {
-                admit(ready, Ok(Order::Spawn(precedence)), Reply::Spawn)
+                admit(ready, Ok(RequestAction::Spawn(precedence)), Reply::Spawn)
             }
             Command::Register { scope, name, process, value, replicas } => {
                 write(present, self.register((scope, name), process, value, replicas))
@@ -143,40 +145,40 @@ impl Admission<'_> {
             Command::SetCordon { node, cordon } => write(active, self.set_cordon(node, cordon)),
             Command::SetRollout { kind, percent } => write(active, self.set_rollout(kind, percent)),
             Command::Join { nodes } => admit(active, self.join(nodes), Reply::Join),
-            Command::Leave => Order::Leave,
-            Command::AwaitMajority => Order::Wait(Wait::Majority),
-            Command::Converged => admit(ready, Ok(Order::Converge), Reply::Converged),
+            Command::Leave => RequestAction::Leave,
+            Command::AwaitMajority => RequestAction::Wait(Wait::Majority),
+            Command::Converged => admit(ready, Ok(RequestAction::Converge), Reply::Converged),
         }
     }
 
-    fn catch_up(&self, token: CausalToken) -> Order {
+    fn catch_up(&self, token: CausalToken) -> RequestAction {
         match self.0.missing_version(&token) {
-            Some(behind) => Order::Wait(Wait::CatchUp { token, behind }),
-            None => Order::Reply(Reply::CatchUp(Ok(()))),
+            Some(behind) => RequestAction::Wait(Wait::CatchUp { token, behind }),
+            None => RequestAction::Reply(Reply::CatchUp(Ok(()))),
         }
     }
 
-    fn terminate(&self, key: ChildKey) -> Result<Order, ChildError> {
+    fn terminate(&self, key: ChildKey) -> Result<RequestAction, ChildError> {
         let child = self.0.children.child(&key).ok_or(ChildError::Unknown { child: key.1 })?;
         if child.settings().is_none() && !child.is_stopping() {
             return Err(ChildError::Unknown { child: key.1 });
         }
-        Ok(Order::Terminate(key))
+        Ok(RequestAction::Terminate(key))
     }
 
-    fn restart(&self, key: ChildKey) -> Result<Order, ChildError> {
+    fn restart(&self, key: ChildKey) -> Result<RequestAction, ChildError> {
         let child = key.1;
         let known = self.0.active_child(key).ok_or(ChildError::Unknown { child })?;
         let Some(member_id) = known.runner(&self.0.config.rule).cloned() else {
             if known.is_in_quarantine(child, self.0.candidates) {
                 return Err(ChildError::Quarantined { child });
             }
-            return Ok(Order::Wait(Wait::Restarted { key, at: None, after: None }));
+            return Ok(RequestAction::Wait(Wait::Restarted { key, at: None, after: None }));
         };
         if self.0.me != Some(&member_id) && !self.0.membership.is_open(member_id.node()) {
             return Err(ChildError::Unreachable { child });
         }
-        Ok(Order::Restart(key, member_id))
+        Ok(RequestAction::Restart(key, member_id))
     }
 
     fn replace_args(&self, key: ChildKey, kind: &str, args: Blob) -> WriteOrder {
@@ -185,21 +187,21 @@ impl Admission<'_> {
         let current = current.ok_or(WriteError::NotFound)?;
         if current.args() == args {
             // This may be the retry of a request that timed out before its write had spread.
-            return Ok(Order::Write(None, Replicas::Up));
+            return Ok(RequestAction::Write(None, Replicas::Up));
         }
         let spec = ChildSpec { args, ..current.spec() };
         RequestError::check_size("specification", codec::encode(&spec).len(), SPEC_BYTES_MAX)?;
-        self.0.check_own_room()?;
-        Ok(Order::ReplaceArgs(key, current.clone(), spec.args))
+        self.0.check_own_capacity()?;
+        Ok(RequestAction::ReplaceArgs(key, current.clone(), spec.args))
     }
 
-    fn release(&self, key: ChildKey) -> Result<Order, ChildError> {
+    fn release(&self, key: ChildKey) -> Result<RequestAction, ChildError> {
         self.0.active_child(key).ok_or(ChildError::Unknown { child: key.1 })?;
         let deletions = self.0.given_up_records(key).into_iter().map(|record| (record, None));
-        Ok(Order::Decide(deletions.collect(), |token| Reply::Release(Ok(token))))
+        Ok(RequestAction::Decide(deletions.collect(), |token| Reply::Release(Ok(token))))
     }
 
-    fn change_voters(&self, change: VoterChange) -> Result<Order, ChangeVotersError> {
+    fn change_voters(&self, change: VoterChange) -> Result<RequestAction, ChangeVotersError> {
         if self.0.config.voters.is_none() {
             return Err(ChangeVotersError::NoVoters);
         }
@@ -209,7 +211,7 @@ impl Admission<'_> {
         {
             return Err(ChangeVotersError::Unknown { node: node.clone() });
         }
-        Ok(Order::ChangeVoters(change))
+        Ok(RequestAction::ChangeVoters(change))
     }
 
     fn register(
@@ -220,7 +222,7 @@ impl Admission<'_> {
         replicas: Replicas,
     ) -> WriteOrder {
         RequestError::check_size("value", value.len(), VALUE_BYTES_MAX)?;
-        self.0.check_room(&process.member_id)?;
+        self.0.check_capacity(&process.member_id)?;
         let number = process.number;
         if !self.0.is_own(&process) {
             if let Some(holder) = self.0.view.claims().occupant(scope, &name) {
@@ -231,7 +233,7 @@ impl Admission<'_> {
             }
         }
         let operation = Operation::Register { scope, name: name.clone(), number, value };
-        Ok(Order::Operate { operation, name, process, replicas })
+        Ok(RequestAction::Operate { operation, name, process, replicas })
     }
 
     fn unregister(&self, (scope, name): (Scope, Name), process: ProcessId) -> WriteOrder {
@@ -240,7 +242,7 @@ impl Admission<'_> {
             return Err(WriteError::NotHolder { name, process });
         }
         let operation = Operation::Unregister { scope, name: name.clone(), number: process.number };
-        Ok(Order::Operate { operation, name, process, replicas: Replicas::One })
+        Ok(RequestAction::Operate { operation, name, process, replicas: Replicas::One })
     }
 
     /// Replaces the value that is stored with a registered name. `process` must hold the name, and
@@ -258,12 +260,12 @@ impl Admission<'_> {
             return Err(WriteError::NotHolder { name, process });
         }
         if expected.len() < value.len() {
-            self.0.check_room(&process.member_id)?;
+            self.0.check_capacity(&process.member_id)?;
         }
         let number = process.number;
         let of = name.clone();
         let operation = Operation::Update { scope, name: of, number, expected, value };
-        Ok(Order::Operate { operation, name, process, replicas: Replicas::One })
+        Ok(RequestAction::Operate { operation, name, process, replicas: Replicas::One })
     }
 
     fn join_group(
@@ -274,13 +276,13 @@ impl Admission<'_> {
         replicas: Replicas,
     ) -> WriteOrder {
         RequestError::check_size("metadata", metadata.len(), VALUE_BYTES_MAX)?;
-        self.0.check_room(&process.member_id)?;
+        self.0.check_capacity(&process.member_id)?;
         if !self.0.view.visible().contains(&process.member_id) {
             return Err(WriteError::NoProcess { process });
         }
         let number = process.number;
         let operation = Operation::JoinGroup { scope, group: name.clone(), number, metadata };
-        Ok(Order::Operate { operation, name, process, replicas })
+        Ok(RequestAction::Operate { operation, name, process, replicas })
     }
 
     fn leave_group(&self, (scope, name): (Scope, Name), process: ProcessId) -> WriteOrder {
@@ -290,7 +292,7 @@ impl Admission<'_> {
             return Err(WriteError::NotHolder { name, process });
         }
         let operation = Operation::LeaveGroup { scope, group: name.clone(), number };
-        Ok(Order::Operate { operation, name, process, replicas: Replicas::One })
+        Ok(RequestAction::Operate { operation, name, process, replicas: Replicas::One })
     }
 
     fn write_meta(
@@ -302,7 +304,7 @@ impl Admission<'_> {
         let bytes = value.as_ref().map_or(0, |value| value.len());
         RequestError::check_size("value", bytes, VALUE_BYTES_MAX)?;
         if value.is_some() {
-            self.0.check_own_room()?;
+            self.0.check_own_capacity()?;
         }
         let shared_key = SharedKey::Meta(scope, key);
         let is_known = self.0.shared_entries.is_known(&shared_key);
@@ -313,7 +315,7 @@ impl Admission<'_> {
         Ok(self.write(shared_key, value, replicas))
     }
 
-    fn join(&self, nodes: Vec<(NodeId, Address)>) -> Result<Order, JoinError> {
+    fn join(&self, nodes: Vec<(NodeId, Address)>) -> Result<RequestAction, JoinError> {
         let mut others = Map::new();
         for (node, address) in nodes {
             if others.insert(node.clone(), address.clone()).is_some_and(|other| other != address) {
@@ -326,7 +328,11 @@ impl Admission<'_> {
         if MEMBERS_MAX < count {
             return Err(JoinError::TooManyMembers { count, max: MEMBERS_MAX });
         }
-        Ok(if others.is_empty() { Order::Reply(Reply::Join(Ok(()))) } else { Order::Join(others) })
+        Ok(if others.is_empty() {
+            RequestAction::Reply(Reply::Join(Ok(())))
+        } else {
+            RequestAction::Join(others)
+        })
     }
 
     fn set_members(
@@ -358,7 +364,7 @@ impl Admission<'_> {
         live.filter(|node| !self.0.membership.is_excluded(node))
     }
 
-    fn evict(&self, node: NodeId, at_once: bool) -> Result<Order, EvictError> {
+    fn evict(&self, node: NodeId, at_once: bool) -> Result<RequestAction, EvictError> {
         let table = self.0.membership.table();
         let present = table.member(&node).and(table.current(&node));
         let Some(member_id) = present.cloned() else { return Err(EvictError::Unknown { node }) };
@@ -369,7 +375,7 @@ impl Admission<'_> {
         // otherwise stop before any peer has received the eviction.
         let at_once = at_once && self.0.me != Some(&member_id);
         let entry = EvictionEntry { incarnation: member_id.incarnation(), at_once };
-        Ok(Order::Evict(member_id, entry))
+        Ok(RequestAction::Evict(member_id, entry))
     }
 
     fn set_cordon(&self, node: NodeId, cordon: Option<Cordon>) -> WriteOrder {
@@ -396,14 +402,14 @@ impl Admission<'_> {
         }
     }
 
-    fn write(&self, key: SharedKey, value: Option<Blob>, replicas: Replicas) -> Order {
+    fn write(&self, key: SharedKey, value: Option<Blob>, replicas: Replicas) -> RequestAction {
         // A delete has no effect on a key that was never written.
         let is_needed = value.is_some() || self.0.shared_entries.is_known(&key);
-        Order::Write(is_needed.then_some((key, value)), replicas)
+        RequestAction::Write(is_needed.then_some((key, value)), replicas)
     }
 }
 
-fn start(scope: Scope, spec: ChildSpec) -> Result<Order, StartChildError> {
+fn start(scope: Scope, spec: ChildSpec) -> Result<RequestAction, StartChildError> {
     RequestError::check_size("specification", codec::encode(&spec).len(), SPEC_BYTES_MAX)?;
-    Ok(Order::Start(scope, spec))
+    Ok(RequestAction::Start(scope, spec))
 }

@@ -144,7 +144,7 @@ impl Adoption {
             writer.orphans.retain(|key| !is_held(cluster, member_id, key, &mut orphaned));
             let reason = self.abandon_unknown(cluster, member_id, writer);
             refusals.extend(reason.map(|reason| (member_id.clone(), reason)));
-            let mut lacks_room = false;
+            let mut lacks_capacity = false;
             writer.add_due_stand_in(cluster);
             for key in &writer.orphans {
                 let is_ours = writer.may_adopt(&cluster.candidates.ring, me.node(), key);
@@ -153,14 +153,14 @@ impl Adoption {
                     // journal of `member_id`.
                     let bytes = entry_bytes(key, value);
                     if room < bytes {
-                        lacks_room = true;
+                        lacks_capacity = true;
                         continue;
                     }
                     room -= bytes;
                     self.copy(key, value, effects);
                 }
             }
-            if lacks_room && !mem::replace(&mut writer.is_reported, true) {
+            if lacks_capacity && !mem::replace(&mut writer.is_reported, true) {
                 let reason = "this node has no room to adopt its entries; raise max_journal_bytes";
                 refusals.push((member_id.clone(), reason.into()));
             }
@@ -321,14 +321,14 @@ mod tests {
     use crate::node::NodeInternals;
     use crate::node::cluster::cluster;
     use crate::node::tests::peers::{self, Entry, child_entries, value_and_deletion};
-    use crate::node::tests::{founder, member, outputs};
+    use crate::node::tests::{bootstrap_node, member, outputs};
     use crate::node::{Node, STEPS_MAX};
     use crate::wire::message::{Ack, Heartbeat, Message, Need};
 
     /// Returns a node with the peers 1 and 2. The first incarnation of peer 1 has stopped, and has
     /// left `entries` behind.
     fn after_restart(entries: &[Entry]) -> Node {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         peers::join(&mut node, &member(1, 1));
         entries.iter().for_each(|entry| peers::put(&mut node, &member(1, 1), entry));
         peers::join(&mut node, &member(1, 2));
@@ -453,7 +453,7 @@ mod tests {
 
     #[test]
     fn last_journal_of_a_node_stays_until_all_members_know_that_it_has_stopped() {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         peers::join(&mut node, &member(1, 1));
         peers::join(&mut node, &member(2, 1));
         node.retire(&member(1, 1));
@@ -467,14 +467,14 @@ mod tests {
 
     #[test]
     fn journal_of_a_member_that_is_only_silent_stays() {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         node.adoption.handle_inactive(node.now, &member(1, 1), Vec::new());
         assert!(!deletes_journal(&mut node));
     }
 
     #[test]
     fn journal_of_a_stopped_member_stays_while_the_view_or_a_join_needs_it() {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         let mut adoption = Adoption::default();
         let writer = member(1, 1);
         let mut effects = VecDeque::new();

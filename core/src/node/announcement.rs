@@ -5,13 +5,13 @@ use alloc::vec::Vec;
 
 use crate::api::Config;
 use crate::spec::Fitness;
-use crate::wire::entry::{MemberEntry, Presence};
+use crate::wire::entry::{MemberEntry, MemberPhase};
 
 /// The fields of this node's [`MemberEntry`] that can change, as last written.
 #[derive(Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Announcement {
-    presence: Presence,
+    presence: MemberPhase,
     /// Whether the node has reached its maximum number of children.
     is_full: bool,
     can_lease: bool,
@@ -19,15 +19,15 @@ pub(super) struct Announcement {
 }
 
 impl Announcement {
-    pub(super) fn presence(&self) -> Presence {
+    pub(super) fn presence(&self) -> MemberPhase {
         self.presence
     }
 
     pub(super) fn is_leaving(&self) -> bool {
-        matches!(self.presence, Presence::Leaving | Presence::Left)
+        matches!(self.presence, MemberPhase::Leaving | MemberPhase::Left)
     }
 
-    pub(super) fn set_presence(&mut self, presence: Presence) {
+    pub(super) fn set_presence(&mut self, presence: MemberPhase) {
         self.presence = presence;
     }
 
@@ -48,7 +48,7 @@ impl Announcement {
     /// acknowledge its latest member entry. Each update would restart this wait.
     pub(super) fn update(&mut self, is_full: bool, can_lease: bool) -> bool {
         let is_new = (is_full, can_lease) != (self.is_full, self.can_lease);
-        let is_due = self.presence == Presence::Active && is_new;
+        let is_due = self.presence == MemberPhase::Active && is_new;
         if is_due {
             self.is_full = is_full;
             self.can_lease = can_lease;
@@ -60,9 +60,9 @@ impl Announcement {
     /// `MemberEntry` does not say so yet. The next heartbeat updates the entry, and children may
     /// then move here.
     pub(super) fn is_due(&self, is_full: bool, reaches_majority: bool) -> bool {
-        let has_new_room = self.is_full && !is_full;
+        let has_new_capacity = self.is_full && !is_full;
         let has_new_majority = !self.can_lease && reaches_majority;
-        self.presence == Presence::Active && (has_new_room || has_new_majority)
+        self.presence == MemberPhase::Active && (has_new_capacity || has_new_majority)
     }
 
     pub(super) fn entry(&self, config: &Config) -> MemberEntry {

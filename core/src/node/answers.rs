@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::api::{ChildError, EvictError, Replicas, Reply, StartChildError, StartedChild};
 use crate::crdt::{CausalToken, Version};
 use crate::node::cluster::Cluster;
-use crate::spec::{ChildSpec, Outcome};
+use crate::spec::{ChildOutcome, ChildSpec};
 use crate::supervisor::{Child, Creation};
 use crate::types::{ChildKey, Generation, MemberId, ProcessId};
 use crate::wire::entry::{EndedEntry, Key};
@@ -69,9 +69,9 @@ impl Answers<'_> {
             };
             return reply.filter(Result::is_ok).or(Some(Ok(started)));
         }
-        let error = if let Outcome::StartFailed { reason } = outcome {
+        let error = if let ChildOutcome::StartFailed { reason } = outcome {
             StartChildError::Failed { reason }
-        } else if outcome == Outcome::Ignored {
+        } else if outcome == ChildOutcome::Ignored {
             StartChildError::Ignored
         } else {
             StartChildError::Ended { outcome }
@@ -205,7 +205,8 @@ impl Answers<'_> {
     fn final_process(&self, key: ChildKey) -> Option<ProcessId> {
         let ends = self.0.children.child(&key)?.generations.ends();
         let last = ends.iter().map(|end| end.entry()).max_by_key(|entry| entry.stamp)?;
-        let has_exited = matches!(last.outcome, Outcome::Finished | Outcome::Failed { .. });
+        let has_exited =
+            matches!(last.outcome, ChildOutcome::Finished | ChildOutcome::Failed { .. });
         last.process.clone().filter(|_| has_exited)
     }
 

@@ -176,7 +176,7 @@ impl Audit<'_> {
 mod tests {
     use super::*;
     use crate::api::{Command, Input, Replicas};
-    use crate::node::tests::{ask, founder, scope};
+    use crate::node::tests::{ask, bootstrap_node, scope};
     use crate::node::{Node, STEPS_MAX, TimerKind};
     use crate::resolution::Precedence;
     use crate::spec::ChildSpec;
@@ -185,7 +185,7 @@ mod tests {
 
     /// Returns a consistent node, on which the process 1 holds a name.
     fn node() -> (Node, MemberId) {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         let me = node.me.clone().unwrap();
         ask(&mut node, 1, 1_000, Command::Spawn { precedence: Precedence::default() });
         let scope = scope();

@@ -58,7 +58,7 @@ use crate::replication::retention::RetentionMark;
 use crate::supervisor::{Child, Creation, End};
 use crate::types::limits::ENDED_CHILDREN_MAX;
 use crate::types::{Backoff, Blob, ChildKey, Map, MemberId, MemberKey, NodeId, Random, Set, Time};
-use crate::wire::entry::{Entry as _, EvictionEntry, GivenUpEntry, Key, Presence, SharedKey};
+use crate::wire::entry::{Entry as _, EvictionEntry, GivenUpEntry, Key, MemberPhase, SharedKey};
 use crate::wire::message::{Digest, DigestRow, Survey};
 
 /// The pause before members are asked again. It keeps a blocked cleanup from causing much traffic.
@@ -176,7 +176,7 @@ impl Cleanup {
         let asked = self.unasked.split_off(self.unasked.len().saturating_sub(batch));
         if self.unasked.is_empty() {
             self.attempts = self.attempts.saturating_add(1);
-            self.retry_at = cluster.now + RETRY.pause(self.attempts, random);
+            self.retry_at = cluster.now + RETRY.delay(self.attempts, random);
         }
         asked.into_iter().map(|node| (node, self.survey_id)).collect()
     }
@@ -358,7 +358,7 @@ pub(super) fn obsolete_decisions(cluster: &Cluster<'_>, me: &MemberId) -> Vec<Sh
     let is_obsolete = |(key, value): &(&SharedKey, &Blob)| match key {
         SharedKey::Evicted(node) => {
             let entry = EvictionEntry::decode(value);
-            cluster.presence == Presence::Active
+            cluster.presence == MemberPhase::Active
                 && entry.is_some_and(|entry| !cluster.membership.remembers(node, entry.incarnation))
         }
         SharedKey::GivenUp(scope, child, _) => {

@@ -15,7 +15,7 @@ use crate::replication::shared_entries::SharedEntries;
 use crate::supervisor::{Child, Children, Reports, Supervisor};
 use crate::types::limits::ENTRY_OVERHEAD_BYTES;
 use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, NodeId, ProcessId, Time};
-use crate::wire::entry::{Key, Presence, SharedKey};
+use crate::wire::entry::{Key, MemberPhase, SharedKey};
 
 /// A read-only view of a node. Each part gets one with an input, and returns what must happen.
 #[derive(Clone, Copy)]
@@ -23,7 +23,7 @@ pub(super) struct Cluster<'a> {
     pub(super) now: Time,
     /// The current incarnation of this node; `None` until the node has joined.
     pub(super) me: Option<&'a MemberId>,
-    pub(super) presence: Presence,
+    pub(super) presence: MemberPhase,
     pub(super) is_ready: bool,
     pub(super) config: &'a Config,
     pub(super) membership: &'a Membership,
@@ -128,7 +128,7 @@ impl<'a> Cluster<'a> {
     /// Returns whether this node is drained, or leaves.
     pub(super) fn is_emptying(self) -> bool {
         self.candidates.restrictions.cordons.get(&self.config.id) == Some(&Cordon::Drained)
-            || matches!(self.presence, Presence::Leaving | Presence::Left)
+            || matches!(self.presence, MemberPhase::Leaving | MemberPhase::Left)
     }
 
     /// Returns how many states `member_id` has lost in its drain or leave.
@@ -283,7 +283,7 @@ impl<'a> Cluster<'a> {
 /// However large the journal is, the node still deletes entries and records the status changes of
 /// its children.
 impl Cluster<'_> {
-    pub(super) fn check_room(self, writer: &MemberId) -> Result<(), RequestError> {
+    pub(super) fn check_capacity(self, writer: &MemberId) -> Result<(), RequestError> {
         let max = self.config.journal_limit();
         if self.replication.journal(writer).is_some_and(|journal| max <= journal.size()) {
             return Err(RequestError::JournalFull { node: writer.node().clone(), max });
@@ -291,14 +291,14 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    pub(super) fn check_own_room(self) -> Result<(), RequestError> {
-        self.me.map_or(Ok(()), |me| self.check_room(me))
+    pub(super) fn check_own_capacity(self) -> Result<(), RequestError> {
+        self.me.map_or(Ok(()), |me| self.check_capacity(me))
     }
 
     /// Returns whether this node's journal is full and the entries of ended children use at least
     /// an eighth of its size limit. Takes O(n) time for a full journal of n entries.
     pub(super) fn is_full_of_ends(self) -> bool {
-        let Some(me) = self.me.filter(|me| self.check_room(me).is_err()) else { return false };
+        let Some(me) = self.me.filter(|me| self.check_capacity(me).is_err()) else { return false };
         let ends = self.replication.entries(me).filter(|(key, ..)| Key::is_end_key(key));
         let bytes: usize = ends.map(|(key, _, value)| entry_bytes(key, value)).sum();
         self.config.journal_limit() / 8 <= bytes

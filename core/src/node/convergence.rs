@@ -200,7 +200,7 @@ mod tests {
 
     use super::*;
     use crate::api::{Command, Input, Output};
-    use crate::node::tests::{ask, founder, member, outputs, start_cart};
+    use crate::node::tests::{ask, bootstrap_node, member, outputs, start_cart};
 
     #[test]
     fn request_needs_two_equal_idle_rounds_in_a_row() {
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn backlog_is_pending() {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         for pending in [0, 1] {
             assert_eq!(node.pending_work(), pending);
             node.view.set_visible(&member(1, 1), true);
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn check_ends_with_the_last_request() {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         // The new process never reports its start.
         ask(&mut node, 3, 9_000, start_cart());
         (1..=2).for_each(|request_id| ask(&mut node, request_id, 10, Command::Converged));

@@ -42,7 +42,7 @@ impl Creator {
         if let Some((up, of)) = cluster.quorums.missing(scope) {
             return Err(StartChildError::NoQuorum { up, of, child: None });
         }
-        cluster.check_own_room()?;
+        cluster.check_own_capacity()?;
         let candidates = cluster.candidates;
         if candidates.cluster_health().is_informed && !candidates.has_code_for(&spec.kind) {
             return Err(StartChildError::UnknownKind { kind: spec.kind });
@@ -92,14 +92,14 @@ mod tests {
     use super::*;
     use crate::api::{Command, Input, Output, ProcessEvent};
     use crate::node::Node;
-    use crate::node::tests::{ask, founder, member, outputs, scope};
+    use crate::node::tests::{ask, bootstrap_node, member, outputs, scope};
     use crate::resolution::Precedence;
     use crate::types::{Name, Stamp, Time};
     use crate::wire::entry::{ClaimEntry, DeletionReason, RankInputs};
 
     #[test]
     fn each_generation_is_new_and_only_a_name_repeats_the_id() {
-        let node = founder();
+        let node = bootstrap_node();
         let mut creator = Creator::default();
         let mut clock = HybridClock::default();
         let mut create = |spec| creator.create(&node.cluster(), &mut clock, scope(), spec);
@@ -118,7 +118,7 @@ mod tests {
     /// A peer that is down has claimed the child, with the highest possible epoch.
     #[test]
     fn child_restarts_after_peer_claims_maximum_epoch() {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         let peer = member(1, 1);
         let name = Name::new("boom").unwrap();
         let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());

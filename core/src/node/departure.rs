@@ -9,7 +9,7 @@ use crate::node::leasing::Leasing;
 use crate::node::requests::Requests;
 use crate::node::waits::Wait;
 use crate::types::{ChildKey, MemberId, NodeId, Time};
-use crate::wire::entry::{Key, Presence};
+use crate::wire::entry::{Key, MemberPhase};
 
 #[derive(Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
@@ -51,7 +51,7 @@ impl Departure {
         let is_acknowledged =
             || self.unaware(cluster).is_empty() && self.unshared(cluster, adoption).is_empty();
         let may_exit =
-            cluster.presence == Presence::Left && (cluster.me.is_none() || is_acknowledged());
+            cluster.presence == MemberPhase::Left && (cluster.me.is_none() || is_acknowledged());
         may_exit.then(|| self.reason.clone().unwrap_or(ExitReason::Left))
     }
 
@@ -74,7 +74,7 @@ impl Departure {
         let timer = cluster.supervisor.runs().leave_timer();
         // The others of one or two voters are never a majority.
         let may_be_relieved = || 2 < leasing.voters_up(cluster).1 && !timer.is_overdue(cluster.now);
-        cluster.presence == Presence::Leaving
+        cluster.presence == MemberPhase::Leaving
             && self.remaining_children(cluster) == 0
             && (awaited_names(cluster).next().is_none() || timer.is_overdue(cluster.now))
             && !(may_be_relieved() && leasing.is_needed_as_voter(cluster, &self.unaware(cluster)))
@@ -143,7 +143,7 @@ impl Departure {
         let remaining = self.remaining_children(cluster);
         let unaware = self.unaware(cluster);
         let unshared = self.unshared(cluster, adoption);
-        let has_left = cluster.presence == Presence::Left;
+        let has_left = cluster.presence == MemberPhase::Left;
         let is_complete = has_left && remaining == 0 && unaware.is_empty() && unshared.is_empty();
         let error = LeaveError::TimedOut { remaining, unaware, unshared };
         Reply::Leave(if is_complete { self.loss(cluster).map_or(Ok(()), Err) } else { Err(error) })
@@ -167,18 +167,18 @@ mod tests {
 
     use super::*;
     use crate::api::{Command, Input, Output};
-    use crate::node::tests::{ask, founder, member, outputs, start_cart};
+    use crate::node::tests::{ask, bootstrap_node, member, outputs, start_cart};
 
     #[test]
     fn handover_ends_without_children_and_without_a_hold() {
         for (has_child, is_held) in [(false, false), (false, true), (true, false)] {
-            let mut node = founder();
+            let mut node = bootstrap_node();
             let mut departure = Departure::default();
             if has_child {
                 ask(&mut node, 1, 1_000, start_cart());
             }
             departure.hold(is_held);
-            let cluster = Cluster { presence: Presence::Leaving, ..node.cluster() };
+            let cluster = Cluster { presence: MemberPhase::Leaving, ..node.cluster() };
             assert_eq!(departure.finish_handover(&cluster, &node.leasing), !has_child && !is_held);
             let held_until = departure.held_until(&cluster, &node.leasing, &node.requests);
             assert_eq!(held_until.is_some(), is_held);
@@ -189,7 +189,7 @@ mod tests {
     /// incarnation of the node, so the node starts a new incarnation.
     #[test]
     fn node_still_leaves_after_new_incarnation() {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         ask(&mut node, 1, 600_000, start_cart());
         ask(&mut node, 2, 600_000, Command::Leave);
         let me = node.me.clone().unwrap();

@@ -55,7 +55,7 @@ use crate::types::{
 };
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry as _, GivenUpEntry, HandoverEntry,
-    KeptNameEntry, Key, MemberEntry, Presence, SharedKey,
+    KeptNameEntry, Key, MemberEntry, MemberPhase, SharedKey,
 };
 use crate::wire::message::{ClaimKey, Envelope, Message};
 
@@ -76,7 +76,7 @@ const FOLLOW_UPS: [FollowUp; 4] = [
     (|node| node.readiness.is_copying(), Node::check_bootstrap),
     (Node::is_placement_view_outdated, Node::handle_members),
     (
-        |node| node.announcement.presence() != Presence::Active && !node.has_stopped,
+        |node| node.announcement.presence() != MemberPhase::Active && !node.has_stopped,
         Node::check_leave,
     ),
 ];
@@ -580,7 +580,7 @@ impl Node {
         self.shared_entries.write(me, self.clock.stamp(), key, value, &mut self.effects);
     }
 
-    fn write_member(&mut self, presence: Presence) {
+    fn write_member(&mut self, presence: MemberPhase) {
         self.announcement.set_presence(presence);
         self.replication.put(Key::Member.encode(), self.announcement.entry(&self.config).encode());
     }
@@ -588,7 +588,8 @@ impl Node {
     /// A leaving node stays silent, because it waits for the acknowledgement of its last entry.
     pub(super) fn announce_change(&mut self) {
         let presence = self.announcement.presence();
-        if self.me.is_some() && matches!(presence, Presence::Bootstrapping | Presence::Active) {
+        if self.me.is_some() && matches!(presence, MemberPhase::Bootstrapping | MemberPhase::Active)
+        {
             self.write_member(presence);
         }
     }
@@ -1015,7 +1016,7 @@ impl Node {
         if self.view.has_stopped(member_id) {
             return;
         }
-        let is_kept = !self.replication.has_no_room_for(member_id);
+        let is_kept = !self.replication.has_no_capacity_for(member_id);
         if !is_kept {
             // This node already stores the maximum number of journals, and the journal of
             // `member_id` is not among them. Keep no record of `member_id`, so that a faulty member
@@ -1116,7 +1117,7 @@ impl Node {
         self.cleanup = Cleanup::new(self.now, &member_id);
         self.readiness.begin(&cluster!(self));
         let is_active = self.readiness.is_bootstrapped(&cluster!(self));
-        self.write_member(if is_active { Presence::Active } else { Presence::Bootstrapping });
+        self.write_member(if is_active { MemberPhase::Active } else { MemberPhase::Bootstrapping });
         if is_leaving {
             self.begin_leave();
         }
@@ -1159,17 +1160,17 @@ impl Node {
         if self.cluster().is_delisted() {
             return self.leave_with_reason(ExitReason::NotListed);
         }
-        if self.announcement.presence() == Presence::Bootstrapping
+        if self.announcement.presence() == MemberPhase::Bootstrapping
             && let Some(reason) = disagreement(&self.cluster())
         {
             return self.leave_with_reason(ExitReason::Refused { reason });
         }
         let Some(nodes) = self.readiness.finish(&cluster!(self)) else { return };
         let member_id = self.me.clone().expect("only a node that has joined bootstraps");
-        if self.announcement.presence() == Presence::Bootstrapping {
+        if self.announcement.presence() == MemberPhase::Bootstrapping {
             self.recall_lost_children();
             self.readiness.copy_again(self.now);
-            self.write_member(Presence::Active);
+            self.write_member(MemberPhase::Active);
         }
         if !nodes.is_empty() {
             self.outputs.push_back(Output::Event(Event::StateMissing { nodes }));
@@ -1237,17 +1238,17 @@ impl Node {
     pub(super) fn begin_leave(&mut self) {
         if self.me.is_none() {
             // This node has not joined, so it exits as soon as it has handled the current `Input`.
-            self.announcement.set_presence(Presence::Left);
+            self.announcement.set_presence(MemberPhase::Left);
         } else if !self.announcement.is_leaving() {
             self.readiness.cancel();
-            self.write_member(Presence::Leaving);
+            self.write_member(MemberPhase::Leaving);
             self.with_supervisor(Supervisor::handle_leave);
         }
     }
 
     fn check_leave(&mut self) {
         if self.departure.finish_handover(&cluster!(self), &self.leasing) {
-            self.write_member(Presence::Left);
+            self.write_member(MemberPhase::Left);
         }
         if let Some(reason) = self.departure.exit_reason(&cluster!(self), &self.adoption) {
             self.exit(reason);

@@ -14,7 +14,7 @@ use crate::crdt::{CausalToken, Delta, Version};
 use crate::effect::Effect;
 use crate::membership::SenderStatus;
 use crate::node::Node;
-use crate::node::admission::{Admission, Order, write_error};
+use crate::node::admission::{RequestAction, RequestValidator, write_error};
 use crate::node::answers::Answers;
 use crate::node::cleanup::{is_merge_needed, obsolete_decisions};
 use crate::node::cluster::cluster;
@@ -22,19 +22,19 @@ use crate::node::convergence::answer;
 use crate::node::creator::NewGeneration;
 use crate::node::waits::Wait;
 use crate::replication::shared_entries::JournalView;
-use crate::spec::{ChildSpec, Outcome, VoterChange};
+use crate::spec::{ChildOutcome, ChildSpec, VoterChange};
 use crate::supervisor::{Creation, Supervisor};
 use crate::types::{
     Address, Blob, ChildId, ChildKey, Map, MemberId, NodeId, PeerTimeout, ProcessId, Scope,
 };
-use crate::wire::entry::{DeletionReason, Entry as _, Key, Presence, RankInputs, SharedKey};
+use crate::wire::entry::{DeletionReason, Entry as _, Key, MemberPhase, RankInputs, SharedKey};
 use crate::wire::message::{
     Ack, ChunkId, Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, Hello,
     Message, Operation, Refusal, StateChunk, StateId,
 };
 
 /// The chores repeat requests, so they pause while the answers can still be queued.
-const CHORES_PAUSE: PeerTimeout = PeerTimeout::Answer(Duration::ZERO);
+const MAINTENANCE_INTERVAL: PeerTimeout = PeerTimeout::Answer(Duration::ZERO);
 
 /// Inputs and timers.
 impl Node {
@@ -130,9 +130,13 @@ impl Node {
             self.placement_view.mark_changed();
         }
         self.check_joins();
-        if self.membership.peer_clock().has_expired(self.now, self.last_chores, CHORES_PAUSE) {
-            self.last_chores = self.now;
-            self.run_chores();
+        if self.membership.peer_clock().has_expired(
+            self.now,
+            self.last_maintenance,
+            MAINTENANCE_INTERVAL,
+        ) {
+            self.last_maintenance = self.now;
+            self.run_maintenance();
         }
         self.leasing.handle_heartbeat(&cluster!(self));
         let can_lease = self.leasing.can_lease(&cluster!(self), self.announcement.can_lease());
@@ -147,7 +151,7 @@ impl Node {
     ///
     /// A node with a lag does this less often. If the scans took a whole heartbeat interval, they
     /// would otherwise run again with each input.
-    fn run_chores(&mut self) {
+    fn run_maintenance(&mut self) {
         for peer in self.readiness.missing_digests(&cluster!(self)) {
             self.replication.send_digest(&peer, true);
         }
@@ -533,7 +537,7 @@ impl Node {
         if self.requests.wait(request_id).is_some() {
             return self.requests.refuse(request_id, RequestError::DuplicateId);
         }
-        let order = Admission(&self.cluster()).order(command);
+        let order = RequestValidator(&self.cluster()).order(command);
         match self.begin_request(request_id, timeout, order) {
             Ok(reply) => drop(self.requests.reply(request_id, reply)),
             Err(wait) => {
@@ -549,24 +553,26 @@ impl Node {
         &mut self,
         request_id: u64,
         timeout: Duration,
-        order: Order,
+        order: RequestAction,
     ) -> Result<Reply, Wait> {
         match order {
-            Order::Reply(reply) => Ok(reply),
-            Order::Wait(wait) => Err(wait),
-            Order::Start(scope, spec) => {
+            RequestAction::Reply(reply) => Ok(reply),
+            RequestAction::Wait(wait) => Err(wait),
+            RequestAction::Start(scope, spec) => {
                 self.start(scope, spec).map_or_else(|error| Ok(Reply::Start(Err(error))), Err)
             }
-            Order::Terminate(key) => {
-                self.with_supervisor(|_, context| context.end(key, &Outcome::Terminated));
+            RequestAction::Terminate(key) => {
+                self.with_supervisor(|_, context| context.end(key, &ChildOutcome::Terminated));
                 let (journal, _) = self.last_write();
                 let cluster = self.cluster();
                 let ends = cluster.end_keys(key);
                 let version = ends.filter_map(|end| cluster.version_of(&journal, &end)).max();
                 Err(Wait::Terminate { key, entry: version.map(|version| (journal, version)) })
             }
-            Order::ReplaceArgs(key, current, args) => self.replace_args(key, &current, args),
-            Order::Restart(key, at) => {
+            RequestAction::ReplaceArgs(key, current, args) => {
+                self.replace_args(key, &current, args)
+            }
+            RequestAction::Restart(key, at) => {
                 let operation = Operation::RestartChild { scope: key.0, child: key.1 };
                 let mut after = None;
                 if self.me.as_ref() == Some(&at) {
@@ -576,7 +582,7 @@ impl Node {
                 }
                 Err(Wait::Restarted { key, at: Some(at), after })
             }
-            Order::Spawn(precedence) => {
+            RequestAction::Spawn(precedence) => {
                 self.last_process = self.last_process.wrapping_add(1);
                 let number = self.last_process;
                 let stamp = self.clock.stamp();
@@ -584,7 +590,7 @@ impl Node {
                 let member_id = self.me.clone().expect("only a node that has joined is ready");
                 Ok(Reply::Spawn(Ok(ProcessId { member_id, number })))
             }
-            Order::Operate { operation, name, process, replicas } => {
+            RequestAction::Operate { operation, name, process, replicas } => {
                 if !self.cluster().is_own(&process) {
                     self.forward(request_id, &process.member_id, operation);
                     return Err(Wait::Forwarded { name, process, replicas });
@@ -594,24 +600,26 @@ impl Node {
                     Err(refusal) => Ok(Reply::Write(Err(write_error(refusal, name, process)))),
                 }
             }
-            Order::Write(write, replicas) => {
+            RequestAction::Write(write, replicas) => {
                 write.into_iter().for_each(|(key, value)| self.write_shared_entry(&key, value));
                 self.written(replicas)
             }
-            Order::Decide(writes, reply) => {
+            RequestAction::Decide(writes, reply) => {
                 writes.into_iter().for_each(|(key, value)| self.write_shared_entry(&key, value));
                 let (journal, version) = self.last_write();
                 Ok(reply(CausalToken::of(journal, version)))
             }
-            Order::Evict(member_id, entry) => {
+            RequestAction::Evict(member_id, entry) => {
                 let key = SharedKey::Evicted(member_id.node().clone());
                 self.write_shared_entry(&key, Some(entry.encode()));
                 Err(Wait::Evict { member_id })
             }
-            Order::ChangeVoters(change) => self.change_voters(request_id, change),
-            Order::Join(nodes) => Err(self.begin_join(request_id, nodes)),
-            Order::Converge => Err(self.convergence.handle_request(self.now, &self.requests)),
-            Order::Leave => {
+            RequestAction::ChangeVoters(change) => self.change_voters(request_id, change),
+            RequestAction::Join(nodes) => Err(self.begin_join(request_id, nodes)),
+            RequestAction::Converge => {
+                Err(self.convergence.handle_request(self.now, &self.requests))
+            }
+            RequestAction::Leave => {
                 self.supervisor.runs_mut().leave_timer_mut().limit(self.now, timeout);
                 self.begin_leave();
                 Err(Wait::Leave)
@@ -703,7 +711,7 @@ impl Node {
         }
         for request_id in self.requests.of_child(key) {
             let Some(Wait::Found { spec, .. }) = self.requests.wait(request_id) else { continue };
-            let wait = if self.announcement.presence() == Presence::Active {
+            let wait = if self.announcement.presence() == MemberPhase::Active {
                 self.create(key.0, spec.as_ref().clone())
             } else {
                 Err(RequestError::Interrupted.into())
@@ -749,7 +757,7 @@ impl Node {
             if let Some((key, generation, reason)) =
                 self.requests.failed_start(&cluster!(self), request_id)
             {
-                let outcome = Outcome::StartFailed { reason };
+                let outcome = ChildOutcome::StartFailed { reason };
                 self.effects.push_back(Effect::end(key, generation, self.clock.stamp(), outcome));
             }
             self.requests.check(&cluster!(self), request_id);

@@ -81,8 +81,8 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{
-    BootstrapProgress, ChildError, ChildView, Config, Delay, ExitReason, Explanation, Failing,
-    Holder, Input, LeaveError, LinkView, MemberView, Output, Quarantined, RequestError, Target,
+    BootstrapProgress, ChildError, ChildView, Config, ExitReason, Explanation, Failing, Holder,
+    Input, LeaveError, LinkView, MemberView, Output, Quarantined, RequestError, StartDelay, Target,
 };
 use crate::conflicts::{Conflicts, LocalState};
 use crate::crdt::{Journal, Version};
@@ -116,7 +116,7 @@ use crate::types::{
     Blob, ChildId, ChildKey, Generation, HybridClock, Map, MemberId, Name, NodeId, ProcessId,
     Random, Scope, Stamp, TableSecret, Time,
 };
-use crate::wire::entry::{Entry as _, Key, Presence, SharedKey};
+use crate::wire::entry::{Entry as _, Key, MemberPhase, SharedKey};
 use crate::wire::message::{ClaimKey, Lane};
 
 /// The maximum number of times that the node fires all expired timers while it handles one input.
@@ -241,8 +241,8 @@ pub struct Node {
     /// How many steps the node has made in the last input that allowed any, at most `STEPS_MAX`.
     steps: usize,
     next_upkeep: Time,
-    /// The time of the last [`Self::run_chores`].
-    last_chores: Time,
+    /// The time of the last [`Self::run_maintenance`].
+    last_maintenance: Time,
     /// The last process number that this node has assigned.
     last_process: u64,
     /// The random numbers of the supervisor.
@@ -333,7 +333,7 @@ impl Node {
             has_stopped: false,
             steps: 0,
             next_upkeep: now + config.heartbeat_interval,
-            last_chores: now,
+            last_maintenance: now,
             last_process: 0,
             membership,
             replication: Replication::new(settings, fork(), secret),
@@ -466,7 +466,7 @@ impl Node {
         // A joining or leaving node always requests a flush, because any input can advance the join
         // or leave.
         let is_member =
-            self.announcement.presence() == Presence::Active && !self.readiness.is_copying();
+            self.announcement.presence() == MemberPhase::Active && !self.readiness.is_copying();
         !is_member
             || self.placement_view.has_changed()
             || self.replication.wants_flush()
@@ -759,7 +759,7 @@ impl Node {
 
     /// Iterates over the children of the supervisor `scope` that a member could run, but may not
     /// start, each with the reason. Takes O(n) time for n children without a claim.
-    pub fn delayed(&self, scope: Scope) -> impl Iterator<Item = (ChildId, Delay)> {
+    pub fn delayed(&self, scope: Scope) -> impl Iterator<Item = (ChildId, StartDelay)> {
         self.cluster().reports().delayed(scope)
     }
 
@@ -862,8 +862,8 @@ impl Node {
     /// # Errors
     ///
     /// Fails with [`RequestError::JournalFull`] otherwise.
-    pub fn check_own_room(&self) -> Result<(), RequestError> {
-        self.cluster().check_own_room()
+    pub fn check_own_capacity(&self) -> Result<(), RequestError> {
+        self.cluster().check_own_capacity()
     }
 }
 

@@ -159,7 +159,7 @@ impl Readiness {
         let mut others = cluster.view.visible().iter().filter(|&member| cluster.me != Some(member));
         others.all(|member| bootstrap.has_all_from(member))
             && cluster.membership.is_informed(cluster.now)
-            && !cluster.membership.awaits_founder()
+            && !cluster.membership.awaits_bootstrap_node()
     }
 
     /// Drops each digest that a member may have sent before it was ready, because such a digest
@@ -230,11 +230,11 @@ fn awaited_holders<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::tests::founder;
+    use crate::node::tests::bootstrap_node;
 
     #[test]
     fn only_the_first_copying_of_an_incarnation_makes_it_ready() {
-        let node = founder();
+        let node = bootstrap_node();
         let mut readiness = Readiness::default();
         for _incarnation in 0..2 {
             readiness.begin(&node.cluster());

@@ -48,7 +48,7 @@ const PROBES_MAX: usize = 3;
 const SEARCHES_MAX: usize = 4;
 
 /// When a frame tries a full session again.
-const FULL_PAUSE: Duration = Duration::from_millis(1);
+const FULL_BACKOFF: Duration = Duration::from_millis(1);
 
 /// What a [`Relay`] tells its node.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -307,7 +307,7 @@ impl Relay {
     /// Returns the latest time for the next tick; `None` while all members are heard directly.
     pub fn poll_timeout(&self, now: Time) -> Option<Time> {
         if !self.backlog.is_empty() {
-            return Some(now + FULL_PAUSE);
+            return Some(now + FULL_BACKOFF);
         }
         (self.is_searching || self.has_tunnels()).then_some(self.next_round)
     }

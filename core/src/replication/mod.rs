@@ -379,7 +379,7 @@ impl Replication {
 
     /// Returns whether this node lacks the journal of `owner` and already has the maximum number of
     /// journals.
-    pub(crate) fn has_no_room_for(&self, owner: &MemberId) -> bool {
+    pub(crate) fn has_no_capacity_for(&self, owner: &MemberId) -> bool {
         self.copies.is_full() && self.journal(owner).is_none()
     }
 

@@ -79,12 +79,12 @@ impl Stream {
         self.check();
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.in_flight.len() < Self::DELTAS_MAX && self.bytes < Self::BYTES_MAX
     }
 
     fn send(&mut self, now: Time, delta: &Delta) {
-        assert!(self.has_room(), "the window is not full");
+        assert!(self.has_capacity(), "the window is not full");
         let bytes = delta.bytes();
         self.in_flight.push_back((delta.to, bytes));
         self.bytes += bytes;
@@ -196,7 +196,7 @@ impl Replication {
         let Some(peer) = self.peers.get_mut(to) else { return };
         let mut room = if is_ours { usize::MAX } else { peer.room(now, self.me.as_ref()) };
         let Some(stream) = peer.streams.get_mut(member_id) else { return };
-        while stream.has_room() && stream.in_flight.len() < self.settings.batch_max {
+        while stream.has_capacity() && stream.in_flight.len() < self.settings.batch_max {
             if room == 0 && stream.sent < journal.head() {
                 peer.waiting.insert(member_id.clone());
                 return;

@@ -35,8 +35,8 @@ impl PlacementStrategy for Placement {
             Self::Ring => choice.able().next(),
             Self::Random => choose_at_random(choice),
             Self::Bounded { percent } => {
-                let has_room = has_room(choice, *percent, 1);
-                choice.able().find(|candidate| has_room(candidate))
+                let has_capacity = has_capacity(choice, *percent, 1);
+                choice.able().find(|candidate| has_capacity(candidate))
             }
             Self::Spread { label } => choose_apart(choice, label.as_deref()),
             Self::Even { number, count } if choice.affinities.len() == *count as usize => {
@@ -55,7 +55,7 @@ impl PlacementStrategy for Placement {
             // The margin for keeping a child is twice the margin for accepting one. If `percent` is
             // 110, a member keeps children up to 120% of its fair share. With equal margins,
             // children would move back and forth whenever a child starts or ends.
-            Self::Bounded { percent } => has_room(choice, *percent, 2)(candidate),
+            Self::Bounded { percent } => has_capacity(choice, *percent, 2)(candidate),
             Self::Random | Self::Spread { .. } | Self::User(_) => true,
         }
     }
@@ -132,7 +132,7 @@ fn choose_at_random<'a>(choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
 /// Returns a function that tells whether a member has fewer children than its limit. The limit is
 /// the member's share of all children (including the child to place), plus a margin of
 /// `factor * (percent - 100)` percent. The share is proportional to the member's weight.
-fn has_room(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidate<'_>) -> bool {
+fn has_capacity(choice: &Choice<'_>, percent: u16, factor: u64) -> impl Fn(&Candidate<'_>) -> bool {
     let excess = u64::from(percent).saturating_sub(100).saturating_mul(factor);
     let percent = excess.saturating_add(100);
     let children: u64 = choice.able().map(|candidate| candidate.children as u64).sum();

@@ -125,9 +125,9 @@ pub enum Restart {
 
 impl Restart {
     /// Returns whether a run with this `outcome` ends its child.
-    pub(crate) fn is_final(self, outcome: &Outcome) -> bool {
+    pub(crate) fn is_final(self, outcome: &ChildOutcome) -> bool {
         match self {
-            Self::Permanent => *outcome == Outcome::Ignored,
+            Self::Permanent => *outcome == ChildOutcome::Ignored,
             Self::Transient => !outcome.is_failure(),
             Self::Temporary => true,
         }
@@ -137,7 +137,7 @@ impl Restart {
 /// Why a child has ended permanently.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Outcome {
+pub enum ChildOutcome {
     /// The child was terminated on request.
     Terminated,
     /// The process exited normally, and the restart policy allows no restart.
@@ -164,7 +164,7 @@ pub enum Outcome {
     },
 }
 
-impl Outcome {
+impl ChildOutcome {
     pub(crate) fn is_failure(&self) -> bool {
         matches!(self, Self::StartFailed { .. } | Self::Failed { .. })
     }

@@ -8,7 +8,7 @@ use crate::api::{ChildView, StateLoss};
 use crate::placement::candidates::CandidateSet;
 use crate::quorum::Mode;
 use crate::resolution::{Origin, Rule};
-use crate::spec::Outcome;
+use crate::spec::ChildOutcome;
 use crate::supervisor::child::Child;
 use crate::supervisor::generations::{Creation, Generations, RecentSettings};
 use crate::supervisor::loads::{ChildLocation, Loads};
@@ -165,7 +165,7 @@ impl Children {
         };
         if generations
             .end_of(generation)
-            .is_some_and(|end| end.entry().outcome == Outcome::Superseded)
+            .is_some_and(|end| end.entry().outcome == ChildOutcome::Superseded)
         {
             return Some(StateLoss::Superseded);
         }
@@ -174,12 +174,12 @@ impl Children {
 
     /// Returns the outcome of a generation that must end because the generation of its parent has
     /// ended.
-    pub(super) fn end_by_parent(&self, scope: Scope, creation: &Creation) -> Option<Outcome> {
+    pub(super) fn end_by_parent(&self, scope: Scope, creation: &Creation) -> Option<ChildOutcome> {
         let (parent, generation) = creation.parent()?;
         self.child(&(scope, parent))?
             .generations
             .end_of(generation)
-            .map(|_| Outcome::ParentEnded { parent })
+            .map(|_| ChildOutcome::ParentEnded { parent })
     }
 
     /// Returns the time that the descendants of `parent` may take to stop. This is the sum of the

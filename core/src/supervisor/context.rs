@@ -10,7 +10,7 @@ use crate::membership::Membership;
 use crate::placement::candidates::CandidateSet;
 use crate::quorum::Quorums;
 use crate::replication::shared_entries::SharedEntries;
-use crate::spec::{Outcome, Restart};
+use crate::spec::{ChildOutcome, Restart};
 use crate::supervisor::{Children, Creation};
 use crate::types::{ChildKey, Generation, HybridClock, MemberId, Random, Set, Time};
 use crate::wire::entry::{EndedEntry, Key};
@@ -44,7 +44,7 @@ impl Context<'_> {
     }
 
     /// Ends all generations of the child `key` that this node knows.
-    pub(crate) fn end(&mut self, key: ChildKey, outcome: &Outcome) {
+    pub(crate) fn end(&mut self, key: ChildKey, outcome: &ChildOutcome) {
         let Some(child) = self.children.child(&key) else { return };
         let started = child.last_start(&self.config.rule);
         let kind_of = |generation| {
@@ -75,7 +75,7 @@ impl Context<'_> {
         let must_end = is_temporary && !others.any(|claim| claim.entry.running);
         if must_end {
             let reason = "it had to leave its node, and has no state to continue from".into();
-            self.end(key, &Outcome::Failed { reason });
+            self.end(key, &ChildOutcome::Failed { reason });
         }
         must_end
     }
@@ -100,7 +100,7 @@ impl Context<'_> {
         &mut self,
         key: ChildKey,
         generation: Generation,
-        outcome: Outcome,
+        outcome: ChildOutcome,
     ) {
         self.effects.push_back(Effect::end(key, generation, self.clock.stamp(), outcome));
     }

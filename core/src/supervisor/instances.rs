@@ -7,7 +7,7 @@ use core::ops::Index;
 
 use crate::api::{Config, StartReason, StopReason};
 use crate::quorum::Quorums;
-use crate::spec::{ChildSpec, Outcome};
+use crate::spec::{ChildOutcome, ChildSpec};
 use crate::supervisor::Children;
 use crate::supervisor::child::Child;
 use crate::types::{Blob, ChildKey, Map, ProcessId, Set, Sort as _, Time};
@@ -126,7 +126,7 @@ impl Instance {
 
     /// Returns whether the child ends if its process ends with `outcome`. A failed start from a
     /// moved state does not end even a temporary child, because the state is still intact.
-    pub(super) fn ends_with(&self, outcome: &Outcome) -> bool {
+    pub(super) fn ends_with(&self, outcome: &ChildOutcome) -> bool {
         let is_unread = self.initial_state.is_some() && !self.has_started;
         self.spec.restart.is_final(outcome) && !(is_unread && outcome.is_failure())
     }

@@ -59,7 +59,7 @@ use crate::effect::Effect;
 use crate::placement::candidates::CandidateChange;
 use crate::quorum::Tally;
 use crate::replication::shared_entries::SharedEntries;
-use crate::spec::Outcome;
+use crate::spec::ChildOutcome;
 use crate::supervisor::generations::Generations;
 use crate::supervisor::instances::RunPhase;
 use crate::supervisor::moves::Moves;
@@ -220,7 +220,8 @@ impl Supervisor {
                 }
                 None => {
                     let superseded = || {
-                        is_superseded(&child.generations, creation).then_some(Outcome::Superseded)
+                        is_superseded(&child.generations, creation)
+                            .then_some(ChildOutcome::Superseded)
                     };
                     let outcome =
                         context.children.end_by_parent(key.0, creation).or_else(superseded);

@@ -108,8 +108,8 @@ impl Moves {
 
     /// Returns whether a child is due, and the window has room for it.
     pub(super) fn may_move(&self, config: &Config) -> bool {
-        let has_room = self.window.len() < config.max_concurrent_moves;
-        !self.due.is_empty() && (has_room || self.is_stalled)
+        let has_capacity = self.window.len() < config.max_concurrent_moves;
+        !self.due.is_empty() && (has_capacity || self.is_stalled)
     }
 
     /// Begins the move of the next due child, if that child can move now. Otherwise a later
@@ -146,9 +146,9 @@ impl Moves {
         let destination = planner.destination(key, context.shared_entries);
         let Some((to, is_ordered)) = destination else { return false };
         // A member that was recently full probably has room for only a few more children.
-        let has_room = |period| !candidate_set.has_changed_capacity(&to, context.now, period);
+        let has_capacity = |period| !candidate_set.has_changed_capacity(&to, context.now, period);
         // The target needs the session to fetch the state.
-        (is_ordered || self.rebalancing(context).is_some_and(has_room))
+        (is_ordered || self.rebalancing(context).is_some_and(has_capacity))
             && candidate_set.cluster_health().is_informed
             && context.membership.is_open(&to)
             && (!candidate_set.is_unfit(&context.config.id) || has_proven_fitness(context, &to))

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use crate::api::{
-    CandidateView, ChildView, ClaimView, Config, Delay, Explanation, Failing, Quarantined,
-    StartChildError,
+    CandidateView, ChildView, ClaimView, Config, Explanation, Failing, Quarantined,
+    StartChildError, StartDelay,
 };
 use crate::placement::Move;
 use crate::placement::candidates::CandidateSet;
@@ -124,7 +124,7 @@ impl<'a> Reports<'a> {
         kinds.collect()
     }
 
-    pub(crate) fn delayed(self, scope: Scope) -> impl Iterator<Item = (ChildId, Delay)> {
+    pub(crate) fn delayed(self, scope: Scope) -> impl Iterator<Item = (ChildId, StartDelay)> {
         self.unclaimed(scope).filter_map(move |(key, child)| {
             child.owner(key.1, self.candidates)?;
             Some((key.1, self.delay(key, child)?))
@@ -204,24 +204,28 @@ impl<'a> Reports<'a> {
     }
 
     /// Returns why the start of `child` is delayed. Assumes that some node can run the child.
-    fn delay(self, key: ChildKey, child: &Child) -> Option<Delay> {
+    fn delay(self, key: ChildKey, child: &Child) -> Option<StartDelay> {
         if child.is_claimed() {
             let runs = child.process(&self.config.rule).is_some();
-            return child.open_handovers().next().filter(|_| !runs).map(|_| Delay::AwaitsState);
+            return child
+                .open_handovers()
+                .next()
+                .filter(|_| !runs)
+                .map(|_| StartDelay::AwaitsState);
         }
         if self.quorums.missing(key.0).is_some() {
-            return Some(Delay::NoQuorum);
+            return Some(StartDelay::NoQuorum);
         }
         let cluster_health = self.candidates.cluster_health();
         if !cluster_health.is_informed {
-            return Some(Delay::TooFewMembers);
+            return Some(StartDelay::TooFewMembers);
         }
         if child.is_lost() && !cluster_health.may_take_over {
-            return Some(Delay::MaybePartitioned);
+            return Some(StartDelay::MaybePartitioned);
         }
         if self.strategy_error(key).is_some() {
-            return Some(Delay::StrategyFailed);
+            return Some(StartDelay::StrategyFailed);
         }
-        self.declined.contains(&key).then_some(Delay::NoMemberChosen)
+        self.declined.contains(&key).then_some(StartDelay::NoMemberChosen)
     }
 }

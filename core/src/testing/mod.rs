@@ -2,7 +2,7 @@
 
 #[cfg(feature = "network")]
 #[allow(clippy::arithmetic_side_effects, missing_docs, reason = "only tests use it")]
-pub mod follower;
+pub mod copy_model;
 #[cfg(feature = "network")]
 #[allow(clippy::arithmetic_side_effects, reason = "only tests use it")]
 pub mod hosts;

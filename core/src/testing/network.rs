@@ -414,7 +414,7 @@ impl<M: Machine> Network<M> {
             return self.connect(from, to);
         }
         let tries = self.dials[&dial].1;
-        let pause = REDIAL.pause(tries + 1, &mut self.random);
+        let pause = REDIAL.delay(tries + 1, &mut self.random);
         self.dials.insert(dial, (self.now + pause, tries + 1));
         if !is_silent {
             self.signal(from, Signal::Refused(address));

@@ -19,7 +19,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// Returns the pause after so many `failures` in a row, counted from 1.
-    pub fn pause(self, failures: u32, random: &mut Random) -> Duration {
+    pub fn delay(self, failures: u32, random: &mut Random) -> Duration {
         let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
         let length = self.min.saturating_mul(factor).min(self.max);
         // Whole milliseconds, because neither timers nor stored times are any finer.
@@ -34,11 +34,11 @@ mod tests {
     use crate::types::Set;
 
     #[test]
-    fn pauses_double_up_to_the_maximum_and_spread_over_their_upper_half() {
+    fn delays_double_up_to_the_maximum_and_spread_over_their_upper_half() {
         let backoff = Backoff { min: Duration::from_millis(4), max: Duration::from_millis(20) };
         let mut random = Random::new(0);
         for (failures, longest) in [(1, 4), (2, 8), (3, 16), (4, 20), (u32::MAX, 20)] {
-            let pauses = (0..300).map(|_| backoff.pause(failures, &mut random).as_millis());
+            let pauses = (0..300).map(|_| backoff.delay(failures, &mut random).as_millis());
             assert_eq!(Set::from_iter(pauses), Set::from_iter(longest / 2..=longest));
         }
     }

@@ -25,7 +25,7 @@ use crate::crdt::Dot;
 use crate::quorum::{Mode, SharedSettings};
 use crate::resolution::{Origin, Precedence, Rank};
 use crate::ring::Weight;
-use crate::spec::{ChildSpec, Fitness, Outcome, Restart};
+use crate::spec::{ChildOutcome, ChildSpec, Fitness, Restart};
 use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, STRATEGIES_MAX};
 use crate::types::{
     Address, Blob, ChildId, Generation, Incarnation, Labels, MemberId, MemberKey, Name, NodeId,
@@ -398,7 +398,7 @@ impl SpecEntry {
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: ChildOutcome,
     /// The process that had started when the generation ended, as far as the writer knew. Deltas
     /// omit overwritten entries, so a peer may never see the claim of a short process.
     pub(crate) process: Option<ProcessId>,
@@ -543,7 +543,7 @@ pub(crate) struct MemberEntry {
     /// The version of the code of each kind, unless it is 1.
     #[serde(deserialize_with = "truncated::<_, _, KINDS_MAX>")]
     pub(crate) versions: Vec<(String, u32)>,
-    pub(crate) presence: Presence,
+    pub(crate) presence: MemberPhase,
     pub(crate) role: Role,
     pub(crate) labels: Labels,
     /// Whether the member runs its maximum number of children.
@@ -576,7 +576,7 @@ impl MemberEntry {
 
 /// Whether a member is joining, staying or leaving.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Presence {
+pub(crate) enum MemberPhase {
     /// The member has joined, and is not leaving.
     Active,
     /// The member hands over its children, and then leaves.

@@ -219,7 +219,7 @@ pub struct HeartbeatRow {
     pub head: Version,
     /// The state of the session between the heartbeat's sender and the node that this row
     /// describes.
-    pub link: Link,
+    pub link: LinkStatus,
     /// The milliseconds since the sender last received a frame directly from the node that this row
     /// describes. If no frame has arrived, this is the time since the sender learned of the node.
     pub silent_ms: u64,
@@ -227,7 +227,7 @@ pub struct HeartbeatRow {
 
 /// The state of a node's session with another node.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub enum Link {
+pub enum LinkStatus {
     /// A session is open. A node also reports this state for its link to itself.
     Open,
     /// No session is open.

@@ -10,8 +10,8 @@ use ordu_core::crdt::{Delta, DeltaEntry, Journal, Written};
 use ordu_core::internal::message::{
     Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, Digest,
     DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply,
-    LeaseRequest, Link, LoserState, Message, Need, Operation, Probe, Proposal, Refusal, StateChunk,
-    StateId, UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
+    LeaseRequest, LinkStatus, LoserState, Message, Need, Operation, Probe, Proposal, Refusal,
+    StateChunk, StateId, UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
 };
 use ordu_core::internal::{Arrival, Bundle, Peer, hash64, hash64_seeded, hash128};
 use ordu_core::messages::{AnswerWhen, CallInfo, EndReason, TraceContext};
@@ -53,7 +53,7 @@ fn messages(protocol: u16) -> Vec<Message> {
     let shared_settings = SharedSettings { voter_set: Some(voter_set.clone()), digest: 300, modes };
     let ballot = Ballot { round: 3, proposer: key };
     let accepted = Some(Accepted { ballot, nodes: nodes.clone() });
-    let link = Link::Refused;
+    let link = LinkStatus::Refused;
     let heartbeat_row =
         HeartbeatRow { member_id: key, counter: 1, age_ms: 2, head: 3, link, silent_ms: 4 };
     let chunk = ChunkId { state: StateId::Moved(scope, child, 2), index: 3 };
@@ -281,7 +281,8 @@ fn encoding_of_other_variants_is_stable() {
     let ends = [EndReason::Finished, EndReason::Stopped, EndReason::NodeDown, EndReason::Unknown];
     assert_eq!(hex(&encode(&ends)), "00020304");
     let delisted = Excluded::Delisted(Incarnation { counter: 1, nonce: 77 });
-    let others = (delisted, Refusal::NoProcess, Link::Open, Link::Closed, AnswerWhen::Delivered);
+    let others =
+        (delisted, Refusal::NoProcess, LinkStatus::Open, LinkStatus::Closed, AnswerWhen::Delivered);
     assert_eq!(hex(&encode(&others)), "02014d00000101");
 }
 

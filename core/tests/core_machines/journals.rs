@@ -6,7 +6,7 @@ use ordu_core::crdt::strategies::incarnations;
 use ordu_core::crdt::{
     Applied, Change, Delta, DeltaEntry, DeltaLimits, Journal, JournalCopy, Written,
 };
-use ordu_core::internal::follower::{Follower, JournalStep, visible_entries};
+use ordu_core::internal::copy_model::{CopyModel, JournalStep, visible_entries};
 use ordu_core::internal::network::member;
 use ordu_core::{Blob, wire};
 use proptest::collection::vec;
@@ -51,9 +51,9 @@ fn turns() -> impl Strategy<Value = JournalStep> {
 
 fn journals() -> impl Strategy<Value = Journal> {
     vec(writes(), 0..40).prop_map(|writes| {
-        let mut follower = Follower::new(member(0, 1));
-        writes.iter().for_each(|write| follower.turn(write));
-        follower.owner().clone()
+        let mut copy_model = CopyModel::new(member(0, 1));
+        writes.iter().for_each(|write| copy_model.turn(write));
+        copy_model.owner().clone()
     })
 }
 
@@ -99,15 +99,15 @@ proptest! {
     /// and although deltas are lost, reordered and repeated.
     #[test]
     fn copies_converge_under_any_delta_order(turns in vec(turns(), 0..120)) {
-        let mut follower = Follower::new(member(0, 1));
-        turns.iter().for_each(|turn| follower.turn(turn));
-        follower.repair(DeltaLimits::default());
+        let mut copy_model = CopyModel::new(member(0, 1));
+        turns.iter().for_each(|turn| copy_model.turn(turn));
+        copy_model.repair(DeltaLimits::default());
     }
 
     /// A copy can receive deltas from another copy as well as from the owner.
     #[test]
     fn copies_can_follow_other_copies(turns in vec(turns(), 0..80), budget in budgets()) {
-        let mut first = Follower::new(member(0, 1));
+        let mut first = CopyModel::new(member(0, 1));
         let mut second = JournalCopy::new();
         let mut history = BTreeMap::new();
         for (number, turn) in turns.iter().enumerate() {

@@ -11,12 +11,13 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use ordu_core::{Blob, Name, Time};
 use ordu_shards::store::{
-    Answer, Commit, CommitId, DueQuery, DueRow, Fence, Key, Operation, Page, Read, Row, RowId,
-    Selection, Shard,
+    Commit, CommitId, DueQuery, DueRow, Fence, Key, Operation, OperationResult, Page, Read, Row,
+    RowId, Selection, Shard,
 };
 use ordu_shards::{
-    Action, Arrival, CallIds, Change, Config, Correction, EntityError, Finished, Input, KindConfig,
-    Next, Now, Outcome, Output, Request, Response, Retries, ShardId, Shards, Shell, Turn, Work,
+    Action, CallIds, Config, Correction, EntityError, Finished, IncomingRequest, Input, KindConfig,
+    Next, Now, Output, Request, Response, Retries, ShardId, Shards, Shell, StateChange, Turn,
+    TurnOutcome, Work,
 };
 
 const KIND: &str = "counter";
@@ -50,13 +51,13 @@ impl Shell for Counters {
 /// The code of the entity. A message is a number to add.
 fn run(turn: Turn<Counters>) -> Input<Counters> {
     let mut count = turn.value.unwrap_or_else(|| turn.state.as_ref().map_or(0, decode));
-    let mut change = Change::None;
+    let mut change = StateChange::None;
     if let Work::Call { message, .. } = &turn.work {
         count += decode(message);
-        change = Change::State(encode(count));
+        change = StateChange::State(encode(count));
     }
     let finished = Finished { change, ..Finished::replying(encode(count)) };
-    Input::TurnEnded { turn: turn.id, value: Some(count), outcome: Outcome::Finished(finished) }
+    Input::TurnEnded { turn: turn.id, value: Some(count), outcome: TurnOutcome::Finished(finished) }
 }
 
 fn encode(number: u64) -> Blob {
@@ -116,11 +117,11 @@ impl Node {
                 Next::Reply(reply) => break Ok(decode(&reply)),
                 Next::Fail(error) => break Err(error),
                 Next::Exists(_) => unreachable!("the request has not asked that"),
-                Next::Repeat { correction: Some(Correction::Renumber(min)), .. } => {
+                Next::Retry { correction: Some(Correction::Renumber(min)), .. } => {
                     self.call_ids.close(&key, id);
                     id = self.call_ids.open(self.number, &key, began.wall(), min);
                 }
-                Next::Repeat { at, .. } => sleep(at.since(self.now())),
+                Next::Retry { at, .. } => sleep(at.since(self.now())),
             }
         };
         self.call_ids.close(&key, id);
@@ -129,7 +130,7 @@ impl Node {
 
     /// The shard's side: drives the machine until it responds.
     fn serve(&mut self, store: &mut Store, request: Request, deadline: Time) -> Response {
-        let arrival = Arrival {
+        let arrival = IncomingRequest {
             request,
             method: 0,
             fingerprint: None,
@@ -176,17 +177,17 @@ struct Store {
 }
 
 impl Store {
-    fn run(&mut self, operation: Operation) -> Answer {
+    fn run(&mut self, operation: Operation) -> OperationResult {
         match operation {
-            Operation::Open(_, step) => Answer::Open(vec![self.fence.open(step)]),
+            Operation::Open(_, step) => OperationResult::Open(vec![self.fence.open(step)]),
             Operation::Read(reads) => {
-                Answer::Read(reads.iter().map(|read| self.read(read)).collect())
+                OperationResult::Read(reads.iter().map(|read| self.read(read)).collect())
             }
-            Operation::Commit(commits) => {
-                Answer::Commit(commits.into_iter().map(|commit| self.commit(commit)).collect())
-            }
+            Operation::Commit(commits) => OperationResult::Commit(
+                commits.into_iter().map(|commit| self.commit(commit)).collect(),
+            ),
             Operation::Due(queries) => {
-                Answer::Due(queries.iter().map(|query| self.due(query)).collect())
+                OperationResult::Due(queries.iter().map(|query| self.due(query)).collect())
             }
         }
     }

@@ -50,7 +50,7 @@ pub struct Bounds {
     pub(crate) sleeps: usize,
     /// How many calls wait for new log entries in one shard. The followers of a log on one node
     /// share a call.
-    pub(crate) followers: usize,
+    pub(crate) subscribers: usize,
     /// With so many ranges of garbage, an entity refuses the turns that add one.
     pub(crate) garbage_ranges: usize,
     /// For how many of its last epochs with writes a shard can tell which commits it lacks.
@@ -64,8 +64,8 @@ impl Bounds {
     /// The limits that the guide promises keep their defaults too, because a correct program may
     /// rely on them. For example, it may follow four logs of one shard.
     pub fn tiny(seed: u64) -> Self {
-        let Self { followers, garbage_ranges, epoch_history, .. } = Self::default();
-        Self { followers, garbage_ranges, epoch_history, ..Self::tiny_with_limits(seed) }
+        let Self { subscribers, garbage_ranges, epoch_history, .. } = Self::default();
+        Self { subscribers, garbage_ranges, epoch_history, ..Self::tiny_with_limits(seed) }
     }
 
     /// Like [`Self::tiny`], but shrinks the promised limits too, for callers that expect refusals.
@@ -94,7 +94,7 @@ impl Bounds {
             job_checks: choose(512),
             stop_hooks: choose(256),
             sleeps: choose(1_024),
-            followers: choose(4_096),
+            subscribers: choose(4_096),
             garbage_ranges: choose(1_024),
             epoch_history: choose(EPOCHS_MAX),
         }

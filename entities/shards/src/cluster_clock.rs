@@ -45,7 +45,7 @@ pub struct ClusterClock {
     offset: i64,
     /// Whether the time withstands a step of the own wall clock. That needs peers.
     is_steady: bool,
-    standing: Standing,
+    sync_state: SyncState,
     peers: Map<NodeId, Sample>,
     /// How many peers the last round has asked.
     asked: usize,
@@ -53,7 +53,7 @@ pub struct ClusterClock {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Standing {
+enum SyncState {
     Unsettled {
         until: Time,
     },
@@ -109,7 +109,7 @@ impl ClusterClock {
             tolerance_ms: millis(tolerance),
             offset: Sample::own(now).low,
             is_steady: false,
-            standing: Standing::Unsettled { until: now.time() + SETTLE_MAX },
+            sync_state: SyncState::Unsettled { until: now.time() + SETTLE_MAX },
             peers: Map::new(),
             asked: 0,
             last_round: now.time(),
@@ -128,7 +128,7 @@ impl ClusterClock {
     /// Returns whether the node has compared its clock, has no peer, or has tried for 3 s. A new
     /// peer unsettles a time that no second clock has confirmed.
     pub fn is_settled(&self) -> bool {
-        !matches!(self.standing, Standing::Unsettled { .. })
+        !matches!(self.sync_state, SyncState::Unsettled { .. })
     }
 
     /// Returns when the next round is due, which is within a second.
@@ -143,7 +143,7 @@ impl ClusterClock {
         self.last_round = now.time();
         // A clock that peers have found wrong does not become right when the last of them leaves.
         let is_outvoted =
-            self.standing == Standing::Confirmed && self.error_of(Sample::own(now)).is_some();
+            self.sync_state == SyncState::Confirmed && self.error_of(Sample::own(now)).is_some();
         self.set_steady(now, !members.is_empty() || is_outvoted);
         let mut asked =
             Vec::from_iter(members.into_iter().filter_map(|(node, is_up)| is_up.then_some(node)));
@@ -152,13 +152,15 @@ impl ClusterClock {
         asked.truncate(PEERS_MAX);
         self.peers.retain(|node, sample| asked.contains(node) && is_fresh(sample, now));
         let has_new_peer = mem::replace(&mut self.asked, asked.len()) < asked.len();
-        self.standing = match self.standing {
-            _ if !self.is_steady => Standing::Assumed,
-            Standing::Unsettled { until } if until <= now.time() => Standing::Assumed,
-            Standing::Assumed if has_new_peer => {
-                Standing::Unsettled { until: now.time() + SETTLE_MAX }
+        self.sync_state = match self.sync_state {
+            _ if !self.is_steady => SyncState::Assumed,
+            SyncState::Unsettled { until } if until <= now.time() => SyncState::Assumed,
+            SyncState::Assumed if has_new_peer => {
+                SyncState::Unsettled { until: now.time() + SETTLE_MAX }
             }
-            Standing::Unsettled { .. } | Standing::Assumed | Standing::Confirmed => self.standing,
+            SyncState::Unsettled { .. } | SyncState::Assumed | SyncState::Confirmed => {
+                self.sync_state
+            }
         };
         asked
     }
@@ -166,16 +168,16 @@ impl ClusterClock {
     /// Returns the answer to a peer.
     pub fn answer(&mut self, now: Now) -> ClockReading {
         self.set_steady(now, true);
-        let confirmed = (self.standing == Standing::Confirmed).then(|| self.time_at(now.time()));
+        let confirmed = (self.sync_state == SyncState::Confirmed).then(|| self.time_at(now.time()));
         ClockReading { wall: now.wall(), confirmed }
     }
 
     /// Takes the answer of `peer` to the question that left at `asked`.
     pub fn handle_answer(&mut self, now: Now, peer: NodeId, asked: Time, answer: ClockReading) {
-        if let Some(time) = answer.confirmed.filter(|_| self.standing != Standing::Confirmed) {
+        if let Some(time) = answer.confirmed.filter(|_| self.sync_state != SyncState::Confirmed) {
             let sample = Sample::new(asked, now.time(), time);
             self.offset = self.offset.clamp(sample.low, sample.high);
-            self.standing = Standing::Confirmed;
+            self.sync_state = SyncState::Confirmed;
         }
         self.peers.insert(peer, Sample::new(asked, now.time(), answer.wall));
         self.peers.retain(|_, sample| is_fresh(sample, now));
@@ -187,7 +189,7 @@ impl ClusterClock {
     /// Returns the nodes with a wrong wall clock, among this one and those that it asks. Each has
     /// the milliseconds by which it is at least ahead, which are negative if it is behind.
     pub fn wrong_clocks(&self, now: Now) -> Vec<(NodeId, i64)> {
-        if self.standing != Standing::Confirmed {
+        if self.sync_state != SyncState::Confirmed {
             return Vec::new();
         }
         let own = Sample::own(now);
@@ -204,7 +206,7 @@ impl ClusterClock {
         assert!(low <= high, "two majorities share a clock");
         self.offset = self.offset.clamp(low, high);
         if 2 < samples.len() || samples.iter().all(|sample| self.error_of(*sample).is_none()) {
-            self.standing = Standing::Confirmed;
+            self.sync_state = SyncState::Confirmed;
         }
     }
 

@@ -6,6 +6,10 @@
 //! operations of the store, and decides nothing.
 //! `entities/shards/examples/entity.rs` is such a shell, without a runtime.
 //!
+//! **This crate's API is unstable.** It exists for the crate `ordu`, and can change in any release.
+//! Only the items that `ordu` re-exports follow semantic versioning. If you write a shell of your
+//! own, pin an exact version.
+//!
 //! ```text
 //!   Request ──▶ mailbox ──▶ turn ──▶ commit queue ──▶ store client ──▶ store
 //!                  ▲                      │
@@ -116,25 +120,29 @@ pub use crate::calls::admission::Admission;
 pub use crate::calls::caller::{CallIds, Correction, Next, Retries};
 pub use crate::calls::error::{EntityError, NotRunCause, UnknownCause};
 pub use crate::calls::fair_queue::QueuePosition;
-pub use crate::calls::protocol::{Action, CallId, REPLY_BYTES_MAX, Repair, Request, Response};
+pub use crate::calls::protocol::{
+    Action, EntityCallId, REPLY_BYTES_MAX, Repair, Request, Response,
+};
 pub use crate::cluster_clock::{ClockReading, ClusterClock};
 pub use crate::interface::event::{
-    Event, EventKind, KindReport, LargeEntity, Loss, MailboxView, Presence, Report, Routine, Totals,
+    AbortCause, EntityStatus, Event, EventKind, KindReport, LargeEntity, MailboxView,
+    MessageTotals, Report, Routine,
 };
 pub use crate::interface::{
-    Arrival, Change, Config, Control, EntityId, Feed, Finished, Input, JobStep, KindConfig, Order,
-    Outcome, Output, Receiver, Reply, ShardId, Shell, Turn, TurnId, Work,
+    CallCommand, Config, Control, EntityId, Feed, Finished, IncomingRequest, Input, JobStep,
+    KindConfig, Output, Receiver, Reply, ShardId, Shell, StateChange, Turn, TurnId, TurnOutcome,
+    Work,
 };
-pub use crate::ownership::store_watch::{Obstacle, Probe, StoreWatch};
+pub use crate::ownership::store_watch::{StoreProbe, StoreWatch, UnavailableReason};
 pub use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
 pub use crate::records::shard_record::ShardRecord;
 pub use crate::rollback::RollbackCause;
 pub use crate::rows::{
-    Collection, ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX, FeedReply, Generation, RowChanges, Rows,
-    TURN_BYTES_MAX,
+    Collection, ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX, EntityGeneration, FeedReply, RowChanges,
+    Rows, TURN_BYTES_MAX,
 };
 pub use crate::shards::Shards;
-pub use crate::stored_calls::call::StoredCall;
+pub use crate::stored_calls::call::EncodedCall;
 pub use crate::stored_calls::job::{
     AttemptId, JobAttempt, JobPolicy, JobReport, JobRun, JobVerdict, NewJob,
 };

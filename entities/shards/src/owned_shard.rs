@@ -10,9 +10,9 @@ use crate::bounds::Bounds;
 use crate::calls::protocol::Response;
 use crate::commits::store_client::EpochId;
 use crate::epoch::ShardEpoch;
-use crate::interface::event::Loss;
-use crate::interface::{Arrival, Shell};
-use crate::ownership::history::Evidence;
+use crate::interface::event::AbortCause;
+use crate::interface::{IncomingRequest, Shell};
+use crate::ownership::history::ObservedCommits;
 use crate::store::{Key, Shard};
 use crate::stored_calls::suspects::Failover;
 use crate::turns::context::Context;
@@ -49,7 +49,7 @@ impl<S: Shell> OwnedShard<S> {
         failover: Failover,
         bounds: Bounds,
     ) -> Self {
-        let epoch = ShardEpoch::new(id, shard, now, Evidence::default(), failover, bounds);
+        let epoch = ShardEpoch::new(id, shard, now, ObservedCommits::default(), failover, bounds);
         Self {
             epoch,
             kind,
@@ -73,7 +73,7 @@ impl<S: Shell> OwnedShard<S> {
         &mut self.epoch
     }
 
-    pub(crate) fn handle_request(&mut self, cx: &mut Context<'_, S>, arrival: Arrival<S>) {
+    pub(crate) fn handle_request(&mut self, cx: &mut Context<'_, S>, arrival: IncomingRequest<S>) {
         let shard = self.epoch.shard();
         let key = Key::new(arrival.request.key.as_bytes());
         if arrival.request.store_id != Some(self.store_id) {
@@ -114,19 +114,19 @@ impl<S: Shell> OwnedShard<S> {
     }
 
     /// [Ends](ShardEpoch::end) the epoch. The next one opens after a pause, if the shard stays.
-    pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_, S>, loss: Loss) -> Vec<Held<S>> {
+    pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_, S>, loss: AbortCause) -> Vec<Held<S>> {
         if UNDISPUTED <= cx.now.since(self.epoch_began) {
             self.disputes = 0;
         }
         self.disputes = self.disputes.saturating_add(1);
-        self.epoch_began = cx.now + BACKOFF.pause(self.disputes, cx.random);
-        let id = EpochId { shard: self.epoch.id().shard, ticket: cx.tickets.next() };
-        let evidence = self.epoch.take_evidence();
+        self.epoch_began = cx.now + BACKOFF.delay(self.disputes, cx.random);
+        let id = EpochId { shard: self.epoch.id().shard, sequence_number: cx.sequencer.next() };
+        let observed = self.epoch.take_observed();
         let next = ShardEpoch::new(
             id,
             self.epoch.shard().clone(),
             self.epoch_began,
-            evidence,
+            observed,
             Failover::No,
             cx.config.bounds,
         );

@@ -37,10 +37,10 @@ pub enum RollbackCause {
         reason: String,
     },
     /// The turn has taken longer than its kind allows.
-    #[error("its turn did not end within {limit:?}")]
+    #[error("its turn did not end within {timeout:?}")]
     TimedOut {
         /// The turn timeout of the kind.
-        limit: Duration,
+        timeout: Duration,
     },
     /// The turn has left more state than a record holds.
     #[error(

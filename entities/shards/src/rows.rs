@@ -67,9 +67,9 @@ pub(crate) const WRITE_BYTES: usize = 64;
 /// even after the record was removed. So new rows never collide with those that await removal, and
 /// a timer or a reply reaches only the life that it was meant for.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub struct Generation(u64);
+pub struct EntityGeneration(u64);
 
-impl Generation {
+impl EntityGeneration {
     /// No entity ever has this generation.
     pub(crate) const NEVER: Self = Self(u64::MAX);
 
@@ -192,7 +192,7 @@ impl RowChanges {
     }
 
     /// Returns what the writes count against [`TURN_BYTES_MAX`]. Fails if no row holds one of them.
-    pub(crate) fn check(&self, generation: Generation) -> Result<usize, RollbackCause> {
+    pub(crate) fn check(&self, generation: EntityGeneration) -> Result<usize, RollbackCause> {
         let own = generation.rows();
         for range in &self.garbage {
             assert!(own.start <= range.start && range.end <= own.end, "a turn drops its own rows");

@@ -2,16 +2,17 @@
 //!
 //! The state of the machine has five levels:
 //!
-//! * **The node** has `Shards`: a `StoreClient` for each of the `Servers`, the `Outboxes`,
+//! * **The node** has `Shards`: a `StoreClient` for each of the `ServerQueues`, the `EffectQueues`,
 //!   the `Attempts` of jobs, and the budgets of memory.
 //! * **A kind** has a `KindState`: the settings, the idle entities, and the `Permits` for timers
 //!   and for jobs.
 //! * **A shard** has an `OwnedShard`: its current epoch, and the pause after it was fenced.
 //! * **An epoch** has a `ShardEpoch`: the `Mailboxes`, the running turns, the `CommitQueue`, and
 //!   the `PinnedRows`. For stored calls, it has a `Scanner` for each queue, the `DueTimers`, the
-//!   `Inboxes` and the `Suspects`. It also has the `Followers`, the `ShardRecord` and a `Release`.
+//!   `Inboxes` and the `Suspects`. It also has the `WaitingSubscribers`, the `ShardRecord` and a
+//!   `Release`.
 //! * **An entity** has an `Activation`: the value, and the `EntityRecord` with the state, the
-//!   `DedupTable` and the `Cleanup`.
+//!   `DedupTable` and the `RowCleanup`.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -25,17 +26,21 @@ use ordu_core::internal::{Map, Random, Set, Sort as _, hash64};
 use ordu_core::wire::encode;
 
 use crate::calls::protocol::Response;
-use crate::commits::servers::Servers;
+use crate::commits::servers::ServerQueues;
 use crate::commits::store_client::{Completion, EpochId};
 use crate::epoch::{HOUSEKEEPING_PERIOD, ShardEpoch};
-use crate::interface::event::{KindReport, Loss, MailboxView, Presence, Report, Totals};
-use crate::interface::{Config, Control, Input, JobStep, Outcome, Output, ShardId, Shell, TurnId};
+use crate::interface::event::{
+    AbortCause, EntityStatus, KindReport, MailboxView, MessageTotals, Report,
+};
+use crate::interface::{
+    Config, Control, Input, JobStep, Output, ShardId, Shell, TurnId, TurnOutcome,
+};
 use crate::owned_shard::OwnedShard;
 use crate::ownership::release::Release;
 use crate::store::{Key, RowId, Shard};
 use crate::stored_calls::message::is_message;
 use crate::stored_calls::suspects::Failover;
-use crate::turns::context::{Context, Outputs, Tickets};
+use crate::turns::context::{Context, Outputs, Sequencer};
 use crate::turns::gate::{Abandoned, Held, Waiter};
 use crate::turns::idle::IdleEntity;
 use crate::turns::kind::KindState;
@@ -45,7 +50,7 @@ use crate::turns::waiting_requests::MailboxBudget;
 const EPOCH_CHECK_PERIOD: Duration = Duration::from_secs(3);
 
 /// The pause between two batches of idle entities that go to sleep.
-const SLEEP_PAUSE: Duration = Duration::from_millis(10);
+const SLEEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The state machine of the shards that one node owns. [The module](super) says why it is safe.
 ///
@@ -72,9 +77,9 @@ pub struct Shards<S: Shell> {
     kinds: Vec<KindState>,
     budget: MailboxBudget,
     inbox_bytes: usize,
-    totals: Totals,
-    store: Servers,
-    tickets: Tickets,
+    totals: MessageTotals,
+    store: ServerQueues,
+    sequencer: Sequencer,
     outputs: Outputs<S>,
 }
 
@@ -96,9 +101,9 @@ impl<S: Shell> Shards<S> {
             kinds: config.kinds.iter().cloned().map(KindState::new).collect(),
             budget: MailboxBudget::new(&config),
             inbox_bytes: config.max_inbox_bytes,
-            totals: Totals::default(),
-            store: Servers::new(hash64(&encode(&(seed, now.wall()))), &config),
-            tickets: Tickets::default(),
+            totals: MessageTotals::default(),
+            store: ServerQueues::new(hash64(&encode(&(seed, now.wall()))), &config),
+            sequencer: Sequencer::default(),
             outputs: Outputs::new(),
             config,
         }
@@ -153,7 +158,7 @@ impl<S: Shell> Shards<S> {
                 self.with_epoch(turn.shard, |epoch, _| epoch.handle_replied(turn, reply));
             }
             Input::Sent(entity, receiver) => {
-                if let Some(next) = self.outputs.outboxes().handle_sent(&entity, receiver) {
+                if let Some(next) = self.outputs.effect_queues().handle_sent(&entity, receiver) {
                     self.outputs.push(Output::Send(entity, next));
                 }
             }
@@ -179,8 +184,8 @@ impl<S: Shell> Shards<S> {
             Input::Tick => self.tick(),
             Input::Stop => self.stop(),
         }
-        if self.outputs.trials().take_news() {
-            self.with_all_epochs(|epoch, _| epoch.handle_trial_end());
+        if self.outputs.probations().take_news() {
+            self.with_all_epochs(|epoch, _| epoch.handle_probation_end());
         }
         self.fire_due();
         self.evict_excess();
@@ -204,8 +209,8 @@ impl<S: Shell> Shards<S> {
     }
 
     /// Returns why an operation of the store has failed, or takes more than a second.
-    pub fn store_trouble(&self, now: Time) -> Option<String> {
-        self.store.trouble(now)
+    pub fn store_error(&self, now: Time) -> Option<String> {
+        self.store.last_error(now)
     }
 
     /// Returns for each server how many operations of one type have failed or hung for over a
@@ -261,7 +266,7 @@ impl<S: Shell> Shards<S> {
     }
 
     /// Tells what the entity `key` of the shard `id` does now; `None` once that shard is released.
-    pub fn presence(&self, now: Time, id: ShardId, key: &Key) -> Option<Presence> {
+    pub fn presence(&self, now: Time, id: ShardId, key: &Key) -> Option<EntityStatus> {
         let owned = self.owned.get(&id)?;
         Some(owned.epoch().presence(now, &self.kinds[owned.kind()], key))
     }
@@ -273,11 +278,11 @@ impl<S: Shell> Shards<S> {
         }
         // Two owners on one node would only fence each other.
         if let Some(earlier) = self.ids.get(&shard) {
-            self.end_epoch(*earlier, Loss::Released);
+            self.end_epoch(*earlier, AbortCause::Released);
         }
         let kind = self.kinds.iter().position(|kind| kind.config().name == shard.kind());
         let kind = kind.expect("the configuration has the kind of each shard");
-        let epoch = EpochId { shard: id, ticket: self.tickets.next() };
+        let epoch = EpochId { shard: id, sequence_number: self.sequencer.next() };
         self.ids.insert(shard.clone(), id);
         let owned = OwnedShard::new(
             self.now.time(),
@@ -296,11 +301,11 @@ impl<S: Shell> Shards<S> {
         if !self.owned.contains_key(&id) {
             return self.outputs.respond(caller, Response::NotOwner);
         }
-        let waiter = Waiter { caller, deadline, ticket: self.tickets.next() };
+        let waiter = Waiter { caller, deadline, sequence_number: self.sequencer.next() };
         self.with_epoch(id, |epoch, cx| epoch.control(cx, control, waiter));
     }
 
-    fn end_turn(&mut self, turn: TurnId, value: Option<S::Value>, outcome: Outcome<S>) {
+    fn end_turn(&mut self, turn: TurnId, value: Option<S::Value>, outcome: TurnOutcome<S>) {
         if self.owned.get(&turn.shard).is_some_and(|owned| owned.epoch().is_running(turn)) {
             self.with_epoch(turn.shard, |epoch, cx| {
                 epoch.handle_turn_ended(cx, turn, value, outcome)
@@ -308,7 +313,7 @@ impl<S: Shell> Shards<S> {
             return;
         }
         self.outputs.drop_value(value);
-        if let Outcome::Finished(finished) = outcome {
+        if let TurnOutcome::Finished(finished) = outcome {
             self.outputs.drop_effects(finished.effects);
         }
     }
@@ -337,7 +342,7 @@ impl<S: Shell> Shards<S> {
             }
             Completion::Refused { is_in_doubt } => {
                 let Some((shard, outputs)) = self.unsettled.remove(&id) else { return };
-                self.abandon(&shard, outputs, Loss::Fenced, is_in_doubt);
+                self.abandon(&shard, outputs, AbortCause::Fenced, is_in_doubt);
             }
             Completion::Opened { .. }
             | Completion::Checked { .. }
@@ -376,7 +381,7 @@ impl<S: Shell> Shards<S> {
                 (epoch.id() == id).then(|| epoch.take_commit())
             };
             while !self.is_stopped
-                && let Some(attempt) = client.poll_attempt(now, self.tickets.next(), &mut seal)
+                && let Some(attempt) = client.poll_attempt(now, self.sequencer.next(), &mut seal)
             {
                 self.outputs.push(Output::Store(attempt));
             }
@@ -417,19 +422,25 @@ impl<S: Shell> Shards<S> {
     fn stop(&mut self) {
         self.is_stopped = true;
         for id in Vec::from_iter(self.owned.keys().copied()) {
-            self.end_epoch(id, Loss::Stopped);
+            self.end_epoch(id, AbortCause::Stopped);
         }
         for (_, (shard, outputs)) in mem::take(&mut self.unsettled) {
-            self.abandon(&shard, outputs, Loss::Stopped, true);
+            self.abandon(&shard, outputs, AbortCause::Stopped, true);
         }
-        for (entity, effects) in self.outputs.outboxes().take_all() {
+        for (entity, effects) in self.outputs.effect_queues().take_all() {
             let outputs =
                 effects.into_iter().map(|effect| Held::Effect(entity.key.clone(), effect));
-            self.abandon(&entity.shard, outputs.collect(), Loss::Stopped, true);
+            self.abandon(&entity.shard, outputs.collect(), AbortCause::Stopped, true);
         }
     }
 
-    fn abandon(&mut self, shard: &Shard, outputs: Vec<Held<S>>, loss: Loss, is_in_doubt: bool) {
+    fn abandon(
+        &mut self,
+        shard: &Shard,
+        outputs: Vec<Held<S>>,
+        loss: AbortCause,
+        is_in_doubt: bool,
+    ) {
         let why = Abandoned { now: self.now.time(), shard, loss, may_have_committed: is_in_doubt };
         for held in outputs {
             held.abandon(&why, &mut self.outputs);
@@ -476,7 +487,7 @@ impl<S: Shell> Shards<S> {
             }
         }
         let has_more = self.kinds.iter().any(|kind| next_of(kind).is_some());
-        self.next_sleep = now + if has_more { SLEEP_PAUSE } else { HOUSEKEEPING_PERIOD };
+        self.next_sleep = now + if has_more { SLEEP_INTERVAL } else { HOUSEKEEPING_PERIOD };
     }
 
     fn evict(&mut self, entity: IdleEntity) {
@@ -525,11 +536,11 @@ impl<S: Shell> Shards<S> {
     }
 
     /// A fenced shard opens again, unless this node is giving it up.
-    fn end_epoch(&mut self, id: ShardId, loss: Loss) {
+    fn end_epoch(&mut self, id: ShardId, loss: AbortCause) {
         let (owned, mut cx) = self.borrow(id).expect("the node owns the shard");
         let ended = owned.epoch().id();
         let shard = owned.epoch().shard().clone();
-        let stays = loss == Loss::Fenced && !owned.epoch().is_releasing();
+        let stays = loss == AbortCause::Fenced && !owned.epoch().is_releasing();
         let unsettled = owned.end_epoch(&mut cx, loss);
         if !unsettled.is_empty() {
             self.unsettled.insert(ended, (shard.clone(), unsettled));
@@ -557,7 +568,7 @@ impl<S: Shell> Shards<S> {
             totals: &mut self.totals,
             is_partitioned: self.store.is_partitioned(),
             store: self.store.client_of(owned.epoch().shard()),
-            tickets: &mut self.tickets,
+            sequencer: &mut self.sequencer,
             outputs: &mut self.outputs,
         };
         Some((owned, cx))

@@ -43,7 +43,8 @@ pub struct Attempt {
     pub deadline: Time,
 }
 
-/// A batch of requests to the store. Its [`Answer`] has one result for each, in their order.
+/// A batch of requests to the store. Its [`OperationResult`] has one result for each, in their
+/// order.
 #[derive(Clone, Debug)]
 pub enum Operation {
     /// Raise the epoch of each shard durably by this step, from 0. Each commit of an older epoch
@@ -59,7 +60,7 @@ pub enum Operation {
 
 /// The result of the [`Operation`] with the same name.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum OperationResult {
     /// The new epochs.
     Open(Vec<u64>),
     /// A page for each read.
@@ -84,9 +85,9 @@ pub enum Failure {
 /// Changes the **notes** of a store, by which nodes find each other although they have no link.
 /// Notes are no rows: they need not be durable, and no copy or backup needs them.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Heartbeat {
+pub struct HeartbeatUpdate {
     /// A member, and up to 16 KiB that replace its note.
-    pub note: Option<(u64, Blob)>,
+    pub record: Option<(u64, Blob)>,
     /// Other members, whose notes go. A store can skip a note that is being written.
     pub removed: Vec<u64>,
 }

@@ -110,7 +110,7 @@ impl<T: Argument> Argument for Vec<T> {
 }
 
 /// A procedure and its first arguments.
-pub(crate) struct Call<'a> {
+pub(crate) struct ProcedureCall<'a> {
     pool: &'a Pool,
     schema: &'a Schema,
     procedure: &'static str,
@@ -119,7 +119,7 @@ pub(crate) struct Call<'a> {
     is_forwarded: bool,
 }
 
-impl<'a> Call<'a> {
+impl<'a> ProcedureCall<'a> {
     pub(crate) fn new(pool: &'a Pool, schema: &'a Schema, procedure: &'static str) -> Self {
         Self {
             pool,
@@ -157,7 +157,7 @@ impl<'a> Call<'a> {
 
     /// Makes one round trip, once the connection is set up. `outputs` is the number of `OUT`
     /// parameters, which come last.
-    pub(crate) async fn run(self, outputs: usize) -> Result<Outputs, StoreError> {
+    pub(crate) async fn run(self, outputs: usize) -> Result<OutParameters, StoreError> {
         let call = async |client: &Client, session: &mut Session| {
             self.execute(client, session, outputs).await
         };
@@ -166,7 +166,7 @@ impl<'a> Call<'a> {
         } else {
             self.pool.run(call).await
         };
-        row.map(Outputs)
+        row.map(OutParameters)
     }
 
     async fn execute(
@@ -220,9 +220,9 @@ impl<'a> Call<'a> {
 }
 
 /// The `OUT` parameters of a procedure.
-pub(crate) struct Outputs(Row);
+pub(crate) struct OutParameters(Row);
 
-impl Outputs {
+impl OutParameters {
     pub(crate) fn value<'a, T: FromSql<'a>>(&'a self, name: &str) -> T {
         self.0.get(name)
     }

@@ -11,7 +11,7 @@
 mod call;
 mod connection;
 mod connector;
-mod parcel;
+mod outbox_entry;
 mod partitions;
 mod pool;
 mod procedures;
@@ -34,8 +34,8 @@ use async_trait::async_trait;
 use futures_util::{FutureExt, TryFutureExt};
 use ordu::Blob;
 use ordu::store::{
-    Commit, DueQuery, DueRow, Heartbeat, Key, Manifest, Page, Partitioned, Read, Row, RowId, Shard,
-    Store, StoreError, StoreErrorKind,
+    Commit, DueQuery, DueRow, HeartbeatUpdate, Key, Manifest, Page, Partitioned, Read, Row, RowId,
+    Shard, Store, StoreError, StoreErrorKind,
 };
 use tokio_postgres::Client;
 
@@ -246,7 +246,7 @@ impl Store for Postgres {
         }
     }
 
-    async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
+    async fn heartbeat(&self, heartbeat: &HeartbeatUpdate) -> Result<Vec<(u64, Blob)>, StoreError> {
         let procedures = self.procedures().await?;
         match self.partitions.get() {
             Some(partitions) => partitions.heartbeat(procedures.heartbeat(heartbeat)).await,

@@ -3,13 +3,13 @@
 //! Each operation of the store is one call of a procedure.
 
 use ordu::store::{
-    Commit, CommitId, Due, DueQuery, DueRow, Heartbeat, Key, Manifest, PAGE_BYTES, Page, Read, Row,
-    RowId, Selection, Shard, StoreError,
+    Commit, CommitId, Due, DueQuery, DueRow, HeartbeatUpdate, Key, Manifest, PAGE_BYTES, Page,
+    Read, Row, RowId, Selection, Shard, StoreError,
 };
 use ordu::{Blob, WallTime};
 
-use crate::call::{Call, Outputs};
-use crate::parcel::Parcel;
+use crate::call::{OutParameters, ProcedureCall};
+use crate::outbox_entry::OutboxEntry;
 use crate::pool::Pool;
 use crate::schema::Schema;
 
@@ -22,12 +22,12 @@ pub(crate) struct Procedures<'a> {
     /// The id of the only store in which the procedures may run.
     store: Option<i64>,
     /// `None` for a store on one server, and for the tables of the coordinator.
-    scope: Option<Scope<'a>>,
+    scope: Option<PartitionScope<'a>>,
 }
 
 /// The partitions that a call touches, which all lie on one server.
 #[derive(Clone, Copy)]
-pub(crate) struct Scope<'a> {
+pub(crate) struct PartitionScope<'a> {
     /// The distribution value of each shard number.
     pub(crate) values: &'a [i64],
     /// Not empty.
@@ -39,7 +39,7 @@ pub(crate) struct Scope<'a> {
 /// One write among those of several commits.
 pub(crate) struct Write<'a> {
     /// The place of its commit among the arguments, from 1.
-    pub(crate) place: i32,
+    pub(crate) ordinal: i32,
     /// The number of the shard of the row, which need not be that of the commit.
     pub(crate) shard: u32,
     pub(crate) id: &'a RowId,
@@ -63,13 +63,13 @@ impl<'a> Procedures<'a> {
         Self { pool, schema, store, scope: None }
     }
 
-    pub(crate) fn within(self, scope: Scope<'a>) -> Self {
+    pub(crate) fn within(self, scope: PartitionScope<'a>) -> Self {
         Self { scope: Some(scope), ..self }
     }
 
-    pub(crate) fn call(&self, procedure: &'static str) -> Call<'_> {
-        let mut call = Call::new(self.pool, self.schema, procedure);
-        if let Some(Scope { numbers, is_forwarded, .. }) = self.scope {
+    pub(crate) fn call(&self, procedure: &'static str) -> ProcedureCall<'_> {
+        let mut call = ProcedureCall::new(self.pool, self.schema, procedure);
+        if let Some(PartitionScope { numbers, is_forwarded, .. }) = self.scope {
             call = call
                 .forwarded(is_forwarded)
                 .value(self.shard(numbers[0]))
@@ -125,16 +125,17 @@ impl<'a> Procedures<'a> {
         let order = lock_order(commits, |commit| &commit.shard);
         let sorted = Vec::from_iter(order.iter().map(|index| &commits[*index]));
         let mut writes = writes_in_lock_order(&sorted);
-        let mut parcels = Vec::new();
+        let mut entries = Vec::new();
         if self.scope.is_some() {
-            writes.retain(|write| write.shard == sorted[write.place as usize - 1].shard.number());
-            for (place, commit) in (1_i32..).zip(&sorted) {
-                parcels.extend(Parcel::all_of(commit).into_iter().map(|parcel| (place, parcel)));
+            writes.retain(|write| write.shard == sorted[write.ordinal as usize - 1].shard.number());
+            for (ordinal, commit) in (1_i32..).zip(&sorted) {
+                entries
+                    .extend(OutboxEntry::all_of(commit).into_iter().map(|entry| (ordinal, entry)));
             }
         }
         let run_ends = run_ends(&writes);
         let expected = (1..).zip(&writes).filter(|(_, write)| write.is_expected);
-        let expected: Vec<i32> = expected.map(|(place, _)| place).collect();
+        let expected: Vec<i32> = expected.map(|(ordinal, _)| ordinal).collect();
         let call = self
             .call("ordu_commit")
             .array(&sorted, |commit| commit.shard.kind())
@@ -144,19 +145,23 @@ impl<'a> Procedures<'a> {
             .array(&sorted, |commit| commit.writes.is_empty());
         let call = self.add_writes(call, &writes);
         let call = match self.scope {
-            None => call.array(&run_ends, |end| *end).array(&expected, |place| *place),
+            None => call.array(&run_ends, |end| *end).array(&expected, |ordinal| *ordinal),
             Some(_) => call
-                .array(&expected, |place| *place)
-                .array(&parcels, |(place, _)| *place)
-                .array(&parcels, |(_, parcel)| self.shard(parcel.receiver))
-                .array(&parcels, |(_, parcel)| parcel.stamp.as_bytes())
-                .array(&parcels, |(_, parcel)| parcel.bytes.as_slice()),
+                .array(&expected, |ordinal| *ordinal)
+                .array(&entries, |(ordinal, _)| *ordinal)
+                .array(&entries, |(_, entry)| self.shard(entry.receiver))
+                .array(&entries, |(_, entry)| entry.stamp.as_bytes())
+                .array(&entries, |(_, entry)| entry.bytes.as_slice()),
         };
         Ok(in_given_order(&order, call.run(1).await?.array("accepted")))
     }
 
-    pub(crate) fn add_writes<'c>(&self, call: Call<'c>, writes: &'c [Write<'_>]) -> Call<'c> {
-        call.array(writes, |write| write.place)
+    pub(crate) fn add_writes<'c>(
+        &self,
+        call: ProcedureCall<'c>,
+        writes: &'c [Write<'_>],
+    ) -> ProcedureCall<'c> {
+        call.array(writes, |write| write.ordinal)
             .array(writes, |write| &*write.id.kind)
             .array(writes, |write| self.shard(write.shard))
             .array(writes, |write| signed(write.id.key.hash()))
@@ -257,17 +262,17 @@ impl<'a> Procedures<'a> {
 
     pub(crate) async fn heartbeat(
         &self,
-        Heartbeat { note, removed }: &Heartbeat,
+        HeartbeatUpdate { record, removed }: &HeartbeatUpdate,
     ) -> Result<Vec<(u64, Blob)>, StoreError> {
         let call = self
             .call("ordu_heartbeat")
             .urgent()
-            .value(note.as_ref().map(|(member, _)| member.cast_signed()))
-            .value(note.as_ref().map(|(_, note)| note.as_bytes()))
+            .value(record.as_ref().map(|(member, _)| member.cast_signed()))
+            .value(record.as_ref().map(|(_, record)| record.as_bytes()))
             .array(removed, |member| member.cast_signed());
         let outputs = call.run(2).await?;
         let members = outputs.array("members").into_iter().map(i64::cast_unsigned);
-        Ok(members.zip(outputs.array::<&[u8]>("notes").into_iter().map(Blob::from)).collect())
+        Ok(members.zip(outputs.array::<&[u8]>("heartbeats").into_iter().map(Blob::from)).collect())
     }
 
     pub(crate) async fn export(
@@ -336,11 +341,11 @@ fn is_single(read: &Read) -> bool {
 /// Commits of different shards can write the same rows, so the rows have one order as well.
 fn writes_in_lock_order<'a>(commits: &[&'a Commit]) -> Vec<Write<'a>> {
     let mut writes = Vec::new();
-    for (place, commit) in (1..).zip(commits) {
+    for (ordinal, commit) in (1..).zip(commits) {
         let first = writes.len();
         for (id, row) in &commit.writes {
             let shard = id.key.shard(commit.shard.count());
-            writes.push(Write { place, shard, id, row: row.as_ref(), is_expected: false });
+            writes.push(Write { ordinal, shard, id, row: row.as_ref(), is_expected: false });
         }
         for index in &commit.expected {
             writes[first + index].is_expected = true;
@@ -369,20 +374,20 @@ fn bytes_after(bytes: Option<&Blob>) -> &[u8] {
     bytes.map_or(&[], Blob::as_bytes)
 }
 
-fn unsigned(outputs: &Outputs, name: &str) -> Vec<u64> {
+fn unsigned(outputs: &OutParameters, name: &str) -> Vec<u64> {
     outputs.array(name).into_iter().map(i64::cast_unsigned).collect()
 }
 
 /// Returns for each row the index of the item that has asked for it.
-pub(crate) fn indexes(outputs: &Outputs) -> impl Iterator<Item = usize> {
-    outputs.array::<i32>("places").into_iter().map(|place| place as usize - 1)
+pub(crate) fn indexes(outputs: &OutParameters) -> impl Iterator<Item = usize> {
+    outputs.array::<i32>("ordinals").into_iter().map(|ordinal| ordinal as usize - 1)
 }
 
-pub(crate) fn blobs(outputs: &Outputs, name: &str) -> impl Iterator<Item = Blob> {
+pub(crate) fn blobs(outputs: &OutParameters, name: &str) -> impl Iterator<Item = Blob> {
     outputs.array::<&[u8]>(name).into_iter().map(Blob::from)
 }
 
-fn keys(outputs: &Outputs) -> impl Iterator<Item = Key> {
+fn keys(outputs: &OutParameters) -> impl Iterator<Item = Key> {
     let hashes = outputs.array::<i64>("hashes").into_iter();
     hashes.zip(blobs(outputs, "keys")).map(|(hash, bytes)| Key::from_parts(hash as u32, bytes))
 }

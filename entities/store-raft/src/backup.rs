@@ -12,10 +12,12 @@ use ordu::NodeId;
 use ordu::store::{StoreError, StoreErrorKind};
 
 use crate::client::Client;
-use crate::disk::{Directory, Disk, LABEL, Label, Place, Worker, copy_closed, publish};
-use crate::log::{Log, Segments};
-use crate::machine::Machine;
-use crate::protocol::{Answer, Head, Identity, LogId, Membership, Operation, wrong_answer};
+use crate::disk::{Directory, Disk, DiskLocation, LABEL, Label, Worker, copy_closed, publish};
+use crate::log::{RaftLog, Segments};
+use crate::machine::StateMachine;
+use crate::protocol::{
+    Head, LogId, Membership, Operation, ReplicaIdentity, Response, wrong_response,
+};
 use crate::rows::cursor;
 use crate::runtime::random;
 
@@ -25,7 +27,7 @@ use crate::runtime::random;
 /// it. The functions that take paths block while they copy a directory. They never replace one.
 pub struct Backup {
     disk: Disk,
-    machine: Machine,
+    machine: StateMachine,
 }
 
 /// What [`Backup::recover`] has found.
@@ -42,7 +44,7 @@ pub struct Recovery {
 /// The directory of a replica that does not run.
 struct StoppedReplica {
     path: PathBuf,
-    identity: Identity,
+    identity: ReplicaIdentity,
     /// The last entry in its log or its state.
     last: Option<LogId>,
 }
@@ -94,7 +96,7 @@ impl Backup {
     ) -> Result<(), StoreError> {
         // Only the draft is opened, so the backup can be read-only.
         let path = existing(path.as_ref().into())?;
-        let target = Place::store_in(directory.as_ref());
+        let target = DiskLocation::store_in(directory.as_ref());
         Self::build(Some(&path), &target, async |draft| {
             draft.refuse_replica(&path).await?;
             if draft.machine.with_head(|head| head.manifest.is_none()) {
@@ -116,7 +118,7 @@ impl Backup {
         directories: &[impl AsRef<Path>],
         path: impl AsRef<Path>,
     ) -> Result<Recovery, StoreError> {
-        let paths = directories.iter().map(|directory| Place::store_in(directory.as_ref()));
+        let paths = directories.iter().map(|directory| DiskLocation::store_in(directory.as_ref()));
         let found = try_join_all(paths.map(Self::examine)).await?;
         // As in an election, the latest log of a majority has all committed entries.
         let latest = found.iter().max_by_key(|stopped| stopped.last);
@@ -156,15 +158,15 @@ impl Backup {
 
     async fn fetch(&self, client: &Client) -> Result<u64, StoreError> {
         let number = random(client.runtime());
-        let Answer::Head(head) = client.call(Operation::BeginBackup(number)).await? else {
-            return Err(wrong_answer());
+        let Response::Head(head) = client.call(Operation::BeginBackup(number)).await? else {
+            return Err(wrong_response());
         };
         let mut after = None;
         let mut count = 0;
         loop {
-            let Answer::Rows(rows) = client.call(Operation::BackupPage(number, after)).await?
+            let Response::Rows(rows) = client.call(Operation::BackupPage(number, after)).await?
             else {
-                return Err(wrong_answer());
+                return Err(wrong_response());
             };
             let is_first = count == 0;
             after = cursor(&rows);
@@ -176,22 +178,22 @@ impl Backup {
         }
     }
 
-    pub(crate) async fn call(&self, operation: Operation) -> Result<Answer, StoreError> {
+    pub(crate) async fn call(&self, operation: Operation) -> Result<Response, StoreError> {
         match operation {
             Operation::Write(command) => self.machine.execute(command).await,
             Operation::Read(query) => self.machine.query(query).await,
             Operation::Status | Operation::BeginBackup(_) | Operation::BackupPage(..) => {
-                Err(wrong_answer())
+                Err(wrong_response())
             }
         }
     }
 
     async fn load(path: PathBuf) -> Result<Self, StoreError> {
-        let disk = Disk::open(Place::Directory(path), None).await?;
-        Ok(Self { machine: Machine::open(disk.clone()).await?, disk })
+        let disk = Disk::open(DiskLocation::Directory(path), None).await?;
+        Ok(Self { machine: StateMachine::open(disk.clone()).await?, disk })
     }
 
-    async fn identity(&self) -> Result<Option<Identity>, StoreError> {
+    async fn identity(&self) -> Result<Option<ReplicaIdentity>, StoreError> {
         self.disk.run(Worker::Log, |directory| Ok(directory.label().identity)).await
     }
 
@@ -199,7 +201,8 @@ impl Backup {
         let replica = Self::load(existing(path.clone())?).await?;
         let no_replica = || StoreError::new(format!("{} has no replica", path.display()));
         let identity = replica.identity().await?.ok_or_else(no_replica)?;
-        let log = Log::open(replica.disk.clone()).await?.get_log_state().await.map_err(cause)?;
+        let log =
+            RaftLog::open(replica.disk.clone()).await?.get_log_state().await.map_err(cause)?;
         let last = log.last_log_id.max(replica.machine.with_head(|head| head.applied));
         replica.close().await;
         Ok(StoppedReplica { path, identity, last })
@@ -208,7 +211,7 @@ impl Backup {
     /// Applies the log up to `last`. No caller was told that such an entry has had no effect.
     /// Returns the voters before the last entry, because that entry may not have been committed.
     async fn replay(&self, last: Option<LogId>) -> Result<Membership, StoreError> {
-        let mut log = Log::open(self.disk.clone()).await?;
+        let mut log = RaftLog::open(self.disk.clone()).await?;
         let voters = || self.machine.with_head(|head| head.membership.clone());
         let end = last.map_or(0, |last| last.index + 1);
         let mut before = voters();
@@ -245,7 +248,7 @@ impl Backup {
         drop(fs::remove_dir_all(&partial));
         let build = async {
             if let Some(source) = source {
-                let explain = |error| Place::Directory(source.to_owned()).explain(error);
+                let explain = |error| DiskLocation::Directory(source.to_owned()).explain(error);
                 copy_closed(source, &partial).map_err(explain)?;
             }
             let draft = Self::load(partial.clone()).await?;

@@ -11,11 +11,11 @@ use ordu::config::Runtime;
 use ordu::internal::{Backoff, Random};
 use ordu::store::{Peers, StoreError};
 
-use crate::host::{Host, PROBE_TIMEOUT};
+use crate::host::{PROBE_TIMEOUT, ReplicaHost};
 use crate::locks::lock;
 use crate::protocol::{
-    Answer, DiskState, Identity, Names, Operation, ReplicaState, Request, Status, list,
-    wrong_answer,
+    DiskState, NodeNames, Operation, ReplicaIdentity, ReplicaState, Request, Response, Status,
+    list, wrong_response,
 };
 use crate::runtime::{random, sleep};
 use crate::space::Pressure;
@@ -35,7 +35,7 @@ const JOINING_PERIOD: Duration = Duration::from_millis(50);
 const STATUS_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) struct Client {
-    host: Arc<Host>,
+    host: Arc<ReplicaHost>,
     wire: Arc<Wire>,
     runtime: Arc<dyn Runtime>,
     view: Mutex<View>,
@@ -50,9 +50,9 @@ struct View {
     /// `None` after the last known leader has failed to answer.
     leader: Option<NodeId>,
     /// The nodes that had a replica in the last status.
-    replicas: Names,
+    replicas: NodeNames,
     /// The nodes that had a replica at the last search that found no leader.
-    present: Names,
+    present: NodeNames,
     /// The last status, or why there is none.
     status: Option<Result<Status, StoreError>>,
     /// Never becomes `false` again.
@@ -60,7 +60,7 @@ struct View {
 }
 
 impl Client {
-    pub(crate) fn new(host: Arc<Host>, peers: Arc<dyn Peers>) -> Self {
+    pub(crate) fn new(host: Arc<ReplicaHost>, peers: Arc<dyn Peers>) -> Self {
         let runtime = Arc::clone(host.runtime());
         let wire = Arc::new(Wire::new(peers, Arc::clone(&runtime)));
         Self { host, wire, runtime, view: Mutex::default(), is_full: false.into() }
@@ -74,7 +74,7 @@ impl Client {
         &*self.runtime
     }
 
-    pub(crate) async fn call(&self, operation: Operation) -> Result<Answer, StoreError> {
+    pub(crate) async fn call(&self, operation: Operation) -> Result<Response, StoreError> {
         let deadline = self.runtime.now() + LEADER_TIMEOUT;
         let mut failures = 0;
         loop {
@@ -82,10 +82,10 @@ impl Client {
             let leader = if known.is_some() { known } else { self.find_leader().await };
             if let Some(leader) = leader {
                 let answer = self.attempt(&leader, operation.clone()).await;
-                if let Answer::Refused(reason) = answer {
+                if let Response::Refused(reason) = answer {
                     return Err(StoreError::new(reason));
-                } else if !matches!(answer, Answer::Unavailable) {
-                    return Ok(self.note_room(answer));
+                } else if !matches!(answer, Response::Unavailable) {
+                    return Ok(self.note_capacity(answer));
                 }
                 lock(&self.view).leader.take_if(|known| *known == leader);
             }
@@ -94,16 +94,16 @@ impl Client {
             }
             failures += 1;
             let mut jitter = Random::new(random(&*self.runtime));
-            sleep(&*self.runtime, BACKOFF.pause(failures, &mut jitter)).await;
+            sleep(&*self.runtime, BACKOFF.delay(failures, &mut jitter)).await;
         }
     }
 
-    fn note_room(&self, answer: Answer) -> Answer {
-        if let Answer::AcceptedWhileFull(results) = answer {
+    fn note_capacity(&self, answer: Response) -> Response {
+        if let Response::AcceptedWhileFull(results) = answer {
             self.is_full.store(true, Ordering::Relaxed);
-            return Answer::Accepted(results);
+            return Response::Accepted(results);
         }
-        if let Answer::Accepted(_) = answer {
+        if let Response::Accepted(_) = answer {
             self.is_full.store(false, Ordering::Relaxed);
         }
         answer
@@ -115,7 +115,7 @@ impl Client {
 
     /// A frozen or isolated leader never answers, so the attempt ends when another node leads, or
     /// when none has led for long.
-    async fn attempt(&self, leader: &NodeId, operation: Operation) -> Answer {
+    async fn attempt(&self, leader: &NodeId, operation: Operation) -> Response {
         let group_id = lock(&self.view).group_id.unwrap_or_default();
         let request = Request::Lead(group_id, operation);
         let replaced = async {
@@ -132,20 +132,21 @@ impl Client {
         tokio::select! {
             biased;
             answer = self.host.ask(&self.wire, leader, request, ATTEMPT_TIMEOUT) => answer,
-            () = replaced => Answer::Unavailable,
+            () = replaced => Response::Unavailable,
         }
     }
 
     /// Asks all members, because the replicas can have changed.
     async fn find_leader(&self) -> Option<NodeId> {
-        let nodes = &Names::from_iter(self.wire.members().unwrap_or_default()) | &self.replicas();
+        let nodes =
+            &NodeNames::from_iter(self.wire.members().unwrap_or_default()) | &self.replicas();
         let probe = async |node| {
             (self.host.ask(&self.wire, &node, Request::Probe, PROBE_TIMEOUT).await, node)
         };
         let mut answers = FuturesUnordered::from_iter(nodes.into_iter().map(probe));
-        let mut present = Names::new();
+        let mut present = NodeNames::new();
         while let Some((answer, node)) = answers.next().await {
-            let Answer::Presence(found) = answer else { continue };
+            let Response::Presence(found) = answer else { continue };
             let own = self.host.group_id();
             let mut view = lock(&self.view);
             let group_id = own.or(view.group_id);
@@ -165,7 +166,7 @@ impl Client {
         None
     }
 
-    fn replicas(&self) -> Names {
+    fn replicas(&self) -> NodeNames {
         let voters = self.host.replica().map(|replica| {
             let nodes = replica.with_metrics(|metrics| Arc::clone(&metrics.membership_config));
             let voters = nodes.voter_ids().filter_map(|id| nodes.get_node(&id));
@@ -184,7 +185,7 @@ impl Client {
         let missing = &replicas - &view.present;
         // A restarted replica can have its data in the log alone.
         let is_blank = self.host.replica().is_some_and(|replica| {
-            let Identity { group_id, replica: id } = replica.identity();
+            let ReplicaIdentity { group_id, replica: id } = replica.identity();
             let has_no_log = replica.with_metrics(|metrics| {
                 metrics.last_log_index.is_none() && metrics.purged.is_none()
             });
@@ -212,8 +213,8 @@ impl Client {
     }
 
     pub(crate) async fn status(&self) -> Result<Status, StoreError> {
-        let Answer::Status(status) = self.call(Operation::Status).await? else {
-            return Err(wrong_answer());
+        let Response::Status(status) = self.call(Operation::Status).await? else {
+            return Err(wrong_response());
         };
         Ok(status)
     }
@@ -276,8 +277,9 @@ impl Client {
         match lock(&self.view).status.as_ref()? {
             Ok(status) => degradation(status).or_else(|| {
                 let own = self.host.node();
-                let replicas =
-                    Names::from_iter(status.replicas.iter().map(|replica| replica.node.clone()));
+                let replicas = NodeNames::from_iter(
+                    status.replicas.iter().map(|replica| replica.node.clone()),
+                );
                 let unnamed = &replicas - self.host.named();
                 if !self.host.named().contains(own) {
                     None

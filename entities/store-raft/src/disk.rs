@@ -27,18 +27,18 @@ pub use crate::disk::simulated::SimulatedDisk;
 use crate::engine::damage;
 
 /// A stopped node closes its directory in the background, so the next user waits for 3 s.
-const IN_USE_PAUSES: u32 = 150;
+const IN_USE_RETRIES: u32 = 150;
 
 const DAMAGE: &str = "it is damaged; a node copies the data again once the other replicas have a \
                       leader, and otherwise you need a sound backup";
 
 #[derive(Clone, Debug)]
-pub(crate) enum Place {
+pub(crate) enum DiskLocation {
     Directory(PathBuf),
     Simulated(SimulatedDisk),
 }
 
-impl Place {
+impl DiskLocation {
     /// The directory of a node can exist already, with other files and an open mode.
     pub(crate) fn store_in(directory: &Path) -> PathBuf {
         directory.join("store")
@@ -111,7 +111,7 @@ async fn on_thread<T: Send + 'static>(
 
 fn open_when_free(path: &Path) -> io::Result<Folder> {
     let mut folder = Folder::open(path);
-    for _ in 0..IN_USE_PAUSES {
+    for _ in 0..IN_USE_RETRIES {
         if folder.as_ref().is_err_and(|error| error.kind() == ErrorKind::ResourceBusy) {
             std::thread::sleep(Duration::from_millis(20));
             folder = Folder::open(path);
@@ -152,13 +152,13 @@ const WORKERS: [(Worker, &str, usize); 4] = [
     (Worker::Compact, "ordu-compact", 1),
 ];
 
-type Job = Box<dyn FnOnce(&Shared) + Send>;
+type DiskJob = Box<dyn FnOnce(&Shared) + Send>;
 
 /// Releases the directory when the last thread has stopped.
 struct Running(Arc<Shared>);
 
 impl Running {
-    fn work(&self, worker: Worker, job: Job) {
+    fn work(&self, worker: Worker, job: DiskJob) {
         job(&self.0);
         self.0.progress[worker as usize].finished.fetch_add(1, Ordering::Relaxed);
     }
@@ -173,7 +173,7 @@ impl Drop for Running {
 
 /// What the workers share with their users.
 struct Shared {
-    place: Place,
+    location: DiskLocation,
     directory: Directory,
     /// After the first failure, no job runs.
     failure: OnceLock<StoreError>,
@@ -195,7 +195,7 @@ impl Shared {
         }
         let outcome = catch_unwind(AssertUnwindSafe(|| job(&self.directory)));
         let outcome = outcome.unwrap_or_else(|_| Err(panicked()));
-        outcome.map_err(|error| self.failure.get_or_init(|| self.place.explain(error)).clone())
+        outcome.map_err(|error| self.failure.get_or_init(|| self.location.explain(error)).clone())
     }
 }
 
@@ -203,20 +203,20 @@ impl Shared {
 #[derive(Clone)]
 pub(crate) struct Disk {
     /// One for each worker.
-    queues: Arc<[async_channel::Sender<Job>]>,
+    queues: Arc<[async_channel::Sender<DiskJob>]>,
     shared: Arc<Shared>,
 }
 
 impl Disk {
     /// Opens or creates a directory. Only a simulated one needs `runtime`.
     pub(crate) async fn open(
-        place: Place,
+        location: DiskLocation,
         runtime: Option<&Arc<dyn Runtime>>,
     ) -> Result<Self, StoreError> {
-        let directory = place.open().await?;
+        let directory = location.open().await?;
         let progress = Default::default();
         let shared = Arc::new(Shared {
-            place,
+            location,
             directory,
             failure: OnceLock::new(),
             progress,
@@ -228,7 +228,7 @@ impl Disk {
             let (jobs, queue) = async_channel::unbounded();
             queues.push(jobs);
             for (queue, running) in std::iter::repeat_n((queue, Arc::clone(&running)), threads) {
-                if let Place::Simulated(device) = shared.place.clone()
+                if let DiskLocation::Simulated(device) = shared.location.clone()
                     && let Some(runtime) = runtime
                 {
                     let clock = Arc::clone(runtime);
@@ -269,7 +269,7 @@ impl Disk {
         result.await.unwrap_or_else(|_| Err(StoreError::new("its directory is closed")))
     }
 
-    fn send(&self, worker: Worker, job: Job) {
+    fn send(&self, worker: Worker, job: DiskJob) {
         self.shared.progress[worker as usize].submitted.fetch_add(1, Ordering::Relaxed);
         drop(self.queues[worker as usize].try_send(job));
     }

@@ -61,7 +61,7 @@ pub(crate) trait Tree: Send + Sync {
 
     /// Returns the pairs of this moment, whose files stay on the disk while the cursor exists. The
     /// range must not be empty.
-    fn range(&self, keys: Range<Vec<u8>>, order: Order) -> Cursor;
+    fn range(&self, keys: Range<Vec<u8>>, order: ScanOrder) -> Cursor;
 
     /// Returns the size of the files.
     fn bytes(&self) -> u64;
@@ -89,34 +89,34 @@ pub(crate) trait Tree: Send + Sync {
 /// [`Pairs`] that borrow nothing.
 pub(crate) type Cursor = Box<dyn Iterator<Item = io::Result<(Vec<u8>, Vec<u8>)>> + Send>;
 
-/// Rising keys with their new values. `None` removes the key.
+/// Ascending keys with their new values. `None` removes the key.
 pub(crate) type Batch<'a> = Pairs<'a, Option<Vec<u8>>>;
 
 /// Sorted keys with values. No item that follows an error counts.
 pub(crate) type Pairs<'a, T> = Box<dyn Iterator<Item = io::Result<(Vec<u8>, T)>> + 'a>;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Order {
-    Rising,
-    Falling,
+pub(crate) enum ScanOrder {
+    Ascending,
+    Descending,
 }
 
-impl Order {
+impl ScanOrder {
     pub(crate) fn reversed(self) -> Self {
         match self {
-            Self::Rising => Self::Falling,
-            Self::Falling => Self::Rising,
+            Self::Ascending => Self::Descending,
+            Self::Descending => Self::Ascending,
         }
     }
 
     /// Shortens `keys` to those that follow `key` in this order.
     pub(crate) fn advance(self, keys: &mut Range<Vec<u8>>, key: &[u8]) {
         match self {
-            Self::Rising => {
+            Self::Ascending => {
                 key.clone_into(&mut keys.start);
                 keys.start.push(0);
             }
-            Self::Falling => key.clone_into(&mut keys.end),
+            Self::Descending => key.clone_into(&mut keys.end),
         }
     }
 
@@ -126,8 +126,8 @@ impl Order {
         items: impl DoubleEndedIterator<Item = T> + 'a,
     ) -> Box<dyn Iterator<Item = T> + 'a> {
         match self {
-            Self::Rising => Box::new(items),
-            Self::Falling => Box::new(items.rev()),
+            Self::Ascending => Box::new(items),
+            Self::Descending => Box::new(items.rev()),
         }
     }
 }

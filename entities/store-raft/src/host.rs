@@ -25,18 +25,18 @@ use ordu::internal::{Backoff, Random};
 use ordu::store::{Manifest, StoreError, StoreErrorKind};
 use tokio::sync::SetOnce;
 
-use crate::disk::{Directory, Disk, Label, Place, Worker};
-use crate::fitness::{Fitness, Jobs, Pace, Standing};
-use crate::founder::{Founding, check_founder};
+use crate::bootstrap::{BootstrapStep, check_bootstrap_node};
+use crate::disk::{Directory, Disk, DiskLocation, Label, Worker};
+use crate::health::{DiskSpeed, Jobs, RaftRole, ReplicaHealth};
 use crate::locks::lock;
-use crate::log::Log;
-use crate::machine::Machine;
+use crate::log::RaftLog;
+use crate::machine::StateMachine;
 use crate::maintenance::Maintenance;
-use crate::protocol::{Answer, DiskState, Identity, Names, Presence, Request};
+use crate::protocol::{DiskState, NodeNames, NodeReport, ReplicaIdentity, Request, Response};
 use crate::reconfiguration::reconfigure;
 use crate::replica::{CONFIRMATION, Replica, ReplicaSetup, engine_error};
 use crate::replica_set::ReplicaSet;
-use crate::runtime::{Scope, random, sleep, within};
+use crate::runtime::{TaskScope, random, sleep, within};
 use crate::wire::Wire;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -53,14 +53,14 @@ const LEADER_SEARCHES: u32 = 3;
 
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(crate) struct Host {
+pub(crate) struct ReplicaHost {
     node: NodeId,
     /// The manifest by the settings of this node. The file must agree with it.
     proposed: Manifest,
     /// `None` on a node without a disk.
-    place: Option<Place>,
+    location: Option<DiskLocation>,
     /// The replicas of a new store.
-    named: Names,
+    named: NodeNames,
     erasure_period: Duration,
     runtime: Arc<dyn Runtime>,
     state: Mutex<HostState>,
@@ -73,7 +73,7 @@ struct HostState {
     /// `None` until the file belongs to a store, and after a failure.
     replica: Option<Arc<Replica>>,
     /// Why this node has no working replica.
-    trouble: Option<String>,
+    last_error: Option<String>,
     /// Why this node founds no store.
     obstacle: Option<String>,
     /// The store to which the files have belonged in this run.
@@ -89,18 +89,18 @@ struct HostState {
 /// An open directory.
 struct Mounted {
     disk: Disk,
-    log: Log,
-    machine: Machine,
+    log: RaftLog,
+    machine: StateMachine,
     /// `None` if the file was no replica as it was opened.
-    identity: Option<Identity>,
+    identity: Option<ReplicaIdentity>,
     /// The group that an empty file joins.
     invitation: SetOnce<u64>,
 }
 
 /// Ends the replica and closes the file, also if the node drops the task.
 struct StopGuard<'a> {
-    host: &'a Host,
-    scope: Arc<Scope>,
+    host: &'a ReplicaHost,
+    scope: Arc<TaskScope>,
 }
 
 impl Drop for StopGuard<'_> {
@@ -114,19 +114,19 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-impl Host {
+impl ReplicaHost {
     pub(crate) async fn mount(
         node: &NodeId,
         proposed: &Manifest,
-        place: Option<Place>,
-        named: Names,
+        location: Option<DiskLocation>,
+        named: NodeNames,
         erasure_period: Duration,
         runtime: Arc<dyn Runtime>,
     ) -> Result<Self, StoreError> {
         let host = Self {
             node: node.clone(),
             proposed: proposed.clone(),
-            place,
+            location,
             named,
             erasure_period,
             runtime,
@@ -148,7 +148,7 @@ impl Host {
         &self.node
     }
 
-    pub(crate) fn named(&self) -> &Names {
+    pub(crate) fn named(&self) -> &NodeNames {
         &self.named
     }
 
@@ -161,8 +161,8 @@ impl Host {
     }
 
     async fn open(&self) -> Result<(), StoreError> {
-        let Some(place) = self.place.clone() else { return Ok(()) };
-        let disk = Disk::open(place, Some(&self.runtime)).await?;
+        let Some(location) = self.location.clone() else { return Ok(()) };
+        let disk = Disk::open(location, Some(&self.runtime)).await?;
         let own = (self.proposed.cluster.clone(), self.node.clone());
         let Label { owner, identity, has_diverged, .. } =
             disk.run(Worker::Log, |directory| Ok(directory.label())).await?;
@@ -178,8 +178,8 @@ impl Host {
             return Err(StoreError::with_kind(StoreErrorKind::Damaged, DIVERGENCE));
         }
         // The machine removes the files of an unfinished compaction, whose room the log may need.
-        let machine = Machine::open(disk.clone()).await?;
-        let log = Log::open(disk.clone()).await?;
+        let machine = StateMachine::open(disk.clone()).await?;
+        let log = RaftLog::open(disk.clone()).await?;
         if let Some(manifest) = machine.with_head(|head| head.manifest.clone()) {
             manifest.admit(&self.proposed)?;
         }
@@ -212,7 +212,7 @@ impl Host {
     /// Returns whether this node may begin to use a store. A named node first binds its file to it.
     /// Otherwise it could use that store today, and found an empty one when it is alone tomorrow.
     pub(crate) fn may_use(&self, group_id: u64) -> bool {
-        if self.place.is_some() && self.named.contains(&self.node) {
+        if self.location.is_some() && self.named.contains(&self.node) {
             self.invite(group_id);
             return self.group_id() == Some(group_id);
         }
@@ -228,8 +228,8 @@ impl Host {
         }
     }
 
-    pub(crate) fn trouble(&self) -> Option<String> {
-        lock(&self.state).trouble.clone()
+    pub(crate) fn last_error(&self) -> Option<String> {
+        lock(&self.state).last_error.clone()
     }
 
     pub(crate) fn obstacle(&self) -> Option<String> {
@@ -239,7 +239,7 @@ impl Host {
     /// Returns what an operator must fix, although the replica works.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.replica().is_some_and(|replica| replica.pace() == Pace::Slow) {
+        if self.replica().is_some_and(|replica| replica.disk_speed() == DiskSpeed::Slow) {
             warnings.push("the disk of this node is slow; relieve or replace it".into());
         }
         if self.replica().is_some()
@@ -268,7 +268,7 @@ impl Host {
         loop {
             let Some(file) = lock(&self.state).file.clone() else { return };
             let began = self.runtime.now();
-            let guard = StopGuard { host: self, scope: Scope::new(Arc::clone(&self.runtime)) };
+            let guard = StopGuard { host: self, scope: TaskScope::new(Arc::clone(&self.runtime)) };
             let error = tokio::select! {
                 biased;
                 error = guard.scope.enter(self.watch(&file.disk)) => error,
@@ -298,10 +298,10 @@ impl Host {
         let mut jitter = Random::new(random(&*self.runtime));
         let number = jitter.draw();
         loop {
-            lock(&self.state).trouble =
+            lock(&self.state).last_error =
                 Some(format!("this replica has stopped, and keeps trying to reopen: {error}"));
             *failures = failures.saturating_add(1);
-            sleep(&*self.runtime, REOPEN_BACKOFF.pause(*failures, &mut jitter)).await;
+            sleep(&*self.runtime, REOPEN_BACKOFF.delay(*failures, &mut jitter)).await;
             let Err(again) = self.reopen(error, number, wire).await else { break };
             error = again;
         }
@@ -321,8 +321,9 @@ impl Host {
             // leader.
             sleep(&*self.runtime, CONFIRMATION).await;
             if self.finds_leader(wire).await {
-                let place = self.place.as_ref().expect("only a node with a disk has a replica");
-                place.set_aside(number).await?;
+                let location =
+                    self.location.as_ref().expect("only a node with a disk has a replica");
+                location.set_aside(number).await?;
                 tracing::warn!("this node has set its replica aside, and gets a new one");
                 lock(&self.state).damage = None;
                 return self.open().await;
@@ -332,20 +333,20 @@ impl Host {
     }
 
     async fn finds_leader(&self, wire: &Wire) -> bool {
-        let is_own = |identity: Identity| Some(identity.group_id) == self.group_id();
-        let leads = |found: &Presence| {
+        let is_own = |identity: ReplicaIdentity| Some(identity.group_id) == self.group_id();
+        let leads = |found: &NodeReport| {
             found.leads && matches!(found.disk, DiskState::Replica(identity) if is_own(identity))
         };
         self.probe_all(wire).await.is_some_and(|answers| answers.values().any(leads))
     }
 
     /// Returns `None` while the node is still joining.
-    async fn probe_all(&self, wire: &Wire) -> Option<BTreeMap<NodeId, Presence>> {
+    async fn probe_all(&self, wire: &Wire) -> Option<BTreeMap<NodeId, NodeReport>> {
         let probe = async |node| {
             let answer = self.ask(wire, &node, Request::Probe, PROBE_TIMEOUT).await;
-            if let Answer::Presence(found) = answer { Some((node, found)) } else { None }
+            if let Response::Presence(found) = answer { Some((node, found)) } else { None }
         };
-        let nodes = &Names::from_iter(wire.members()?) | &self.named;
+        let nodes = &NodeNames::from_iter(wire.members()?) | &self.named;
         Some(join_all(nodes.into_iter().map(probe)).await.into_iter().flatten().collect())
     }
 
@@ -360,19 +361,20 @@ impl Host {
         lock(&self.state).set_aside = None;
     }
 
-    /// Carries out what [`Fitness`] decides, in the scope. Returns when the replica must stop.
+    /// Carries out what [`ReplicaHealth`] decides, in the scope. Returns when the replica must
+    /// stop.
     async fn watch(&self, disk: &Disk) -> StoreError {
-        let mut fitness = Fitness::default();
+        let mut health = ReplicaHealth::default();
         loop {
             let jobs = Jobs {
                 log: disk.current_job(Worker::Log),
                 read: disk.current_job(Worker::Read),
                 write: disk.current_job(Worker::Write),
             };
-            let standing = self.replica().map_or(Standing::Waits, |replica| replica.standing());
-            let conduct = fitness.tick(jobs, standing);
-            lock(&self.state).trouble =
-                conduct.is_muted.then(|| "the disk of this node hangs".into());
+            let role = self.replica().map_or(RaftRole::Waits, |replica| replica.role());
+            let policy = health.tick(jobs, role);
+            lock(&self.state).last_error =
+                policy.is_muted.then(|| "the disk of this node hangs".into());
             if let Some(error) = disk.failure() {
                 return error.clone();
             }
@@ -380,12 +382,12 @@ impl Host {
                 if replica.has_diverged() {
                     return StoreError::with_kind(StoreErrorKind::Damaged, DIVERGENCE);
                 }
-                replica.set_conduct(conduct);
-                if conduct.pace == Pace::Slow
-                    && standing == Standing::Leads
+                replica.set_policy(policy);
+                if policy.disk_speed == DiskSpeed::Slow
+                    && role == RaftRole::Leads
                     && let Some(set) = replica.replica_set().filter(ReplicaSet::has_fast_majority)
                     && let Some(successor) = set.successor()
-                    && fitness.begin_hand_over()
+                    && health.begin_leadership_transfer()
                 {
                     tracing::warn!("the disk of this node is slow, so it hands the lead over");
                     replica.pass_lead_to(successor);
@@ -403,7 +405,7 @@ impl Host {
         &self,
         file: &Mounted,
         wire: &Arc<Wire>,
-        scope: &Arc<Scope>,
+        scope: &Arc<TaskScope>,
     ) -> Result<(), StoreError> {
         let identity = match file.identity {
             Some(identity) => identity,
@@ -412,9 +414,9 @@ impl Host {
                 let group_id = tokio::select! {
                     biased;
                     group_id = file.invitation.wait() => *group_id,
-                    () = self.wait_until_founder(wire) => replica,
+                    () = self.wait_until_bootstrap_node(wire) => replica,
                 };
-                let identity = Identity { group_id, replica };
+                let identity = ReplicaIdentity { group_id, replica };
                 let enroll = move |label: &mut Label| label.identity = Some(identity);
                 file.disk.run(Worker::Log, move |directory| directory.relabel(enroll)).await?;
                 lock(&self.state).group_id = Some(group_id);
@@ -460,18 +462,18 @@ impl Host {
         Ok(())
     }
 
-    async fn wait_until_founder(&self, wire: &Wire) {
+    async fn wait_until_bootstrap_node(&self, wire: &Wire) {
         if !self.named.contains(&self.node) {
             return pending().await;
         }
         loop {
             if let Some(answers) = self.probe_all(wire).await {
-                lock(&self.state).obstacle = match check_founder(&self.node, &self.named, &answers)
-                {
-                    Founding::Found => return,
-                    Founding::Wait => None,
-                    Founding::Blocked(obstacle) => Some(obstacle),
-                };
+                lock(&self.state).obstacle =
+                    match check_bootstrap_node(&self.node, &self.named, &answers) {
+                        BootstrapStep::Found => return,
+                        BootstrapStep::Wait => None,
+                        BootstrapStep::Blocked(obstacle) => Some(obstacle),
+                    };
             }
             self.tick().await;
         }
@@ -483,22 +485,22 @@ impl Host {
         node: &NodeId,
         request: Request,
         timeout: Duration,
-    ) -> Answer {
+    ) -> Response {
         if *node != self.node {
             return wire.call(node, &request, timeout).await;
         }
         // Without the box, the futures of callers exceed the compiler's limit of depth.
         let answer = Box::pin(self.answer(request));
-        within(&*self.runtime, timeout, answer).await.unwrap_or(Answer::Unavailable)
+        within(&*self.runtime, timeout, answer).await.unwrap_or(Response::Unavailable)
     }
 
-    pub(crate) async fn answer(&self, request: Request) -> Answer {
+    pub(crate) async fn answer(&self, request: Request) -> Response {
         let answer = match (request, self.replica()) {
-            (Request::Probe, _) => Some(Answer::Presence(self.presence().await)),
+            (Request::Probe, _) => Some(Response::Presence(self.presence().await)),
             (Request::Enroll(group_id), _) => {
                 let presence = self.presence().await;
                 self.invite(group_id);
-                Some(Answer::Presence(presence))
+                Some(Response::Presence(presence))
             }
             (Request::Lead(group_id, operation), Some(replica))
                 if replica.identity().group_id == group_id =>
@@ -510,21 +512,21 @@ impl Host {
             }
             (Request::Lead(..) | Request::Replica(..), _) => None,
         };
-        answer.unwrap_or(Answer::Unavailable)
+        answer.unwrap_or(Response::Unavailable)
     }
 
-    async fn presence(&self) -> Presence {
+    async fn presence(&self) -> NodeReport {
         let disk = self.disk_state();
         let replica = self.replica();
         let leads = if let Some(replica) = replica { replica.leads().await } else { false };
-        Presence { disk, named: self.named.clone(), leads }
+        NodeReport { disk, named: self.named.clone(), leads }
     }
 
     fn disk_state(&self) -> DiskState {
         let identity = self.replica().map(|replica| replica.identity());
         let file = lock(&self.state).file.clone();
         match (identity.or(file.as_ref().and_then(|file| file.identity)), file) {
-            _ if self.trouble().is_some() => DiskState::Unusable,
+            _ if self.last_error().is_some() => DiskState::Unusable,
             (Some(identity), _) => DiskState::Replica(identity),
             (None, Some(file)) if file.invitation.initialized() => DiskState::Unusable,
             (None, Some(file)) if file.machine.with_head(|head| head.manifest.is_some()) => {

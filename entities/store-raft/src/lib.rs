@@ -20,8 +20,8 @@
 // * `maintenance` times the checkpoints, shortens the log, reclaims space and erases.
 // * `space` decides without I/O how much a disk may hold.
 // * `reconfiguration` changes the voters.
-// * `replica_set` and `founder` decide without I/O which replicas vote, and which node founds.
-// * `fitness` decides without I/O when a replica is muted, hands over, or begins no election.
+// * `replica_set` and `bootstrap` decide without I/O which replicas vote, and which node founds.
+// * `health` decides without I/O when a replica is muted, hands over, or begins no election.
 // * `followers` decides without I/O which follower has lost entries.
 // * `term`: terms with a random part, so that equal ids mean equal entries.
 // * `replica`, `network`, `runtime`: openraft, and its ways to other replicas and to the runtime.
@@ -31,13 +31,13 @@
 // * `disk`, `engine`: the threads, and the traits of files and trees.
 
 mod backup;
+mod bootstrap;
 mod client;
 mod disk;
 mod engine;
-mod fitness;
 mod followers;
-mod founder;
 mod frame;
+mod health;
 mod host;
 mod locks;
 mod log;
@@ -70,11 +70,11 @@ use ordu::store::{Embedded, Manifest, Peers, StoreError};
 
 pub use crate::backup::{Backup, Recovery};
 use crate::client::Client;
-use crate::disk::Place;
+use crate::disk::DiskLocation;
 pub use crate::disk::SimulatedDisk;
-use crate::host::Host;
+use crate::host::ReplicaHost;
 use crate::locks::lock;
-use crate::protocol::{Answer, Command, Names, Operation, list, wrong_answer};
+use crate::protocol::{Command, NodeNames, Operation, Response, list, wrong_response};
 pub use crate::protocol::{ReplicaState, ReplicaStatus, Status};
 use crate::runtime::sleep;
 pub use crate::space::DiskUsage;
@@ -89,7 +89,7 @@ const ERASURE_PERIOD: Duration = Duration::from_secs(7 * 24 * 3_600);
 #[derive(Clone)]
 pub struct Raft {
     /// `None` on a node without a disk.
-    place: Option<Place>,
+    location: Option<DiskLocation>,
     /// The replicas of a new store; `None` for this node alone.
     named: Option<Vec<String>>,
     erasure_period: Duration,
@@ -99,7 +99,7 @@ pub struct Raft {
 /// Empty unless the node runs.
 #[derive(Clone, Default)]
 struct Parts {
-    host: Option<Arc<Host>>,
+    host: Option<Arc<ReplicaHost>>,
     client: Option<Arc<Client>>,
 }
 
@@ -107,7 +107,7 @@ impl Raft {
     /// Keeps a replica in `directory`, which is created if it is missing. Without
     /// [`replicas`](Self::replicas), the store has only this one.
     pub fn new(directory: impl AsRef<Path>) -> Self {
-        Self::at(Some(Place::Directory(Place::store_in(directory.as_ref()))))
+        Self::at(Some(DiskLocation::Directory(DiskLocation::store_in(directory.as_ref()))))
     }
 
     /// Uses the store of the other members. Such a node can run entities.
@@ -117,11 +117,11 @@ impl Raft {
 
     /// Like [`Raft::new`], for a simulation.
     pub fn simulated(disk: &SimulatedDisk) -> Self {
-        Self::at(Some(Place::Simulated(disk.clone())))
+        Self::at(Some(DiskLocation::Simulated(disk.clone())))
     }
 
-    fn at(place: Option<Place>) -> Self {
-        Self { place, named: None, erasure_period: ERASURE_PERIOD, parts: Arc::default() }
+    fn at(location: Option<DiskLocation>) -> Self {
+        Self { location, named: None, erasure_period: ERASURE_PERIOD, parts: Arc::default() }
     }
 
     /// Names the nodes on which a new store forms, once all of them are present and empty. Give all
@@ -210,9 +210,9 @@ impl Raft {
     /// [keeps damaged files](ReplicaStatus::keeps_damaged_files).
     pub async fn erase(&self) -> Result<(), StoreError> {
         let client = self.client()?;
-        let Answer::Position(position) = client.call(Operation::Write(Command::Erase)).await?
+        let Response::Position(position) = client.call(Operation::Write(Command::Erase)).await?
         else {
-            return Err(wrong_answer());
+            return Err(wrong_response());
         };
         loop {
             let mut replicas = client.status().await?.replicas;
@@ -236,7 +236,7 @@ impl Raft {
         }
     }
 
-    async fn call(&self, operation: Operation) -> Result<Answer, StoreError> {
+    async fn call(&self, operation: Operation) -> Result<Response, StoreError> {
         self.client()?.call(operation).await
     }
 
@@ -245,7 +245,7 @@ impl Raft {
         lock(&self.parts).client.clone().ok_or_else(|| StoreError::new(advice))
     }
 
-    fn host(&self) -> Option<Arc<Host>> {
+    fn host(&self) -> Option<Arc<ReplicaHost>> {
         lock(&self.parts).host.clone()
     }
 }
@@ -285,14 +285,14 @@ impl Embedded for Raft {
             return Err(StoreError::new("this value serves another node; create one for each"));
         }
         *lock(&self.parts) = Parts::default();
-        let named: Names = match &self.named {
+        let named: NodeNames = match &self.named {
             Some(nodes) => nodes.iter().map(|node| name(node)).collect::<Result<_, _>>()?,
             None => [node.clone()].into(),
         };
-        let host = Host::mount(
+        let host = ReplicaHost::mount(
             node,
             proposed,
-            self.place.clone(),
+            self.location.clone(),
             named,
             self.erasure_period,
             Arc::clone(runtime),
@@ -322,20 +322,20 @@ impl Embedded for Raft {
         })
     }
 
-    async fn answer(&self, from: &NodeId, request: &[u8]) -> Vec<u8> {
+    async fn handle_request(&self, from: &NodeId, request: &[u8]) -> Vec<u8> {
         let Some(host) = self.host() else { return Vec::new() };
         let Ok(client) = self.client() else { return Vec::new() };
         client.wire().answer(from, request, |request| host.answer(request)).await
     }
 
-    fn delay(&self) -> Option<String> {
+    fn not_ready_reason(&self) -> Option<String> {
         let waiting = || self.problem().unwrap_or_else(|| "this node has not caught up yet".into());
         (!self.client().is_ok_and(|client| client.is_ready())).then(waiting)
     }
 
     fn problem(&self) -> Option<String> {
         let host = self.host()?;
-        let problem = host.trouble().or_else(|| host.obstacle());
+        let problem = host.last_error().or_else(|| host.obstacle());
         let problem = problem.or_else(|| self.client().ok()?.problem());
         let space = self.client().ok().and_then(|client| client.space_warning());
         let problems = Vec::from_iter(problem.into_iter().chain(space).chain(host.warnings()));
@@ -346,16 +346,16 @@ impl Embedded for Raft {
         lock(&self.parts).client.as_ref().is_some_and(|client| client.is_full())
     }
 
-    async fn hand_over(&self) {
+    async fn transfer_leadership(&self) {
         if let Some(replica) = self.host().and_then(|host| host.replica()) {
-            replica.hand_over().await;
+            replica.transfer_leadership().await;
         }
     }
 }
 
 impl fmt::Debug for Raft {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Raft").field("place", &self.place).finish_non_exhaustive()
+        f.debug_struct("Raft").field("place", &self.location).finish_non_exhaustive()
     }
 }
 

@@ -35,7 +35,7 @@ const TAIL_BYTES: usize = 8 << 20;
 const MESSAGE_BYTES: usize = 512 << 10;
 
 #[derive(Clone)]
-pub(crate) struct Log {
+pub(crate) struct RaftLog {
     disk: Disk,
     memory: Arc<Mutex<Memory>>,
     /// Only [`Worker::Log`] takes this lock.
@@ -64,7 +64,7 @@ struct Append {
     flushed: IOFlushed<Types>,
 }
 
-impl Log {
+impl RaftLog {
     pub(crate) async fn open(disk: Disk) -> Result<Self, StoreError> {
         let files = disk.run(Worker::Log, Segments::open).await?;
         let mut memory = Memory { vote: files.vote(), ..Memory::default() };
@@ -138,9 +138,9 @@ impl Memory {
         let mut sum = 0;
         let rest = self.tail.range(skipped.min(self.tail.len())..);
         let fits = |entry: &&Entry| {
-            let has_room = sum < bytes;
+            let has_capacity = sum < bytes;
             sum += weight(entry);
-            has_room && entry.log_id.index < end
+            has_capacity && entry.log_id.index < end
         };
         Some(rest.take_while(fits).cloned().collect())
     }
@@ -164,7 +164,7 @@ impl Memory {
     }
 }
 
-impl RaftLogReader<Types> for Log {
+impl RaftLogReader<Types> for RaftLog {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
@@ -191,7 +191,7 @@ impl RaftLogReader<Types> for Log {
     }
 }
 
-impl RaftLogStorage<Types> for Log {
+impl RaftLogStorage<Types> for RaftLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {

@@ -22,14 +22,14 @@ use crate::locks::lock;
 use crate::machine::compaction::Sizes;
 use crate::machine::state::{Checkpoint, State};
 use crate::machine::trees::{CHECKPOINT_BYTES, Trees};
-use crate::protocol::{Answer, Command, Entry, Head, LogId, Membership, Query, Rows, Types};
-use crate::rows::{Layers, Pages, cursor};
+use crate::protocol::{Command, Entry, Head, LogId, Membership, Query, Response, Rows, Types};
+use crate::rows::{Pages, RowsSnapshot, cursor};
 
 /// An answer takes no further page above this size.
 const ANSWER_BYTES: usize = 512 << 10;
 
 #[derive(Clone)]
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     disk: Disk,
     shared: Arc<Shared>,
 }
@@ -51,7 +51,7 @@ struct Shared {
 pub(crate) struct Snapshot {
     head: Head,
     /// `None` if the rows are staged.
-    source: Option<Machine>,
+    source: Option<StateMachine>,
 }
 
 /// The store at one moment. Its files stay on the disk while it exists.
@@ -62,7 +62,7 @@ pub(crate) struct Export {
     token: Arc<()>,
 }
 
-impl Machine {
+impl StateMachine {
     pub(crate) async fn open(disk: Disk) -> Result<Self, StoreError> {
         let open = |directory: &Directory| {
             let (trees, head) = Trees::open(directory)?;
@@ -86,7 +86,7 @@ impl Machine {
     }
 
     /// Applies a command that no log contains. It is durable when this returns.
-    pub(crate) async fn execute(&self, command: Command) -> Result<Answer, StoreError> {
+    pub(crate) async fn execute(&self, command: Command) -> Result<Response, StoreError> {
         let answer = lock(&self.shared.state).execute(command);
         self.checkpoint().await.map(|()| answer)
     }
@@ -98,7 +98,7 @@ impl Machine {
     }
 
     /// Waits for the disk only if the checkpoints have fallen behind.
-    pub(crate) async fn apply_entry(&self, entry: Entry) -> Result<Answer, StoreError> {
+    pub(crate) async fn apply_entry(&self, entry: Entry) -> Result<Response, StoreError> {
         let is_due;
         let answer = {
             let mut state = lock(&self.shared.state);
@@ -126,9 +126,9 @@ impl Machine {
     }
 
     /// Reads what has been applied so far.
-    pub(crate) async fn query(&self, query: Query) -> Result<Answer, StoreError> {
+    pub(crate) async fn query(&self, query: Query) -> Result<Response, StoreError> {
         match query {
-            Query::Check(checks) => Ok(Answer::Accepted(self.check(&checks))),
+            Query::Check(checks) => Ok(Response::Accepted(self.check(&checks))),
             Query::Pages(reads) => {
                 let shared = Arc::clone(&self.shared);
                 let find = move |_: &Directory| {
@@ -139,28 +139,30 @@ impl Machine {
                     };
                     shared.read(fences, |fences, rows| read_pages(rows, &reads, fences))
                 };
-                self.disk.run(Worker::Read, find).await.map(Answer::Pages)
+                self.disk.run(Worker::Read, find).await.map(Response::Pages)
             }
-            Query::Due(queries) => self.read(move |rows| rows.due(&queries)).await.map(Answer::Due),
+            Query::Due(queries) => {
+                self.read(move |rows| rows.due(&queries)).await.map(Response::Due)
+            }
             Query::Scan { kind, after, limit } => {
-                let find = move |rows: &Layers| rows.scan(&kind, after.as_ref(), limit);
-                self.read(find).await.map(Answer::Keys)
+                let find = move |rows: &RowsSnapshot| rows.scan(&kind, after.as_ref(), limit);
+                self.read(find).await.map(Response::Keys)
             }
             Query::Kinds => {
                 let kinds = self.with_head(|head| {
                     BTreeSet::from_iter(head.shards.keys().map(|shard| shard.kind().to_owned()))
                 });
-                Ok(Answer::Kinds(kinds.into_iter().collect()))
+                Ok(Response::Kinds(kinds.into_iter().collect()))
             }
             Query::Export { after, limit } => {
-                self.read(move |rows| rows.export(after.as_ref(), limit)).await.map(Answer::Rows)
+                self.read(move |rows| rows.export(after.as_ref(), limit)).await.map(Response::Rows)
             }
         }
     }
 
     async fn read<T: Send + 'static>(
         &self,
-        find: impl FnOnce(&Layers) -> io::Result<T> + Send + 'static,
+        find: impl FnOnce(&RowsSnapshot) -> io::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
         let shared = Arc::clone(&self.shared);
         let run = move |_: &Directory| shared.read(|_| (), |(), rows| find(rows));
@@ -263,7 +265,7 @@ impl Shared {
     fn read<H, T>(
         &self,
         inspect: impl FnOnce(&Head) -> H,
-        find: impl FnOnce(H, &Layers) -> io::Result<T>,
+        find: impl FnOnce(H, &RowsSnapshot) -> io::Result<T>,
     ) -> io::Result<T> {
         let state = lock(&self.state);
         let readers = Arc::clone(state.readers());
@@ -279,11 +281,15 @@ impl Shared {
 }
 
 /// Returns the pages of the first reads: of all, unless they exceed [`ANSWER_BYTES`].
-fn read_pages(layers: &Layers, reads: &[Read], fences: Vec<Fence>) -> io::Result<Vec<Page>> {
+fn read_pages(
+    snapshot: &RowsSnapshot,
+    reads: &[Read],
+    fences: Vec<Fence>,
+) -> io::Result<Vec<Page>> {
     let mut pages = Vec::new();
     let mut sum = 0;
     for (read, fence) in reads.iter().zip(fences) {
-        let rows = layers.select(read)?;
+        let rows = snapshot.select(read)?;
         sum += rows.iter().map(|(row, bytes)| 8 + row.len() + bytes.len()).sum::<usize>();
         pages.push(Page { epoch: fence.epoch(), last: fence.last(), rows });
         if ANSWER_BYTES <= sum {
@@ -343,7 +349,7 @@ impl Drop for Export {
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = Snapshot;
     type SnapshotBuilder = Self;
 
@@ -397,7 +403,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Machine {
+impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Snapshot>> {

@@ -7,7 +7,7 @@ use ordu::config::Runtime;
 use ordu::store::StoreError;
 
 use crate::disk::{Disk, Label, Worker};
-use crate::log::Log;
+use crate::log::RaftLog;
 use crate::replica::Replica;
 use crate::runtime::sleep;
 use crate::space::Pressure;
@@ -24,7 +24,7 @@ const DELETED_SHARE: u64 = 64;
 
 pub(crate) struct Maintenance<'a> {
     pub(crate) replica: &'a Replica,
-    pub(crate) log: &'a Log,
+    pub(crate) log: &'a RaftLog,
     pub(crate) disk: &'a Disk,
     pub(crate) runtime: &'a dyn Runtime,
     pub(crate) erasure_period: Duration,
@@ -73,7 +73,7 @@ impl Maintenance<'_> {
             let first_snapshot = self.replica.with_metrics(|metrics| {
                 metrics.snapshot.or(metrics.last_applied).filter(|_| metrics.purged.is_none())
             });
-            let room = machine.disk_usage().room_for_log();
+            let room = machine.disk_usage().capacity_for_log();
             let goal = (self.log.surplus(LOG_BYTES_MIN).filter(|last| !self.is_needed(*last)))
                 .max(self.log.surplus(LOG_BYTES_MAX.min(room)))
                 .max(first_snapshot.map(|last| last.index));

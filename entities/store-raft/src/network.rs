@@ -18,12 +18,12 @@ use ordu::NodeId;
 use ordu::config::Runtime;
 use rand_core::Rng;
 
-use crate::fitness::Conduct;
 use crate::followers::{Follower, Followers};
+use crate::health::ReplicaPolicy;
 use crate::locks::lock;
 use crate::machine::Snapshot;
 use crate::protocol::{
-    Answer, Appended, Candidacy, Head, Request, Rows, Rpc, TransferProgress, Types, Vote,
+    Appended, Candidacy, Head, Request, Response, Rows, Rpc, TransferProgress, Types, Vote,
 };
 use crate::rows::cursor;
 use crate::runtime::Random;
@@ -37,21 +37,21 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Network {
     wire: Arc<Wire>,
     runtime: Arc<dyn Runtime>,
-    conduct: Arc<Mutex<Conduct>>,
+    policy: Arc<Mutex<ReplicaPolicy>>,
     followers: Arc<Mutex<Followers>>,
 }
 
 impl Network {
     pub(crate) fn new(wire: Arc<Wire>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { wire, runtime, conduct: Arc::default(), followers: Arc::default() }
+        Self { wire, runtime, policy: Arc::default(), followers: Arc::default() }
     }
 
-    pub(crate) fn set_conduct(&self, conduct: Conduct) {
-        *lock(&self.conduct) = conduct;
+    pub(crate) fn set_policy(&self, policy: ReplicaPolicy) {
+        *lock(&self.policy) = policy;
     }
 
-    pub(crate) fn conduct(&self) -> Conduct {
-        *lock(&self.conduct)
+    pub(crate) fn policy(&self) -> ReplicaPolicy {
+        *lock(&self.policy)
     }
 
     pub(crate) fn has_full_follower(&self) -> bool {
@@ -64,26 +64,26 @@ impl Network {
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Route;
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, replica: u64, node: &BasicNode) -> Route {
-        Route { network: self.clone(), replica, node: NodeId::new(&*node.addr).ok() }
+    async fn new_client(&mut self, replica: u64, node: &BasicNode) -> PeerClient {
+        PeerClient { network: self.clone(), replica, node: NodeId::new(&*node.addr).ok() }
     }
 }
 
-pub(crate) struct Route {
+pub(crate) struct PeerClient {
     network: Network,
     replica: u64,
     /// `None` if the address is no valid name. Such a replica never answers.
     node: Option<NodeId>,
 }
 
-impl Route {
-    async fn call(&self, rpc: Rpc, timeout: Duration) -> Answer {
-        let Conduct { is_muted, is_quiet, .. } = self.network.conduct();
+impl PeerClient {
+    async fn call(&self, rpc: Rpc, timeout: Duration) -> Response {
+        let ReplicaPolicy { is_muted, is_quiet, .. } = self.network.policy();
         let is_held = is_muted || (is_quiet && matches!(rpc, Rpc::Append(_)));
         let Some(node) = self.node.as_ref().filter(|_| !is_held) else {
-            return Answer::Unavailable;
+            return Response::Unavailable;
         };
         self.network.wire.call(node, &Request::Replica(self.replica, rpc), timeout).await
     }
@@ -97,7 +97,7 @@ impl Route {
     async fn stage(&self, progress: &mut TransferProgress, head: &Head, rows: Rows) -> Option<()> {
         let stage = Rpc::Stage(*progress, head.shard_count(), rows);
         progress.pages += 1;
-        matches!(self.call(stage, SNAPSHOT_TIMEOUT).await, Answer::Done).then_some(())
+        matches!(self.call(stage, SNAPSHOT_TIMEOUT).await, Response::Done).then_some(())
     }
 
     async fn send(&self, vote: Vote, snapshot: Snapshot) -> Option<SnapshotResponse<Types>> {
@@ -113,7 +113,7 @@ impl Route {
             rows = export.page(after).await.ok()?;
         }
         let install = Rpc::Install(progress, vote, Box::new(export.head().clone()));
-        let Answer::Installed(done) = self.call(install, SNAPSHOT_TIMEOUT).await else {
+        let Response::Installed(done) = self.call(install, SNAPSHOT_TIMEOUT).await else {
             return None;
         };
         Some(done)
@@ -126,7 +126,7 @@ fn silence() -> Unreachable<Types> {
 
 type Reply<T> = Result<T, RPCError<Types>>;
 
-impl RaftNetworkV2<Types> for Route {
+impl RaftNetworkV2<Types> for PeerClient {
     type SnapshotData = Snapshot;
 
     async fn append_entries(
@@ -138,7 +138,7 @@ impl RaftNetworkV2<Types> for Route {
         let vote = request.vote;
         // The answer to a later request can overtake this one.
         let before = self.network.follower(vote, self.replica);
-        let Answer::Appended(answer) = self.call(Rpc::Append(request), TIMEOUT).await else {
+        let Response::Appended(answer) = self.call(Rpc::Append(request), TIMEOUT).await else {
             return Err(silence().into());
         };
         Ok(match answer {
@@ -184,7 +184,7 @@ impl RaftNetworkV2<Types> for Route {
         _: RPCOption,
     ) -> Reply<VoteResponse<Types>> {
         let answer = self.call(Rpc::Vote(Candidacy::new(&request)), TIMEOUT).await;
-        if let Answer::Voted(reply) = answer { Ok(reply) } else { Err(silence().into()) }
+        if let Response::Voted(reply) = answer { Ok(reply) } else { Err(silence().into()) }
     }
 
     async fn pre_vote(
@@ -193,7 +193,7 @@ impl RaftNetworkV2<Types> for Route {
         _: RPCOption,
     ) -> Reply<VoteResponse<Types>> {
         let answer = self.call(Rpc::PreVote(Candidacy::new(&request)), TIMEOUT).await;
-        if let Answer::Voted(reply) = answer { Ok(reply) } else { Err(silence().into()) }
+        if let Response::Voted(reply) = answer { Ok(reply) } else { Err(silence().into()) }
     }
 
     async fn transfer_leader(
@@ -202,7 +202,7 @@ impl RaftNetworkV2<Types> for Route {
         _: RPCOption,
     ) -> Reply<TransferLeaderResponse<Types>> {
         let answer = self.call(Rpc::Transfer(request), TIMEOUT).await;
-        if let Answer::Transferred(reply) = answer { Ok(reply) } else { Err(silence().into()) }
+        if let Response::Transferred(reply) = answer { Ok(reply) } else { Err(silence().into()) }
     }
 
     async fn full_snapshot(

@@ -24,14 +24,14 @@ use crate::term::Term;
 openraft::declare_raft_types!(
     /// A replica has a random id for the life of its files. Its address is the name of its node.
     pub(crate) Types:
-        D = Command, R = Answer, Term = Term, Node = BasicNode, AsyncRuntime = NodeRuntime,
+        D = Command, R = Response, Term = Term, Node = BasicNode, AsyncRuntime = NodeRuntime,
 );
 
 pub(crate) type Entry = EntryOf<Types>;
 pub(crate) type LogId = LogIdOf<Types>;
 pub(crate) type Membership = StoredMembershipOf<Types>;
 pub(crate) type Vote = VoteOf<Types>;
-pub(crate) type Names = BTreeSet<NodeId>;
+pub(crate) type NodeNames = BTreeSet<NodeId>;
 
 pub(crate) type Rows = Vec<(RowId, Row)>;
 
@@ -53,7 +53,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Begins the service, once these nodes vote.
-    Form(Names),
+    Form(NodeNames),
     /// Adds a node to those that should have a replica.
     Add(NodeId),
     /// Takes a node from them, unless it is the last.
@@ -133,7 +133,7 @@ pub(crate) enum Operation {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Asks any node for its [`Presence`].
+    /// Asks any node for its [`NodeReport`].
     Probe,
     /// Makes an empty disk a replica of this group.
     Enroll(u64),
@@ -201,13 +201,13 @@ pub(crate) struct TransferProgress {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// Another node, or a later attempt, may answer.
     Unavailable,
     /// No node will answer, for this reason.
     Refused(String),
     Done,
-    Presence(Presence),
+    Presence(NodeReport),
     Manifest(Manifest),
     Epochs(Vec<u64>),
     Accepted(Vec<bool>),
@@ -228,8 +228,8 @@ pub(crate) enum Answer {
     Position(u64),
 }
 
-/// Returns the error for an [`Answer`] that does not fit its request.
-pub(crate) fn wrong_answer() -> StoreError {
+/// Returns the error for an [`Response`] that does not fit its request.
+pub(crate) fn wrong_response() -> StoreError {
     StoreError::new("its leader has given a wrong answer; run the same release on all nodes")
 }
 
@@ -249,7 +249,7 @@ pub(crate) enum Appended {
 /// What a replica tells its leader about its disk.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct DiskReport {
-    /// Whether it is [fast](crate::fitness::Pace::Fast).
+    /// Whether it is [fast](crate::health::DiskSpeed::Fast).
     pub(crate) is_fast: bool,
     pub(crate) usage: DiskUsage,
     /// See [`ReplicaStatus::erased`].
@@ -259,7 +259,7 @@ pub(crate) struct DiskReport {
 
 /// What makes a directory a replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct ReplicaIdentity {
     /// The id of the founder. Replicas of different groups never talk.
     pub(crate) group_id: u64,
     /// The random id of this directory, by which Raft knows it.
@@ -268,10 +268,10 @@ pub(crate) struct Identity {
 
 /// What a node says about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Presence {
+pub(crate) struct NodeReport {
     pub(crate) disk: DiskState,
     /// The replicas of a new store, by the settings of this node.
-    pub(crate) named: Names,
+    pub(crate) named: NodeNames,
     /// Whether a majority has just confirmed this node as the leader.
     pub(crate) leads: bool,
 }
@@ -284,7 +284,7 @@ pub(crate) enum DiskState {
     Empty,
     /// A restored backup, with which a new store begins.
     Backup,
-    Replica(Identity),
+    Replica(ReplicaIdentity),
 }
 
 /// All state of the store but its rows.
@@ -295,7 +295,7 @@ pub(crate) struct Head {
     /// The voters and the learners as of that entry.
     pub(crate) membership: Membership,
     /// The nodes that should have a replica. Empty until the store has formed.
-    pub(crate) wanted: Names,
+    pub(crate) wanted: NodeNames,
     /// `None` until the store is prepared.
     pub(crate) manifest: Option<Manifest>,
     /// Each shard that was ever opened.

@@ -7,9 +7,9 @@ use openraft::{BasicNode, ChangeMembers};
 use ordu::NodeId;
 use ordu::config::Runtime;
 
-use crate::protocol::{Answer, Command, DiskState, Presence, Request};
+use crate::protocol::{Command, DiskState, NodeReport, Request, Response};
 use crate::replica::Replica;
-use crate::replica_set::{Change, ReplicaSet};
+use crate::replica_set::{MembershipChange, ReplicaSet};
 use crate::runtime::{sleep, within};
 use crate::wire::Wire;
 
@@ -41,15 +41,15 @@ pub(crate) async fn reconfigure(replica: &Replica, wire: &Wire, runtime: &dyn Ru
     }
 }
 
-async fn make(replica: &Replica, change: Change) {
+async fn make(replica: &Replica, change: MembershipChange) {
     let engine = replica.engine();
     let text = format!("{change:?}");
     let result = match change {
-        Change::Voters(ids) => engine.change_membership(ids, false).await,
-        Change::Forget(ids) => {
+        MembershipChange::Voters(ids) => engine.change_membership(ids, false).await,
+        MembershipChange::Forget(ids) => {
             engine.change_membership(ChangeMembers::RemoveNodes(ids), false).await
         }
-        Change::Form(names) => engine.client_write(Command::Form(names)).await,
+        MembershipChange::Form(names) => engine.client_write(Command::Form(names)).await,
     };
     match result {
         Ok(_) => tracing::info!(change = text, "the replicas of the store have changed"),
@@ -61,7 +61,7 @@ async fn make(replica: &Replica, change: Change) {
 async fn enroll(replica: &Replica, wire: &Wire, replica_set: &ReplicaSet, node: &NodeId) {
     let group_id = replica.identity().group_id;
     let answer = wire.call(node, &Request::Enroll(group_id), ENROLL_TIMEOUT).await;
-    if let Answer::Presence(Presence { disk: DiskState::Replica(found), .. }) = answer
+    if let Response::Presence(NodeReport { disk: DiskState::Replica(found), .. }) = answer
         && found.group_id == group_id
         && !replica_set.knows(found.replica)
     {

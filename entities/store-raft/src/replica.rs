@@ -13,17 +13,17 @@ use ordu::config::Runtime;
 use ordu::store::{Commit, StoreError};
 use ordu::{NodeId, Time};
 
-use crate::fitness::{Conduct, Pace, Standing};
+use crate::health::{DiskSpeed, RaftRole, ReplicaPolicy};
 use crate::locks::lock;
-use crate::log::Log;
-use crate::machine::{Export, Machine, Snapshot};
+use crate::log::RaftLog;
+use crate::machine::{Export, Snapshot, StateMachine};
 use crate::network::Network;
 use crate::protocol::{
-    Answer, Appended, Command, DiskReport, Identity, LogId, Names, Operation, Rpc,
+    Appended, Command, DiskReport, LogId, NodeNames, Operation, ReplicaIdentity, Response, Rpc,
     TransferProgress, Types, Vote,
 };
 use crate::replica_set::ReplicaSet;
-use crate::runtime::{Instant, NodeRuntime, Scope, sleep};
+use crate::runtime::{Instant, NodeRuntime, TaskScope, sleep};
 use crate::space::Pressure;
 use crate::wire::Wire;
 
@@ -33,18 +33,18 @@ const BACKUP_IDLE: Duration = Duration::from_secs(60);
 /// A leader without a confirmation for this time accepts nothing, and stops saying that it leads.
 pub(crate) const CONFIRMATION: Duration = Duration::from_secs(1);
 
-pub(crate) type Engine = openraft::Raft<Types, Machine>;
+pub(crate) type RaftHandle = openraft::Raft<Types, StateMachine>;
 
 pub(crate) struct Replica {
-    identity: Identity,
+    identity: ReplicaIdentity,
     /// The replicas of a new store.
-    named: Names,
+    named: NodeNames,
     runtime: Arc<dyn Runtime>,
     /// Each use of `engine` must run in it.
-    scope: Arc<Scope>,
-    engine: Engine,
-    log: Log,
-    machine: Machine,
+    scope: Arc<TaskScope>,
+    engine: RaftHandle,
+    log: RaftLog,
+    machine: StateMachine,
     network: Network,
     /// What the staged tree contains. It does not change while the lock is held.
     staged: tokio::sync::Mutex<Option<TransferProgress>>,
@@ -71,11 +71,11 @@ struct OpenBackup {
 /// The names and the storage with which a replica starts.
 pub(crate) struct ReplicaSetup {
     pub(crate) node: NodeId,
-    pub(crate) identity: Identity,
+    pub(crate) identity: ReplicaIdentity,
     /// The replicas of a new store.
-    pub(crate) named: Names,
-    pub(crate) log: Log,
-    pub(crate) machine: Machine,
+    pub(crate) named: NodeNames,
+    pub(crate) log: RaftLog,
+    pub(crate) machine: StateMachine,
 }
 
 pub(crate) fn engine_error(error: impl Error + Send + Sync + 'static) -> StoreError {
@@ -114,13 +114,13 @@ impl Replica {
         setup: ReplicaSetup,
         wire: Arc<Wire>,
         runtime: Arc<dyn Runtime>,
-        scope: Arc<Scope>,
+        scope: Arc<TaskScope>,
     ) -> Result<Arc<Self>, StoreError> {
         let ReplicaSetup { node, identity, named, log, machine } = setup;
         let network = Network::new(wire, Arc::clone(&runtime));
         let config = Arc::new(config());
         let start = async {
-            let engine = Engine::new(
+            let engine = RaftHandle::new(
                 identity.replica,
                 config,
                 network.clone(),
@@ -129,8 +129,8 @@ impl Replica {
             );
             let engine = engine.await.map_err(engine_error)?;
             if identity.replica == identity.group_id && engine.is_initialized().await == Ok(false) {
-                let founder = BTreeMap::from([(identity.replica, BasicNode::new(node))]);
-                engine.initialize(founder).await.map_err(engine_error)?;
+                let bootstrap_node = BTreeMap::from([(identity.replica, BasicNode::new(node))]);
+                engine.initialize(bootstrap_node).await.map_err(engine_error)?;
             }
             Ok::<_, StoreError>(engine)
         };
@@ -155,15 +155,15 @@ impl Replica {
         }))
     }
 
-    pub(crate) fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> ReplicaIdentity {
         self.identity
     }
 
-    pub(crate) fn engine(&self) -> &Engine {
+    pub(crate) fn engine(&self) -> &RaftHandle {
         &self.engine
     }
 
-    pub(crate) fn machine(&self) -> &Machine {
+    pub(crate) fn machine(&self) -> &StateMachine {
         &self.machine
     }
 
@@ -171,8 +171,8 @@ impl Replica {
         self.has_diverged.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn pace(&self) -> Pace {
-        self.network.conduct().pace
+    pub(crate) fn disk_speed(&self) -> DiskSpeed {
+        self.network.policy().disk_speed
     }
 
     pub(crate) fn set_keeps_damaged_files(&self, keeps: bool) {
@@ -192,7 +192,7 @@ impl Replica {
 
     fn disk_report(&self) -> DiskReport {
         DiskReport {
-            is_fast: self.pace() == Pace::Fast,
+            is_fast: self.disk_speed() == DiskSpeed::Fast,
             usage: self.machine.disk_usage(),
             erased: self.erased.load(Ordering::Relaxed),
             keeps_damaged_files: self.keeps_damaged_files.load(Ordering::Relaxed),
@@ -207,23 +207,23 @@ impl Replica {
     }
 
     /// The caller must be in the scope, and asks once in each tick.
-    pub(crate) fn standing(&self) -> Standing {
+    pub(crate) fn role(&self) -> RaftRole {
         let news =
             self.with_metrics(|metrics| (metrics.vote, metrics.last_leader_contact.map(|at| *at)));
         if lock(&self.last_news).replace(news) != Some(news) {
-            Standing::Follows
+            RaftRole::Follows
         } else if self.is_confirmed() {
-            Standing::Leads
+            RaftRole::Leads
         } else if self.with_metrics(|metrics| metrics.state.is_leader()) {
-            Standing::LacksMajority
+            RaftRole::LacksMajority
         } else {
-            Standing::Waits
+            RaftRole::Waits
         }
     }
 
-    pub(crate) fn set_conduct(&self, conduct: Conduct) {
-        self.network.set_conduct(conduct);
-        let holds_back = conduct.holds_back || self.is_leaving.load(Ordering::Relaxed);
+    pub(crate) fn set_policy(&self, policy: ReplicaPolicy) {
+        self.network.set_policy(policy);
+        let holds_back = policy.holds_back || self.is_leaving.load(Ordering::Relaxed);
         self.engine.runtime_config().elect(!holds_back);
     }
 
@@ -248,7 +248,7 @@ impl Replica {
             let age = metrics.last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
             metrics.state.is_leader() && (is_alone || age.is_some_and(|age| age < CONFIRMATION))
         };
-        !self.network.conduct().is_muted && self.with_metrics(is_confirmed)
+        !self.network.policy().is_muted && self.with_metrics(is_confirmed)
     }
 
     /// Returns the replicas as a leader sees them. The caller must be in the scope.
@@ -266,20 +266,20 @@ impl Replica {
         lock(&self.backups).retain(|_, backup| now < backup.expires_at);
     }
 
-    pub(crate) async fn lead(&self, operation: Operation) -> Option<Answer> {
+    pub(crate) async fn lead(&self, operation: Operation) -> Option<Response> {
         let lead = async {
             let mut answer = self.lead_in_scope(operation).await?;
-            if let Answer::Accepted(results) = &mut answer
+            if let Response::Accepted(results) = &mut answer
                 && self.has_pressure(Pressure::Full)
             {
-                answer = Answer::AcceptedWhileFull(std::mem::take(results));
+                answer = Response::AcceptedWhileFull(std::mem::take(results));
             }
             Some(answer)
         };
         self.scope.enter(lead).await
     }
 
-    async fn lead_in_scope(&self, operation: Operation) -> Option<Answer> {
+    async fn lead_in_scope(&self, operation: Operation) -> Option<Response> {
         let is_formed = self.machine.with_head(|head| !head.wanted.is_empty());
         match operation {
             Operation::BackupPage(number, after) => {
@@ -288,18 +288,18 @@ impl Replica {
                     Arc::clone(&backup.snapshot)
                 };
                 let Some(snapshot) = lock(&self.backups).get_mut(&number).map(keep) else {
-                    return Some(Answer::Refused("its leader has changed; back up again".into()));
+                    return Some(Response::Refused("its leader has changed; back up again".into()));
                 };
                 let rows = snapshot.page(after).await.ok()?;
                 if rows.is_empty() {
                     lock(&self.backups).remove(&number);
                 }
-                Some(Answer::Rows(rows))
+                Some(Response::Rows(rows))
             }
             _ if !self.is_confirmed() => None,
             Operation::Status => {
                 self.catch_up().await?;
-                Some(Answer::Status(self.replica_set()?.status()))
+                Some(Response::Status(self.replica_set()?.status()))
             }
             _ if !is_formed => None,
             Operation::Write(Command::Commit(commits)) => self.commit(commits).await,
@@ -307,7 +307,7 @@ impl Replica {
                 if let Command::Remove(node) = &command
                     && let Err(reason) = self.replica_set()?.check_removal(node)
                 {
-                    return Some(Answer::Refused(reason));
+                    return Some(Response::Refused(reason));
                 }
                 Some(self.engine.client_write(command).await.ok()?.data)
             }
@@ -321,7 +321,7 @@ impl Replica {
                 let head = Box::new(snapshot.head().clone());
                 let expires_at = self.runtime.now() + BACKUP_IDLE;
                 lock(&self.backups).insert(number, OpenBackup { snapshot, expires_at });
-                Some(Answer::Head(head))
+                Some(Response::Head(head))
             }
         }
     }
@@ -329,7 +329,7 @@ impl Replica {
     /// Keeps two sorts of commits out of the log. Those that would grow an exhausted store are
     /// refused. Those without writes are checked once the entry of the others is applied, because
     /// the machine then has each command that was answered before.
-    async fn commit(&self, commits: Arc<[Commit]>) -> Option<Answer> {
+    async fn commit(&self, commits: Arc<[Commit]>) -> Option<Response> {
         let is_exhausted = self.has_pressure(Pressure::Exhausted);
         let is_refused = |commit: &Commit| is_exhausted && commit.grows;
         let is_logged = |commit: &Commit| !commit.writes.is_empty() && !is_refused(commit);
@@ -338,7 +338,7 @@ impl Replica {
         }
         let logged = commits.iter().filter(|commit| is_logged(commit)).cloned().collect();
         let response = self.engine.client_write(Command::Commit(logged)).await.ok()?;
-        let Answer::Accepted(written) = response.data else {
+        let Response::Accepted(written) = response.data else {
             unreachable!("the machine answers each commit")
         };
         let mut written = written.into_iter();
@@ -353,7 +353,7 @@ impl Replica {
                             <= self.machine.with_head(|head| head.shards[&commit.shard].last()))
             }
         };
-        Some(Answer::Accepted(
+        Some(Response::Accepted(
             commits.iter().zip(self.machine.check(&commits)).map(result).collect(),
         ))
     }
@@ -367,8 +367,8 @@ impl Replica {
         Some(())
     }
 
-    pub(crate) async fn follow(self: Arc<Self>, rpc: Rpc) -> Option<Answer> {
-        if self.network.conduct().is_muted || self.has_diverged() {
+    pub(crate) async fn follow(self: Arc<Self>, rpc: Rpc) -> Option<Response> {
+        if self.network.policy().is_muted || self.has_diverged() {
             return None;
         }
         Arc::clone(&self.scope).enter(self.follow_in_scope(rpc)).await
@@ -422,23 +422,23 @@ impl Replica {
         })
     }
 
-    async fn follow_in_scope(self: Arc<Self>, rpc: Rpc) -> Option<Answer> {
+    async fn follow_in_scope(self: Arc<Self>, rpc: Rpc) -> Option<Response> {
         let engine = &self.engine;
         let own = self.with_metrics(|metrics| metrics.vote);
         match rpc {
-            Rpc::Append(request) => self.append(request).await.map(Answer::Appended),
+            Rpc::Append(request) => self.append(request).await.map(Response::Appended),
             Rpc::Vote(candidacy) => {
                 let _voting = self.voting.read().await;
-                engine.vote(candidacy.for_voter(own)).await.ok().map(Answer::Voted)
+                engine.vote(candidacy.for_voter(own)).await.ok().map(Response::Voted)
             }
             Rpc::PreVote(candidacy) => {
                 // On a slow disk, this answer would overtake a pending vote. Its candidate would
                 // then begin the next election, again and again.
                 drop(self.voting.try_write().ok()?);
-                engine.pre_vote(candidacy.for_voter(own)).await.ok().map(Answer::Voted)
+                engine.pre_vote(candidacy.for_voter(own)).await.ok().map(Response::Voted)
             }
             Rpc::Transfer(request) => {
-                engine.handle_transfer_leader(request).await.ok().map(Answer::Transferred)
+                engine.handle_transfer_leader(request).await.ok().map(Response::Transferred)
             }
             Rpc::Stage(progress, shards, rows) => {
                 let mut staged = self.staged.lock().await;
@@ -449,7 +449,7 @@ impl Replica {
                 *staged = None;
                 self.machine.stage(is_first, shards, rows).await.ok()?;
                 *staged = Some(TransferProgress { pages: progress.pages + 1, ..progress });
-                Some(Answer::Done)
+                Some(Response::Done)
             }
             // The task keeps the lock also after the deadline of the request.
             Rpc::Install(progress, vote, head) => {
@@ -460,14 +460,14 @@ impl Replica {
                     let snapshot = Snapshot::staged(*head).with_meta();
                     self.engine.install_full_snapshot(vote, snapshot).await.ok()
                 };
-                NodeRuntime::spawn(install).await.ok()?.map(Answer::Installed)
+                NodeRuntime::spawn(install).await.ok()?.map(Response::Installed)
             }
         }
     }
 
     /// Gives up the lead, and seeks it no more. Waits up to a second for the successor.
-    pub(crate) async fn hand_over(&self) {
-        let hand_over = async {
+    pub(crate) async fn transfer_leadership(&self) {
+        let transfer_leadership = async {
             self.is_leaving.store(true, Ordering::Relaxed);
             self.engine.runtime_config().elect(false);
             self.engine.trigger().transfer_leader(self.replica_set()?.successor()?).await.ok()?;
@@ -482,6 +482,6 @@ impl Replica {
             }
             Some(())
         };
-        self.scope.enter(hand_over).await;
+        self.scope.enter(transfer_leadership).await;
     }
 }

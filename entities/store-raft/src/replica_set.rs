@@ -10,7 +10,7 @@ use openraft::{Instant, RaftMetrics};
 use ordu::{NodeId, Time};
 
 use crate::followers::Follower;
-use crate::protocol::{DiskReport, Names, ReplicaState, ReplicaStatus, Status, Types, list};
+use crate::protocol::{DiskReport, NodeNames, ReplicaState, ReplicaStatus, Status, Types, list};
 use crate::space::{Pressure, store_pressure};
 
 /// A replica is missing after this time without an answer.
@@ -25,7 +25,7 @@ pub(crate) struct ReplicaSet {
     /// Whether the store answers calls. Before that, `wanted` comes from the settings.
     is_formed: bool,
     /// The nodes that should have a replica.
-    wanted: Names,
+    wanted: NodeNames,
     /// Whether the voters are committed, and no change of them is half done.
     is_settled: bool,
     /// A node has two replicas while a new disk replaces its old one.
@@ -48,13 +48,13 @@ struct ReplicaProgress {
 
 /// One step towards the wanted replicas.
 #[derive(Debug, Eq, PartialEq)]
-pub(crate) enum Change {
+pub(crate) enum MembershipChange {
     /// Lets exactly these replicas vote, and forgets the other voters.
     Voters(BTreeSet<u64>),
     /// Forgets replicas that do not vote.
     Forget(BTreeSet<u64>),
     /// Begins the service of a new store.
-    Form(Names),
+    Form(NodeNames),
 }
 
 impl ReplicaSet {
@@ -62,8 +62,8 @@ impl ReplicaSet {
     /// term. Before that, `wanted` can be outdated.
     pub(crate) fn new(
         metrics: &RaftMetrics<Types>,
-        wanted: Names,
-        named: &Names,
+        wanted: NodeNames,
+        named: &NodeNames,
         own_disk: DiskReport,
         follower: impl Fn(u64) -> Follower,
         now: Time,
@@ -130,10 +130,10 @@ impl ReplicaSet {
     }
 
     /// A new replica votes once it has the entry `recent`. Without that entry, none gets a vote.
-    pub(crate) fn next_change(&self, recent: Option<u64>) -> Option<Change> {
+    pub(crate) fn next_change(&self, recent: Option<u64>) -> Option<MembershipChange> {
         let voters = self.ids(|replica| replica.votes);
         if !self.is_settled {
-            return Some(Change::Voters(voters));
+            return Some(MembershipChange::Voters(voters));
         }
         let mut target: BTreeSet<_> =
             self.wanted.iter().filter_map(|node| self.choose_voter(node, recent)).collect();
@@ -150,14 +150,14 @@ impl ReplicaSet {
                 target.difference(&voters).all(|id| present.contains(id)),
                 "a new voter answers"
             );
-            return Some(Change::Voters(target));
+            return Some(MembershipChange::Voters(target));
         }
         if !self.is_formed && is_whole && target == voters {
-            return Some(Change::Form(self.wanted.clone()));
+            return Some(MembershipChange::Form(self.wanted.clone()));
         }
         let stale = self.ids(|replica| self.is_stale(replica));
         assert!(stale.is_disjoint(&voters), "only a change of the voters removes one");
-        (!stale.is_empty()).then_some(Change::Forget(stale))
+        (!stale.is_empty()).then_some(MembershipChange::Forget(stale))
     }
 
     fn ids(&self, matches: impl Fn(&ReplicaProgress) -> bool) -> BTreeSet<u64> {

@@ -2,9 +2,9 @@
 //!
 //! A read sees two immutable layers of changes above the last checkpoint.
 
-mod changes;
 mod gaps;
 mod keys;
+mod memtable;
 #[cfg(test)]
 mod tests;
 
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use ordu::store::{Due, DueQuery, DueRow, Key, Read, Row, RowId, Selection};
 use ordu::{Blob, WallTime};
 
-use crate::engine::{Cursor, Order, Pairs, Tree};
+use crate::engine::{Cursor, Pairs, ScanOrder, Tree};
 use crate::protocol::Rows;
-pub(crate) use crate::rows::changes::Changes;
-use crate::rows::gaps::{Gap, Gaps};
+use crate::rows::gaps::{KeyGap, KeyGaps};
 pub(crate) use crate::rows::keys::HEAD;
+pub(crate) use crate::rows::memtable::Memtable;
 
 /// A page of an export takes no further row above this size.
 const EXPORT_BYTES: usize = 512 << 10;
@@ -34,30 +34,30 @@ const DUE_BYTES: usize = 2 << 20;
 /// The tree is not part of that moment. It may receive `saving` during a read, which changes no
 /// result. The checkpoint after that one must wait until the read has ended.
 #[derive(Clone)]
-pub(crate) struct Layers {
+pub(crate) struct RowsSnapshot {
     /// The changes since the last checkpoint began.
-    pub(crate) recent: Changes,
+    pub(crate) recent: Memtable,
     /// The changes that a checkpoint is writing.
-    pub(crate) saving: Changes,
+    pub(crate) saving: Memtable,
     pub(crate) saved: Arc<dyn Tree>,
-    gaps: Gaps,
+    gaps: KeyGaps,
     /// What the reads of this clone have discovered.
-    new_gaps: RefCell<Vec<Gap>>,
+    new_gaps: RefCell<Vec<KeyGap>>,
 }
 
-impl Layers {
+impl RowsSnapshot {
     pub(crate) fn new(saved: Arc<dyn Tree>) -> Self {
         Self {
-            recent: Changes::default(),
-            saving: Changes::default(),
+            recent: Memtable::default(),
+            saving: Memtable::default(),
             saved,
-            gaps: Gaps::default(),
+            gaps: KeyGaps::default(),
             new_gaps: RefCell::default(),
         }
     }
 
     /// Returns the changes that the checkpoint must write.
-    pub(crate) fn begin_checkpoint(&mut self) -> Changes {
+    pub(crate) fn begin_checkpoint(&mut self) -> Memtable {
         self.saving = std::mem::take(&mut self.recent);
         self.saving.clone()
     }
@@ -90,7 +90,7 @@ impl Layers {
     fn saved<'a, T>(
         &'a self,
         mut unread: Range<Vec<u8>>,
-        order: Order,
+        order: ScanOrder,
         decode: impl Fn(&[u8], &[u8]) -> io::Result<Option<T>> + 'a,
     ) -> Pairs<'a, T> {
         let parts = order.arrange(self.gaps.outside(unread.clone()).into_iter());
@@ -112,14 +112,14 @@ impl Layers {
                 if let Some(key) = key {
                     order.reversed().advance(&mut keys, key);
                 }
-                self.new_gaps.borrow_mut().push(Gap { keys, cost });
+                self.new_gaps.borrow_mut().push(KeyGap { keys, cost });
             }
             order.advance(&mut unread, key?);
             next
         }))
     }
 
-    fn rows(&self, range: Range<Vec<u8>>, order: Order) -> Pairs<'_, Row> {
+    fn rows(&self, range: Range<Vec<u8>>, order: ScanOrder) -> Pairs<'_, Row> {
         if range.is_empty() {
             return Box::new(std::iter::empty());
         }
@@ -139,7 +139,7 @@ impl Layers {
             let copies = 1 + usize::from(row.is_listed) + 3 * usize::from(row.due.is_some());
             (copies * (PAIR_BYTES + key.len()) + row.bytes.len()) as u64
         };
-        self.rows(keys::all_rows(), Order::Rising).map(|pair| pair.map(size)).sum()
+        self.rows(keys::all_rows(), ScanOrder::Ascending).map(|pair| pair.map(size)).sum()
     }
 
     /// Returns the first `limit` items of an index. `parse` finds the item and the key of its row.
@@ -153,11 +153,11 @@ impl Layers {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let unless_in = |key: &[u8], newer: &[&Changes]| -> io::Result<Option<T>> {
+        let unless_in = |key: &[u8], newer: &[&Memtable]| -> io::Result<Option<T>> {
             let (item, row_key) = parse(key)?;
             Ok((!newer.iter().any(|changes| changes.contains(&row_key))).then_some(item))
         };
-        let saved = self.saved(range.clone(), Order::Rising, |key, _| {
+        let saved = self.saved(range.clone(), ScanOrder::Ascending, |key, _| {
             Ok(unless_in(key, &[&self.recent, &self.saving])?.map(Ok))
         });
         let saving = self
@@ -168,7 +168,7 @@ impl Layers {
             .recent
             .index(range)
             .filter_map(|key| unless_in(&key, &[]).transpose().map(|item| (key, item)));
-        let all = merge(recent, merge(saving, saved, Order::Rising), Order::Rising);
+        let all = merge(recent, merge(saving, saved, ScanOrder::Ascending), ScanOrder::Ascending);
         all.take(limit).map(|pair| pair?.1).collect()
     }
 
@@ -181,7 +181,7 @@ impl Layers {
                 return Ok(Vec::from_iter(found.map(|found| (row.clone(), found.bytes))));
             }
             Selection::Range { range, is_reversed, .. } => {
-                let order = if *is_reversed { Order::Falling } else { Order::Rising };
+                let order = if *is_reversed { ScanOrder::Descending } else { ScanOrder::Ascending };
                 self.rows(key(&range.start)..key(&range.end), order)
             }
         };
@@ -256,7 +256,7 @@ impl Layers {
         if let Some(RowId { kind, key, row }) = after {
             range.start = keys::successor(keys::row(kind, key, row));
         }
-        export_page(self.rows(range, Order::Rising).take(limit))
+        export_page(self.rows(range, ScanOrder::Ascending).take(limit))
     }
 }
 
@@ -271,7 +271,7 @@ pub(crate) struct Pages {
 
 impl Pages {
     pub(crate) fn new(tree: Arc<dyn Tree>) -> Self {
-        Self { cursor: tree.range(keys::all_rows(), Order::Rising), last: None, _tree: tree }
+        Self { cursor: tree.range(keys::all_rows(), ScanOrder::Ascending), last: None, _tree: tree }
     }
 
     /// Returns `None` unless `after` asks for the next page, or for the last one again. Only the
@@ -312,7 +312,7 @@ fn export_page(rows: impl Iterator<Item = io::Result<(Vec<u8>, Row)>>) -> io::Re
 fn merge<'a, T: 'a>(
     newer: impl Iterator<Item = (Vec<u8>, T)> + 'a,
     older: Pairs<'a, T>,
-    order: Order,
+    order: ScanOrder,
 ) -> Pairs<'a, T> {
     let mut newer = newer.peekable();
     let mut older = older.peekable();
@@ -320,8 +320,8 @@ fn merge<'a, T: 'a>(
         let precedence = match (newer.peek(), older.peek(), order) {
             (None, _, _) | (_, Some(Err(_)), _) => Ordering::Greater,
             (Some(_), None, _) => Ordering::Less,
-            (Some((new, _)), Some(Ok((old, _))), Order::Rising) => new.cmp(old),
-            (Some((new, _)), Some(Ok((old, _))), Order::Falling) => old.cmp(new),
+            (Some((new, _)), Some(Ok((old, _))), ScanOrder::Ascending) => new.cmp(old),
+            (Some((new, _)), Some(Ok((old, _))), ScanOrder::Descending) => old.cmp(new),
         };
         match precedence {
             Ordering::Less => newer.next().map(Ok),

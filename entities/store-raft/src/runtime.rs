@@ -1,7 +1,7 @@
 //! Runs openraft on the runtime of a node, so that a simulation decides its time and its luck.
 //!
 //! openraft asks for tasks, time and random numbers without a context. So a thread-local holds the
-//! [`Scope`] of the future that the thread polls.
+//! [`TaskScope`] of the future that the thread polls.
 
 mod channels;
 
@@ -24,16 +24,16 @@ use tokio::sync::{SetOnce, oneshot};
 use crate::runtime::channels::{AsyncMutex, Channels};
 
 thread_local! {
-    static CURRENT: RefCell<Option<Arc<Scope>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Arc<TaskScope>>> = const { RefCell::new(None) };
 }
 
 /// The tasks of one run of openraft.
-pub(crate) struct Scope {
+pub(crate) struct TaskScope {
     runtime: Arc<dyn Runtime>,
     ended: SetOnce<()>,
 }
 
-impl Scope {
+impl TaskScope {
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Arc<Self> {
         Arc::new(Self { runtime, ended: SetOnce::new() })
     }
@@ -56,7 +56,7 @@ impl Scope {
     }
 }
 
-fn current() -> Option<Arc<Scope>> {
+fn current() -> Option<Arc<TaskScope>> {
     CURRENT.with_borrow(Clone::clone)
 }
 

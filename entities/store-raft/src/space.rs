@@ -62,7 +62,7 @@ impl DiskUsage {
     }
 
     /// Returns how much log the disk can keep for replicas that lag behind.
-    pub(crate) fn room_for_log(&self) -> u64 {
+    pub(crate) fn capacity_for_log(&self) -> u64 {
         self.max_data_bytes()
             .map_or(u64::MAX, |max| max.saturating_sub(self.data_bytes) + RESERVE / 6)
     }

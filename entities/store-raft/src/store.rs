@@ -5,14 +5,14 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ordu::Blob;
 use ordu::store::{
-    self, Commit, DueQuery, DueRow, Embedded, Heartbeat, Key, Manifest, Page, ROW_KEY_BYTES_MAX,
-    Row, RowId, Shard, Store, StoreError,
+    self, Commit, DueQuery, DueRow, Embedded, HeartbeatUpdate, Key, Manifest, Page,
+    ROW_KEY_BYTES_MAX, Row, RowId, Shard, Store, StoreError,
 };
 
 use crate::Raft;
 use crate::backup::Backup;
 use crate::protocol::Operation::{Read, Write};
-use crate::protocol::{Answer, Command, Query, wrong_answer};
+use crate::protocol::{Command, Query, Response, wrong_response};
 
 /// The most bytes of a kind and the key of an entity together.
 const ENTITY_ID_BYTES_MAX: usize = 4_096;
@@ -32,10 +32,10 @@ fn check_keys(commits: &[Commit]) -> Result<(), StoreError> {
 
 macro_rules! ask {
     ($store:expr, $operation:expr, $answer:ident) => {
-        if let Answer::$answer(value) = $store.call($operation).await? {
+        if let Response::$answer(value) = $store.call($operation).await? {
             Ok(value)
         } else {
-            Err(wrong_answer())
+            Err(wrong_response())
         }
     };
 }
@@ -102,7 +102,7 @@ macro_rules! impl_store {
             }
 
             /// Only a majority has a leader, so no notes are needed.
-            async fn heartbeat(&self, _: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
+            async fn heartbeat(&self, _: &HeartbeatUpdate) -> Result<Vec<(u64, Blob)>, StoreError> {
                 self.commit(&[]).await.map(|_| Vec::new())
             }
 

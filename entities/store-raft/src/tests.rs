@@ -19,38 +19,44 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-use crate::disk::{Disk, Label, Place, SimulatedDisk, Worker};
+use crate::disk::{Disk, DiskLocation, Label, SimulatedDisk, Worker};
 use crate::frame::small_file;
-use crate::log::Log;
-use crate::machine::Machine;
+use crate::log::RaftLog;
+use crate::machine::StateMachine;
 use crate::protocol::{
-    Answer, Candidacy, Command, Entry, Query, Request, Types, Vote, decode, encode,
+    Candidacy, Command, Entry, Query, Request, Response, Types, Vote, decode, encode,
 };
-use crate::runtime::{Scope, sleep};
+use crate::runtime::{TaskScope, sleep};
 use crate::space::COMPACTION_MARGIN;
 
 struct Files;
 
-impl StoreBuilder<Types, Log, Machine, TempDir> for Files {
-    async fn build(&self) -> Result<(TempDir, Log, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, RaftLog, StateMachine, TempDir> for Files {
+    async fn build(&self) -> Result<(TempDir, RaftLog, StateMachine), StorageError<Types>> {
         let directory = TempDir::new().unwrap();
         let disk =
-            Disk::open(Place::Directory(Place::store_in(directory.path())), None).await.unwrap();
-        Ok((directory, Log::open(disk.clone()).await.unwrap(), Machine::open(disk).await.unwrap()))
+            Disk::open(DiskLocation::Directory(DiskLocation::store_in(directory.path())), None)
+                .await
+                .unwrap();
+        Ok((
+            directory,
+            RaftLog::open(disk.clone()).await.unwrap(),
+            StateMachine::open(disk).await.unwrap(),
+        ))
     }
 }
 
 #[tokio::test]
 async fn storage_passes_the_suite_of_openraft() {
-    let scope = Scope::new(Arc::new(TokioNet::current()));
+    let scope = TaskScope::new(Arc::new(TokioNet::current()));
     scope.enter(Suite::test_all(Files)).await.unwrap();
 }
 
 /// Writes or removes one record, and makes a checkpoint.
-async fn save(machine: &Machine, row: Option<Row>) {
+async fn save(machine: &StateMachine, row: Option<Row>) {
     let shard = Shard::new("kind", 0, 1);
     let opened = machine.execute(Command::Open(vec![shard.clone()], 1)).await;
-    let Ok(Answer::Epochs(epochs)) = opened else { panic!("{opened:?}") };
+    let Ok(Response::Epochs(epochs)) = opened else { panic!("{opened:?}") };
     let writes = vec![(shard.record_id(Key::new("key")), row)];
     let commit = Commit::new(shard, epochs[0], 1, writes);
     machine.execute(Command::Commit([commit].into())).await.unwrap();
@@ -59,9 +65,9 @@ async fn save(machine: &Machine, row: Option<Row>) {
 #[tokio::test]
 async fn log_and_reads_wait_for_no_checkpoint_compaction_or_slow_read() {
     let directory = TempDir::new().unwrap();
-    let disk = Disk::open(Place::Directory(directory.path().into()), None).await.unwrap();
-    let mut log = Log::open(disk.clone()).await.unwrap();
-    let machine = Machine::open(disk.clone()).await.unwrap();
+    let disk = Disk::open(DiskLocation::Directory(directory.path().into()), None).await.unwrap();
+    let mut log = RaftLog::open(disk.clone()).await.unwrap();
+    let machine = StateMachine::open(disk.clone()).await.unwrap();
     save(&machine, Some(Row::plain("row".into()))).await;
     let _blocks = [Worker::Write, Worker::Compact, Worker::Read].map(|worker| {
         let (block, blocked) = std::sync::mpsc::channel::<()>();
@@ -70,7 +76,7 @@ async fn log_and_reads_wait_for_no_checkpoint_compaction_or_slow_read() {
     });
     log.save_vote(&Vote::new(1.into(), 1)).await.unwrap();
     let found = machine.query(Query::Export { after: None, limit: 9 }).await;
-    assert!(matches!(found, Ok(Answer::Rows(rows)) if rows.len() == 1));
+    assert!(matches!(found, Ok(Response::Rows(rows)) if rows.len() == 1));
 }
 
 #[test]
@@ -101,10 +107,10 @@ fn sleep_of_a_nanosecond_waits_for_the_next_tick_of_the_clock() {
 }
 
 #[tokio::test]
-async fn full_compaction_needs_room_only_for_the_rows_that_stay() {
+async fn full_compaction_needs_capacity_only_for_the_rows_that_stay() {
     let device = SimulatedDisk::new();
-    let disk = Disk::open(Place::Simulated(device.clone()), None).await.unwrap();
-    let machine = Machine::open(disk).await.unwrap();
+    let disk = Disk::open(DiskLocation::Simulated(device.clone()), None).await.unwrap();
+    let machine = StateMachine::open(disk).await.unwrap();
     save(&machine, Some(Row::plain([7; 100_000].into()))).await;
     device.set_capacity(COMPACTION_MARGIN + 150_000);
     assert_eq!(machine.compact_fully().await, Ok(false));
@@ -120,8 +126,8 @@ async fn full_compaction_needs_room_only_for_the_rows_that_stay() {
 #[tokio::test]
 async fn export_keeps_its_rows_through_a_compaction_and_repeats_its_last_page() {
     let directory = TempDir::new().unwrap();
-    let disk = Disk::open(Place::Directory(directory.path().into()), None).await.unwrap();
-    let machine = Machine::open(disk).await.unwrap();
+    let disk = Disk::open(DiskLocation::Directory(directory.path().into()), None).await.unwrap();
+    let machine = StateMachine::open(disk).await.unwrap();
     save(&machine, Some(Row::plain("old".into()))).await;
     let export = machine.export().await.unwrap();
     save(&machine, None).await;
@@ -159,7 +165,7 @@ fn golden_messages_keep_their_bytes_and_their_meaning() {
         }
     }
     check::<Request>("format-1/requests.txt");
-    check::<Answer>("format-1/answers.txt");
+    check::<Response>("format-1/answers.txt");
 }
 
 #[test]
@@ -167,7 +173,7 @@ fn each_variant_has_a_golden_message() {
     // Each voter of a membership must be one of its nodes.
     let mut samples = golden::Samples::with_numbers(golden::Numbers::Equal);
     samples.add_variants::<Request>("request", encode);
-    samples.add_variants::<Answer>("answer", encode);
+    samples.add_variants::<Response>("answer", encode);
     samples.add_variants::<Label>("label", small_file);
     samples.assert_golden("format-1/variants.txt");
 }

@@ -12,7 +12,7 @@ use ordu::{NodeId, Time};
 use serde::Serialize;
 
 use crate::locks::lock;
-use crate::protocol::{Answer, Request, decode, encode, encode_onto};
+use crate::protocol::{Request, Response, decode, encode, encode_onto};
 use crate::runtime::random;
 
 /// The first byte of a frame: the layout of the frame and of its message. A node answers in the
@@ -54,16 +54,16 @@ impl Wire {
         self.peers.members()
     }
 
-    pub(crate) async fn call(&self, to: &NodeId, request: &Request, timeout: Duration) -> Answer {
+    pub(crate) async fn call(&self, to: &NodeId, request: &Request, timeout: Duration) -> Response {
         let call = async {
             let frame = self.pack(request, request.weight());
             let frame = self.peers.call(to, &frame, timeout).await?;
             self.unpack(to, &frame).await
         };
-        call.await.unwrap_or(Answer::Unavailable)
+        call.await.unwrap_or(Response::Unavailable)
     }
 
-    pub(crate) async fn answer<F: Future<Output = Answer>>(
+    pub(crate) async fn answer<F: Future<Output = Response>>(
         &self,
         from: &NodeId,
         frame: &[u8],
@@ -71,10 +71,10 @@ impl Wire {
     ) -> Vec<u8> {
         if let Some(format) = frame.first().filter(|format| **format != FORMAT) {
             let reason = format!("a replica cannot read messages of format {format}; upgrade it");
-            return self.pack(&Answer::Refused(reason), 0);
+            return self.pack(&Response::Refused(reason), 0);
         }
-        if let Some(place) = frame.strip_prefix(FETCH) {
-            return decode(place)
+        if let Some(location) = frame.strip_prefix(FETCH) {
+            return decode(location)
                 .and_then(|(number, at)| self.part(number, at))
                 .unwrap_or_default();
         }
@@ -119,8 +119,8 @@ impl Wire {
         if let Some(message) = frame.strip_prefix(WHOLE) {
             return decode(message);
         }
-        let place = decode::<(u64, usize)>(frame.strip_prefix(PARKED)?);
-        let (number, length) = place.filter(|(_, length)| *length <= MESSAGE_BYTES_MAX)?;
+        let location = decode::<(u64, usize)>(frame.strip_prefix(PARKED)?);
+        let (number, length) = location.filter(|(_, length)| *length <= MESSAGE_BYTES_MAX)?;
         let mut message = Vec::new();
         while message.len() < length {
             let fetch = [FETCH, &*encode(&(number, message.len()))].concat();

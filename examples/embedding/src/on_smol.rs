@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use ordu_core::Address;
-use ordu_core::driver::{Input, Origin, Request};
+use ordu_core::driver::{Direction, Input, Request};
 use smol::channel::{self, Receiver, Sender};
 use smol::future::FutureExt as _;
 use smol::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,7 +18,7 @@ use super::{App, Caller, Network};
 /// What wakes the task of a node.
 enum Mail {
     Input(Box<Input<Caller>>),
-    Connection(TcpStream, Origin),
+    Connection(TcpStream, Direction),
 }
 
 fn post(inbox: &Sender<Mail>, input: Input<Caller>) {
@@ -71,7 +71,7 @@ async fn run(mut shell: Shell<impl App>, mut sockets: Sockets, mail: Receiver<Ma
 async fn accept(listener: TcpListener, inbox: Sender<Mail>) {
     loop {
         if let Ok((stream, from)) = listener.accept().await {
-            drop(inbox.try_send(Mail::Connection(stream, Origin::Accepted(Some(from.ip())))));
+            drop(inbox.try_send(Mail::Connection(stream, Direction::Accepted(Some(from.ip())))));
         } else {
             // The process may have too many open files.
             Timer::after(Duration::from_millis(100)).await;
@@ -133,7 +133,7 @@ impl Network for Sockets {
             let connected = within(timeout, TcpStream::connect(address.as_str())).await;
             match connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(stream) => {
-                    drop(inbox.try_send(Mail::Connection(stream, Origin::Dialled(address))))
+                    drop(inbox.try_send(Mail::Connection(stream, Direction::Dialled(address))))
                 }
                 Err(error) => {
                     let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use ordu_core::Address;
-use ordu_core::driver::{Input, Origin, Request};
+use ordu_core::driver::{Direction, Input, Request};
 
 use super::shell::Shell;
 use super::{App, Caller, Network};
@@ -17,7 +17,7 @@ use super::{App, Caller, Network};
 /// What wakes the thread of a node.
 enum Mail {
     Input(Box<Input<Caller>>),
-    Connection(TcpStream, Origin),
+    Connection(TcpStream, Direction),
     Kill,
 }
 
@@ -82,7 +82,7 @@ fn accept(listener: &TcpListener, inbox: &Sender<Mail>) {
             thread::sleep(Duration::from_millis(100));
             continue;
         };
-        if inbox.send(Mail::Connection(stream, Origin::Accepted(Some(from.ip())))).is_err() {
+        if inbox.send(Mail::Connection(stream, Direction::Accepted(Some(from.ip())))).is_err() {
             return;
         }
     }
@@ -134,7 +134,7 @@ impl Network for Sockets {
     fn dial(&mut self, address: Address, timeout: Duration) {
         let inbox = self.inbox.clone();
         thread::spawn(move || match connect(&address, timeout) {
-            Ok(stream) => drop(inbox.send(Mail::Connection(stream, Origin::Dialled(address)))),
+            Ok(stream) => drop(inbox.send(Mail::Connection(stream, Direction::Dialled(address)))),
             Err(error) => {
                 let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
                 post(&inbox, Input::DialFailed { address, is_refused });

@@ -48,7 +48,7 @@ impl<A: App> Shell<A> {
                 Output::Deliver { number, payload, call, is_published } => {
                     self.deliver(number, Message { bytes: &payload, is_published }, call);
                 }
-                Output::AwaitRoom { call, .. } => {
+                Output::AwaitCapacity { call, .. } => {
                     self.handle(Input::Answer { call, result: Ok(Blob::default()) });
                 }
                 Output::Merge { number, state } => {

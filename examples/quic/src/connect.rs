@@ -97,7 +97,7 @@ async fn dial(shared: Arc<Shared>, address: Address, stop: CancellationToken) {
         if is_done {
             return;
         }
-        sleep(REDIAL.pause(failures, &mut random)).await;
+        sleep(REDIAL.delay(failures, &mut random)).await;
     }
 }
 

@@ -10,7 +10,7 @@ use axum::routing::get;
 use axum::{BoxError, Router};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use ordu::store::MemoryStore;
-use ordu::{FollowError, Job, JobOutcome, JobResult, Log, Name, Node, Position, Turn};
+use ordu::{Job, JobOutcome, JobResult, Log, Name, Node, Position, SubscribeError, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -105,11 +105,11 @@ async fn watch(
     Sse::new(parts.map(to_event)).keep_alive(KeepAlive::default())
 }
 
-fn to_event(entry: Result<(Position, Part), FollowError>) -> Result<Event, BoxError> {
+fn to_event(entry: Result<(Position, Part), SubscribeError>) -> Result<Event, BoxError> {
     match entry {
         Ok((position, part)) => Ok(Event::default().id(position.to_string()).json_data(part)?),
         // The stream ends here. The empty id makes the browser start anew.
-        Err(FollowError::Position(error)) => {
+        Err(SubscribeError::Position(error)) => {
             Ok(Event::default().id("").event("reset").data(error.to_string()))
         }
         Err(error) => Err(error.into()),

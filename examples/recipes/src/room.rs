@@ -8,7 +8,7 @@ use axum::routing::get;
 use axum::{BoxError, Router};
 use futures_util::StreamExt;
 use ordu::store::MemoryStore;
-use ordu::{EntityError, FollowError, Follower, Log, Name, Node, NotRunCause, Position};
+use ordu::{EntityError, Log, LogSubscriber, Name, Node, NotRunCause, Position, SubscribeError};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
@@ -57,17 +57,17 @@ async fn watch(
     Sse::new(follow(&node, &room, &headers).map(to_event)).keep_alive(KeepAlive::default())
 }
 
-fn follow(node: &Node, room: &str, headers: &HeaderMap) -> Follower<String> {
+fn follow(node: &Node, room: &str, headers: &HeaderMap) -> LogSubscriber<String> {
     let last: Option<Position> =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
     node.entity::<Room>(room).messages().after(last)
 }
 
-fn to_event(entry: Result<(Position, String), FollowError>) -> Result<Event, BoxError> {
+fn to_event(entry: Result<(Position, String), SubscribeError>) -> Result<Event, BoxError> {
     match entry {
         Ok((position, text)) => Ok(Event::default().id(position.to_string()).json_data(text)?),
         // The stream ends here. The empty id makes the browser start anew.
-        Err(FollowError::Position(error)) => {
+        Err(SubscribeError::Position(error)) => {
             Ok(Event::default().id("").event("reset").data(error.to_string()))
         }
         Err(error) => Err(error.into()),
@@ -134,7 +134,7 @@ mod tests {
             }
             let (position, text) = match entry {
                 // The follower tries again, and misses nothing.
-                Err(FollowError::Call(_)) => continue,
+                Err(SubscribeError::Call(_)) => continue,
                 entry => entry?,
             };
             assert!(!browser.shown.contains(&text), "the browser shows {text} twice");

@@ -8,8 +8,8 @@ use axum::routing::{get, post};
 use axum::{BoxError, Json, Router};
 use futures_util::stream;
 use ordu::{
-    CallError, EntityCall, EntityError, FollowError, Follower, Name, Node, NotRunCause, Position,
-    RequestError,
+    CallError, EntityCall, EntityError, LogSubscriber, Name, Node, NotRunCause, Position,
+    RequestError, SubscribeError,
 };
 use serde::Deserialize;
 
@@ -59,7 +59,7 @@ async fn watch(
     Sse::new(events).keep_alive(KeepAlive::default())
 }
 
-type Changes = Option<Follower<Items>>;
+type Changes = Option<LogSubscriber<Items>>;
 
 async fn next_event(
     cart: CartHandle,
@@ -72,7 +72,7 @@ async fn next_event(
                 return Ok(Some((event("change", position).json_data(change)?, Some(changes))));
             }
             // The cart has expired, or has dropped the next change.
-            Some(Err(FollowError::Position(_))) => (),
+            Some(Err(SubscribeError::Position(_))) => (),
             Some(Err(error)) => return Err(error.into()),
             None => return Ok(None),
         }

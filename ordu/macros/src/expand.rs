@@ -450,7 +450,7 @@ fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenSt
         }
         (Flavor::Process, _) => (quote!(::ordu::Call<#reply>), quote!(call)),
         (Flavor::Entity, None) => (quote!(::ordu::EntityCall<#ty, #reply>), quote!(call)),
-        (Flavor::Entity, Some(entry)) => (quote!(::ordu::Follower<#entry>), quote!(follow)),
+        (Flavor::Entity, Some(entry)) => (quote!(::ordu::LogSubscriber<#entry>), quote!(subscribe)),
     };
     quote! {
         #(#docs)*

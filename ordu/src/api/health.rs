@@ -2,7 +2,8 @@
 
 use ordu_core::internal::hash64;
 use ordu_core::{
-    ChildId, ExitReason, Failing, MemberStatus, MemberView, QuorumView, RequestError, Scope, Time,
+    ChildId, ExitReason, Failing, MemberStatus, MemberView, NodeId, QuorumView, RequestError,
+    Scope, Time,
 };
 use serde::{Deserialize, Serialize};
 
@@ -15,16 +16,15 @@ use crate::telemetry::queues::QueueView;
 const CHILDREN_MAX: usize = 16;
 
 /// The codes of the problems that the cluster tolerates.
-const TOLERATED: [&str; 9] = [
+const TOLERATED: [&str; 8] = [
     "joining",
     "abstaining",
-    "clocks-apart",
+    "clock-skew",
     "discovery-fails",
     "members-down",
     "other-arguments",
     "shared-connection",
     "slow-queues",
-    "wrong-clock",
 ];
 
 /// What is wrong with a node, from [`Node::health`].
@@ -41,7 +41,7 @@ pub struct Health {
     pub problems: Vec<Problem>,
     /// Why this node has refused programs that dialled it: the latest 32 refusals, one for each IP
     /// address and code. Any program that reaches the port can cause them, so they are warnings.
-    pub strangers: Vec<Problem>,
+    pub rejected_peers: Vec<Problem>,
 }
 
 /// A [`Problem`] as text, which also a node of another release can read.
@@ -57,11 +57,11 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn new(problem: &Problem, is_stranger: bool) -> Self {
+    fn new(problem: &Problem, is_rejected_peer: bool) -> Self {
         let is_early = matches!(problem, Problem::CertificateExpires { hours_left: 1.. });
         let is_relayed = matches!(problem, Problem::BrokenLink { via: Some(_), .. });
         let code = problem.code();
-        let is_warning = is_stranger || is_early || is_relayed || TOLERATED.contains(&code);
+        let is_warning = is_rejected_peer || is_early || is_relayed || TOLERATED.contains(&code);
         Self { code: code.to_owned(), text: problem.to_string(), is_warning }
     }
 }
@@ -70,7 +70,9 @@ impl Health {
     /// Returns the problems and then the strangers, each with its urgency.
     pub fn findings(&self) -> Vec<Finding> {
         let problems = self.problems.iter().map(|problem| Finding::new(problem, false));
-        problems.chain(self.strangers.iter().map(|problem| Finding::new(problem, true))).collect()
+        problems
+            .chain(self.rejected_peers.iter().map(|problem| Finding::new(problem, true)))
+            .collect()
     }
 
     pub(crate) async fn check(node: &Node, deadline: Time) -> Self {
@@ -103,6 +105,7 @@ impl Health {
         }
         problems.extend(found);
         problems.extend(node.layer().problems(node, now));
+        drop_explained_skews(&mut problems, node.id());
         let mut queues = node.queues().into_longest();
         queues.retain(QueueView::is_slow);
         problems.extend((!queues.is_empty()).then_some(Problem::SlowQueues { queues }));
@@ -110,7 +113,12 @@ impl Health {
         let nodes: Vec<_> = down.map(|member| member.node).collect();
         problems.extend((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));
         let is_ready = is_alive && node.is_in_service();
-        Self { is_alive, is_ready, problems, strangers: node.reporter().symptoms().strangers(now) }
+        Self {
+            is_alive,
+            is_ready,
+            problems,
+            rejected_peers: node.reporter().symptoms().rejected_peers(now),
+        }
     }
 
     fn after_stop(node: &Node, reason: Option<ExitReason>) -> Self {
@@ -120,8 +128,23 @@ impl Health {
         } else if let Some(ExitReason::Superseded { .. }) = reason {
             problems.push(Problem::DuplicateName { node: node.id().clone() });
         }
-        Self { is_alive: false, is_ready: false, problems, strangers: Vec::new() }
+        Self { is_alive: false, is_ready: false, problems, rejected_peers: Vec::new() }
     }
+}
+
+/// Reports each wrong clock once. When a majority has identified the clock, the pairwise
+/// differences that it causes add nothing, and on its own node they would blame every peer.
+fn drop_explained_skews(problems: &mut Vec<Problem>, own: &NodeId) {
+    let outvoted = Vec::from_iter(problems.iter().filter_map(|problem| match problem {
+        Problem::ClockSkew { node, is_outvoted: true, .. } => Some(node.clone()),
+        _ => None,
+    }));
+    problems.retain(|problem| match problem {
+        Problem::ClockSkew { node, is_outvoted: false, .. } => {
+            !outvoted.contains(node) && !outvoted.contains(own)
+        }
+        _ => true,
+    });
 }
 
 fn join_problem(node: &Node, phase: &Phase) -> Option<Problem> {
@@ -159,7 +182,7 @@ fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
         problems.extend(child_problems(machine, scope, &domains.supervisor_name(scope)));
     }
     problems.extend(other_arguments(node, machine));
-    if let Err(RequestError::JournalFull { max, .. }) = machine.check_own_room() {
+    if let Err(RequestError::JournalFull { max, .. }) = machine.check_own_capacity() {
         problems.push(Problem::JournalFull { max });
     }
     problems
@@ -224,4 +247,23 @@ fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> 
         problems.push(Problem::Quarantined { supervisor, count, children, reason });
     }
     problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outvoted_clock_is_reported_once() {
+        let id = |name: &str| NodeId::new(name).unwrap();
+        let skew =
+            |name, is_outvoted| Problem::ClockSkew { node: id(name), ahead_ms: 900, is_outvoted };
+
+        let mut problems = vec![skew("b", false), skew("c", false), skew("b", true)];
+        drop_explained_skews(&mut problems, &id("a"));
+        assert_eq!(problems, [skew("c", false), skew("b", true)]);
+
+        drop_explained_skews(&mut problems, &id("b"));
+        assert_eq!(problems, [skew("b", true)]);
+    }
 }

@@ -50,8 +50,8 @@ use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::flight::Flight;
 #[cfg(feature = "flight")]
 use crate::telemetry::flight::FlightRecorder;
+use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::observer::Observer;
-use crate::telemetry::repeats::Repeats;
 
 /// Configures and starts a node. [`Node::builder`] creates a builder.
 ///
@@ -435,8 +435,8 @@ impl NodeBuilder {
         let mut config = self.config;
         let address = transport.local_address();
         config.address = address.clone();
-        let repeats = Repeats::default();
-        let callback_panics = CallbackPanics::catch_in(&mut config, &runtime, &repeats);
+        let log_limiter = LogLimiter::default();
+        let callback_panics = CallbackPanics::catch_in(&mut config, &runtime, &log_limiter);
 
         let mut seed = [0; 8];
         runtime.fill_random(&mut seed);
@@ -462,7 +462,7 @@ impl NodeBuilder {
             always_encodes: cfg!(debug_assertions) || runtime.is_simulated(),
             observer: self.observer,
             callback_panics,
-            repeats,
+            log_limiter,
         };
         let node = Node::new(&config, [&runtime, &own_runtime], links, setup);
         let core = ordu_core::Node::new(config, seed, created_at);

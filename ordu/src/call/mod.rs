@@ -125,7 +125,7 @@ impl<R: Data> Call<R> {
     ///
     /// A [turn](crate::Turn) of an entity keeps the message until its commit, and then hands it
     /// over with a default timeout of 60 s. A crash, a move or a leave in between loses it, and
-    /// [`Node::dropped_messages`] counts a failure.
+    /// [`dropped_messages`](crate::inspect::Stats::dropped_messages) counts a failure.
     pub fn send_at_most_once(self) -> BoxFuture<Result<(), CallError>> {
         self.untyped().send_until(None)
     }

@@ -45,7 +45,7 @@ async fn end_of(node: &Node, process: &ProcessId) -> Result<EndReason, CallError
         ended.await
     } else {
         let link = node.links().to(process)?;
-        let mut monitor = node.links().when_room(|| link.monitor(process)).await?;
+        let mut monitor = node.links().when_capacity(|| link.monitor(process)).await?;
         (&mut monitor.result).await
     };
     // The node has stopped if there is no result.

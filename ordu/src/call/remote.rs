@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select};
-use ordu_core::internal::services::{ASK_ROOM, ROOM_TIMEOUT};
+use ordu_core::internal::services::{ASK_CAPACITY, CAPACITY_TIMEOUT};
 use ordu_core::messages::{AnswerWhen, CallInfo, Payload};
 use ordu_core::{CallError, CallFailure, ProcessId};
 use tokio::sync::SemaphorePermit;
@@ -22,7 +22,7 @@ use crate::node::Node;
 const BATCH_PERIOD: Duration = Duration::from_secs(1);
 
 /// The pause before a failed question for room is repeated.
-const ROOM_PAUSE: Duration = Duration::from_millis(50);
+const CAPACITY_BACKOFF: Duration = Duration::from_millis(50);
 
 pub(crate) struct Remote {
     process: ProcessId,
@@ -93,7 +93,7 @@ impl Remote {
             let info = CallInfo { remaining, path: path.clone(), trace: options.trace };
             self.link.call(process, &info, when, message)
         };
-        let mut call = node.links().with_room(deadline, options.timeout, call).await?;
+        let mut call = node.links().with_capacity(deadline, options.timeout, call).await?;
         let answer = node.scheduler().limit(deadline, &mut call.result).await;
         options.in_time(answer)?.map_err(|failure| failure.at(process.clone()))
     }
@@ -106,7 +106,8 @@ impl Remote {
     ) -> Result<(), CallError> {
         let taken = self.wait_for_credit(node, options).await?;
         let cast = || self.link.cast(&self.process, message);
-        let begins_bundle = node.links().with_room(options.deadline, options.timeout, cast).await?;
+        let begins_bundle =
+            node.links().with_capacity(options.deadline, options.timeout, cast).await?;
         self.record_sent(node, taken, begins_bundle);
         Ok(())
     }
@@ -132,7 +133,7 @@ impl Remote {
                 if is_busy {
                     tokio::task::yield_now().await;
                 }
-                drop(node.links().when_room(|| link.flush()).await);
+                drop(node.links().when_capacity(|| link.flush()).await);
             }));
         }
     }
@@ -163,12 +164,12 @@ impl Remote {
         node.scheduler().until(runtime.now() + BATCH_PERIOD, select(filled, stopped)).await;
         let count = credit.end_batch();
         loop {
-            let options = CallOptions::new(runtime.now(), ROOM_TIMEOUT);
-            match self.call(&node, ASK_ROOM, AnswerWhen::Handled, &options).await {
+            let options = CallOptions::new(runtime.now(), CAPACITY_TIMEOUT);
+            match self.call(&node, ASK_CAPACITY, AnswerWhen::Handled, &options).await {
                 Err(CallError::Failed { failure: CallFailure::NoProcess, .. }) => break,
                 // The messages stay in the mailbox when their session ends.
                 Err(_) if self.link.check_up(&self.process).is_ok() => {
-                    runtime.sleep_until(runtime.now() + ROOM_PAUSE).await;
+                    runtime.sleep_until(runtime.now() + CAPACITY_BACKOFF).await;
                 }
                 Ok(_) | Err(_) => return credit.refund(count),
             }

@@ -34,11 +34,11 @@ pub(crate) struct Route {
     /// The first local process. Until it stops, a call needs no lock to find it.
     first: OnceLock<Arc<Instance>>,
     /// Where the last message went otherwise.
-    last: Mutex<Option<Place<'static>>>,
+    last: Mutex<Option<Destination<'static>>>,
 }
 
 #[derive(Clone)]
-enum Place<'a> {
+enum Destination<'a> {
     /// Valid until the process stops.
     Here(Cow<'a, Arc<Instance>>),
     /// Valid while the view has this number of changes.
@@ -106,14 +106,14 @@ impl Route {
         self.first.get().filter(|first| !first.is_stopping())
     }
 
-    fn find(&self) -> Result<Place<'_>, Box<CallError>> {
+    fn find(&self) -> Result<Destination<'_>, Box<CallError>> {
         if let Some(first) = self.first_running() {
-            return Ok(Place::Here(Cow::Borrowed(first)));
+            return Ok(Destination::Here(Cow::Borrowed(first)));
         }
         let mut last = lock(&self.last);
         let current = last.as_ref().filter(|last| match last {
-            Place::Here(instance) => !instance.is_stopping(),
-            Place::Peer(_, changes) => *changes == self.node.view().changes(),
+            Destination::Here(instance) => !instance.is_stopping(),
+            Destination::Peer(_, changes) => *changes == self.node.view().changes(),
         });
         if let Some(place) = current {
             return Ok(place.clone());
@@ -123,20 +123,20 @@ impl Route {
             return Ok(self.look_up()?);
         }
         Ok(match self.look_up()? {
-            Place::Here(instance) if self.first.get().is_none() => {
-                Place::Here(Cow::Borrowed(self.first.get_or_init(|| instance.into_owned())))
+            Destination::Here(instance) if self.first.get().is_none() => {
+                Destination::Here(Cow::Borrowed(self.first.get_or_init(|| instance.into_owned())))
             }
-            place @ (Place::Here(_) | Place::Peer(..)) => last.insert(place).clone(),
+            place @ (Destination::Here(_) | Destination::Peer(..)) => last.insert(place).clone(),
         })
     }
 
-    fn look_up(&self) -> Result<Place<'static>, CallError> {
+    fn look_up(&self) -> Result<Destination<'static>, CallError> {
         let node = &self.node;
         if let To::NamedChild(scope, name) = &self.to
             && let Some(instance) = node.processes().named(*scope, name)
             && !instance.is_stopping()
         {
-            return Ok(Place::Here(Cow::Owned(instance)));
+            return Ok(Destination::Here(Cow::Owned(instance)));
         }
         let changes = node.view().changes();
         let process = match self.child() {
@@ -145,10 +145,13 @@ impl Route {
         };
         let process = process.ok_or(CallError::NotFound)?;
         if !self.node.identity().is_local(&process)? {
-            return Ok(Place::Peer(Remote::new(&self.node, process)?, changes));
+            return Ok(Destination::Peer(Remote::new(&self.node, process)?, changes));
         }
         let instance = node.processes().get(process.number);
-        instance.map(Cow::Owned).map(Place::Here).ok_or_else(|| CallFailure::NoProcess.at(process))
+        instance
+            .map(Cow::Owned)
+            .map(Destination::Here)
+            .ok_or_else(|| CallFailure::NoProcess.at(process))
     }
 
     /// Brings the message to the process, and returns the answer. Tries again while the receiving
@@ -165,8 +168,9 @@ impl Route {
         // A leave waits for the open calls. It then admits only those between the node's own
         // processes, which can still call each other while they stop.
         let open = node.open_calls().open();
-        let is_admitted =
-            open.is_some() || options.is_admitted || matches!(self.find(), Ok(Place::Here(_)));
+        let is_admitted = open.is_some()
+            || options.is_admitted
+            || matches!(self.find(), Ok(Destination::Here(_)));
         let _open = open.filter(|_| options.delays_leave);
         let was_ready = node.is_ready();
         if !is_admitted || !was_ready && node.lifecycle().ready_by(options.deadline).await.is_none()
@@ -203,7 +207,7 @@ impl Route {
             if unread.is_none() {
                 return Err(error);
             }
-            self.pause_before_retry(*error, options).await?;
+            self.backoff_before_retry(*error, options).await?;
             // The wait for a process must not count as a wait in its mailbox.
             attempted_at = node.runtime().now();
         }
@@ -220,8 +224,8 @@ impl Route {
             encode(unread)?;
         }
         let instance = match self.find()? {
-            Place::Here(instance) => instance,
-            Place::Peer(remote, _) => {
+            Destination::Here(instance) => instance,
+            Destination::Peer(remote, _) => {
                 let is_sent = options.until.is_none()
                     && remote.try_send(&self.node, &encode(unread)?).is_some();
                 return Ok(if is_sent { Attempt::Sent } else { Attempt::Found(remote) });
@@ -247,7 +251,7 @@ impl Route {
     ///
     /// Returns `error`, the result of the last attempt, if the message may have been delivered, if
     /// no process will receive it, or if the next attempt would be after the deadline.
-    fn pause_before_retry<'a>(
+    fn backoff_before_retry<'a>(
         &'a self,
         error: CallError,
         options: &'a CallOptions,

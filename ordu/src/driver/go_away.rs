@@ -42,7 +42,7 @@ async fn close_link(node: &Node, link: &Arc<Link>, deadline: Time) -> bool {
     let timeout = deadline.since(node.runtime().now());
     let (dropped, _) = link.dropped_and_unsent();
     let is_late = loop {
-        let sent = node.links().with_room(deadline, timeout, || link.go_away(timeout)).await;
+        let sent = node.links().with_capacity(deadline, timeout, || link.go_away(timeout)).await;
         let Ok(mut open) = sent else { break matches!(sent, Err(CallError::TimedOut { .. })) };
         match node.scheduler().until(deadline, &mut open.result).await {
             // The next session needs a `GoAway` too.

@@ -201,7 +201,7 @@ impl MailHandler<Mail> for Machine {
             self.handle_input(Input::Tick);
         }
         self.flush();
-        self.node.reporter().repeats().flush(self.now);
+        self.node.reporter().log_limiter().flush(self.now);
         self.node.lifecycle().set_progress(self.core.bootstrap_progress());
         self.update_phase();
         self.time_input();

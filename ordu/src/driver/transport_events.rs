@@ -15,23 +15,24 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::engine::mail::Mail;
 use crate::node::layer::Thread;
 use crate::node::{Node, dispatch};
-use crate::telemetry::repeats::counted;
+use crate::telemetry::log_limiter::counted;
 
 /// Forwards the events of the transport until it is closed or `node` has stopped. The processes of
 /// a stopping node receive replies until they have ended.
 ///
-/// If the [`Inbox`] is full, this task waits, which slows down the transport and the peers.
+/// If the [`TransportBacklog`] is full, this task waits, which slows down the transport and the
+/// peers.
 pub(crate) async fn forward_events(node: Node) {
     let mut distrusted = Set::new();
-    let mut inbox = Inbox::new();
+    let mut inbox = TransportBacklog::new();
     let mut stopped = pin!(node.lifecycle().stopped());
     let mut events = node.links().sessions().events();
     while let Either::Right((event, _)) = select(&mut stopped, pin!(events.next())).await {
         let event = match event {
             Some(RelayEvent::Transport(event)) => event,
             Some(RelayEvent::Relayed { peer }) => {
-                let repeats = node.reporter().repeats();
-                counted!(repeats, warn, "a link is broken; another member carries its session", %peer);
+                let limiter = node.reporter().log_limiter();
+                counted!(limiter, warn, "a link is broken; another member carries its session", %peer);
                 inbox.post(&node, Input::Relayed { peer }, 0).await;
                 continue;
             }
@@ -49,14 +50,14 @@ pub(crate) async fn forward_events(node: Node) {
 /// The inputs wait there and not in the transport, so that new sessions and control frames can
 /// overtake bulk frames and local work. They never overtake the start or the end of a session with
 /// their own peer.
-struct Inbox {
+struct TransportBacklog {
     room: Arc<Semaphore>,
     /// For each peer, the room of the last start or end of a session that did not overtake. The
     /// room is gone once the state machine has handled that input.
     barriers: Map<NodeId, Weak<OwnedSemaphorePermit>>,
 }
 
-impl Inbox {
+impl TransportBacklog {
     const BYTES_MAX: usize = 16 << 20;
 
     /// The cost of an input in addition to its frame. It limits the inputs to half of the queue.
@@ -102,8 +103,8 @@ impl Inbox {
 /// message is more than half full.
 pub(crate) fn receive_message(node: &Node, peer: &NodeId, frame: &Blob) -> bool {
     dispatch::handle_frame(node, peer, frame, Thread::OfProcesses).unwrap_or_else(|error| {
-        let repeats = node.reporter().repeats();
-        counted!(repeats, warn, "received an invalid frame; closing the session", %peer, %error);
+        let limiter = node.reporter().log_limiter();
+        counted!(limiter, warn, "received an invalid frame; closing the session", %peer, %error);
         node.links().sessions().disconnect(peer);
         false
     })
@@ -133,7 +134,7 @@ fn input_of(node: &Node, distrusted: &mut Set<NodeId>, event: TransportEvent) ->
         }
         TransportEvent::Rejected { address, from, kind, reason } => {
             counted!(
-                node.reporter().repeats(),
+                node.reporter().log_limiter(),
                 warn,
                 "a handshake failed",
                 ?address,
@@ -148,9 +149,9 @@ fn input_of(node: &Node, distrusted: &mut Set<NodeId>, event: TransportEvent) ->
         TransportEvent::Frame { peer, frame } => match handle_frame(node, &peer, &frame) {
             Ok(input) => input,
             Err(error) => {
-                let repeats = node.reporter().repeats();
+                let limiter = node.reporter().log_limiter();
                 counted!(
-                    repeats, warn, "received an invalid frame; closing the session",
+                    limiter, warn, "received an invalid frame; closing the session",
                     %peer, %error
                 );
                 links.sessions().disconnect(&peer);
@@ -214,7 +215,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn control_frames_overtake_all_but_the_end_of_their_session() {
         let (node, _) = test_node();
-        let mut inbox = Inbox::new();
+        let mut inbox = TransportBacklog::new();
         let [b, c] = ["b", "c"].map(|name| NodeId::new(name).unwrap());
         let inputs = [
             from(&b, Message::Probe(Probe { id: 1 })),

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::mail::Mail;
 use crate::node::Node;
-use crate::telemetry::repeats::counted;
+use crate::telemetry::log_limiter::counted;
 use crate::util::blocking::run_blocking;
 use crate::util::panics::catch_future;
 
@@ -138,8 +138,8 @@ impl RecordSaver {
                 let record = record.to_bytes();
                 let saved = catch_future(store.save(&record)).await.unwrap_or_else(panic_error);
                 if let Err(error) = &saved {
-                    let repeats = node.reporter().repeats();
-                    counted!(repeats, error, "cannot save the voter record", %error);
+                    let limiter = node.reporter().log_limiter();
+                    counted!(limiter, error, "cannot save the voter record", %error);
                 }
                 for (number, _) in waiting.drain(..) {
                     let input = Input::Persisted { number, is_stored: saved.is_ok() };

@@ -10,7 +10,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 
 use crate::encoding::parts::{NIL, Parts, SOME, split};
 
-const HAS_ROOM: &str = "a vector has room";
+const HAS_CAPACITY: &str = "a vector has room";
 
 /// Returns the encoding of the value that `deserializer` has.
 pub(super) fn capture<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
@@ -33,7 +33,7 @@ impl<'de> DeserializeSeed<'de> for Capture<'_> {
 macro_rules! scalars {
     ($($method:ident($type:ty) $write:ident)*) => {$(
         fn $method<E: Error>(self, value: $type) -> Result<(), E> {
-            write::$write(self.0, value).expect(HAS_ROOM);
+            write::$write(self.0, value).expect(HAS_CAPACITY);
             Ok(())
         }
     )*};
@@ -82,7 +82,7 @@ impl<'de> Visitor<'de> for Capture<'_> {
         while elements.next_element_seed(Capture(&mut content))?.is_some() {
             count += 1;
         }
-        write::write_array_len(self.0, count).expect(HAS_ROOM);
+        write::write_array_len(self.0, count).expect(HAS_CAPACITY);
         self.0.append(&mut content);
         Ok(())
     }
@@ -94,7 +94,7 @@ impl<'de> Visitor<'de> for Capture<'_> {
             entries.next_value_seed(Capture(&mut content))?;
             count += 1;
         }
-        write::write_map_len(self.0, count).expect(HAS_ROOM);
+        write::write_map_len(self.0, count).expect(HAS_CAPACITY);
         self.0.append(&mut content);
         Ok(())
     }
@@ -114,7 +114,7 @@ fn write_extension(pair: &[u8], bytes: &mut Vec<u8>) -> Option<()> {
     let [mut sort, mut content] = pair[..] else { return None };
     let sort = rmp::decode::read_int(&mut sort).ok()?;
     let length = rmp::decode::read_bin_len(&mut content).ok()?;
-    write::write_ext_meta(bytes, length, sort).expect(HAS_ROOM);
+    write::write_ext_meta(bytes, length, sort).expect(HAS_CAPACITY);
     bytes.extend(content);
     Some(())
 }

@@ -174,4 +174,4 @@ impl From<EncodingError> for RequestError {
 }
 
 /// The reply of a process on another node, or why there is none.
-pub(crate) type Answer = Result<Payload, CallFailure>;
+pub(crate) type RemoteReply = Result<Payload, CallFailure>;

@@ -6,7 +6,7 @@
 //! could otherwise be written, but not read.
 //!
 //! The core treats these values as bytes. `process/state.rs` adds the kind and the version to a
-//! state. `versions` converts earlier versions, and `entity/execution/sweep.rs` counts and rewrites
+//! state. `versions` converts earlier versions, and `entity/execution/scan.rs` counts and rewrites
 //! them in a store.
 //!
 //! Code never silently overwrites data that it has misread. `loss` finds out what a type has
@@ -39,7 +39,7 @@ use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::encoding::scope::{Form, Scope};
+use crate::encoding::scope::{Form, FormGuard};
 
 /// Limits the text of an error, which can quote the value.
 const REASON_CHARS_MAX: usize = 400;
@@ -99,7 +99,7 @@ fn write<T: Serialize + ?Sized>(
     value: &T,
     bytes: &mut Vec<u8>,
 ) -> Result<(), EncodingError> {
-    let _scope = Scope::enter(form);
+    let _scope = FormGuard::enter(form);
     let mut serializer = Serializer::new(bytes).with_struct_map().with_human_readable();
     writer::Exact::at(0, value).serialize(&mut serializer).map_err(EncodingError::of::<T>)
 }
@@ -108,7 +108,7 @@ fn write<T: Serialize + ?Sized>(
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     // The library limits the depth of lists and maps, but not of enums.
     parts::check(bytes).map_err(EncodingError::of::<T>)?;
-    let _scope = Scope::enter(Form::Compatible);
+    let _scope = FormGuard::enter(Form::Compatible);
     let mut library = Deserializer::from_read_ref(bytes).with_human_readable();
     if !parts::has_some(bytes)
         && let Ok(value) = T::deserialize(&mut library)

@@ -25,11 +25,11 @@ pub(super) fn form() -> Option<Form> {
 }
 
 /// Sets the result of [`form`] until it is dropped.
-pub(crate) struct Scope {
+pub(crate) struct FormGuard {
     outer: Option<Form>,
 }
 
-impl Scope {
+impl FormGuard {
     #[inline]
     pub(crate) fn enter(form: Form) -> Self {
         Self { outer: FORM.replace(Some(form)) }
@@ -41,7 +41,7 @@ impl Scope {
     }
 }
 
-impl Drop for Scope {
+impl Drop for FormGuard {
     #[inline]
     fn drop(&mut self) {
         FORM.set(self.outer);

@@ -143,11 +143,11 @@ impl<M> Engine<M> {
 
     /// Like [`Engine::submit`], but first waits while the queue is full.
     pub(crate) async fn send(&self, mail: M) -> bool {
-        let has_room = |queue: &mut Option<Queue<M>>| {
+        let has_capacity = |queue: &mut Option<Queue<M>>| {
             let is_full = queue.as_ref().is_some_and(|queue| Self::QUEUE_MAX <= queue.mails.len());
             (!is_full).then_some(())
         };
-        wait_for(&self.queue, &self.queue_changed, has_room).await;
+        wait_for(&self.queue, &self.queue_changed, has_capacity).await;
         self.submit(mail)
     }
 
@@ -247,12 +247,12 @@ impl<M> Engine<M> {
         let Queue { mails, urgent } = queue.as_mut()?;
         let mail = mails.pop_front()?;
         *urgent = urgent.saturating_sub(1);
-        let has_room_again = mails.len() + 1 == Self::QUEUE_MAX;
+        let has_capacity_again = mails.len() + 1 == Self::QUEUE_MAX;
         if mails.is_empty() {
             mails.shrink_to(Self::SPARE_MAX);
         }
         drop(queue);
-        if has_room_again {
+        if has_capacity_again {
             self.queue_changed.notify_waiters();
         }
         Some(mail)

@@ -65,7 +65,7 @@ impl Layer for EntityStore {
 
     async fn hand_over(&self, node: &Node, deadline: Time) {
         if let Some(store) = self.embedded() {
-            node.scheduler().until(deadline, store.hand_over()).await;
+            node.scheduler().until(deadline, store.transfer_leadership()).await;
         } else {
             heartbeats::end(node, deadline).await;
         }
@@ -79,7 +79,11 @@ impl Layer for EntityStore {
     fn problems(&self, node: &Node, now: Time) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.store_problems(now, node.cluster_time()));
         let clocks = self.clock().wrong_clocks(&**node.runtime()).into_iter();
-        problems.extend(clocks.map(|(node, ahead_ms)| Problem::WrongClock { node, ahead_ms }));
+        problems.extend(clocks.map(|(node, ahead_ms)| Problem::ClockSkew {
+            node,
+            ahead_ms,
+            is_outvoted: true,
+        }));
         problems.extend(lack_of_owners(node));
         problems
     }
@@ -130,7 +134,8 @@ impl Layer for EntityStore {
         let deadline = node.runtime().now() + timeout;
         let node = node.clone();
         Arc::clone(node.runtime()).spawn(Box::pin(async move {
-            let answer = node.scheduler().limit(deadline, store.answer(&link.node, &payload));
+            let answer =
+                node.scheduler().limit(deadline, store.handle_request(&link.node, &payload));
             link.reply(call, answer.await.as_deref().ok_or(CallFailure::Ended));
         }));
     }

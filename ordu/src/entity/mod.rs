@@ -68,8 +68,8 @@
 //! # Sick nodes
 //!
 //! The machine's `StoreWatch` judges whether its node reaches the store, and which side of a split
-//! keeps the shards. `heartbeats.rs` drives it, and `trial.rs` decodes a sample of each kind at the
-//! start. Both write into the node's `Standing`, which readiness and health read. The node
+//! keeps the shards. `heartbeats.rs` drives it, and `preflight.rs` decodes a sample of each kind at
+//! the start. Both write into the node's `Standing`, which readiness and health read. The node
 //! announces the result as its `Fitness` for each kind of shard, and ordinary placement then moves
 //! the shards. Safety depends on none of this.
 

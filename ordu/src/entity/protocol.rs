@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu_core::internal::RemoteCall;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::{CallFailure, Name, NodeId, wire};
-use ordu_shards::{Control, Presence, Request, Response};
+use ordu_shards::{Control, EntityStatus, Request, Response};
 use serde::{Deserialize, Serialize};
 
 use crate::entity::store::{CommitId, Key};
@@ -41,20 +41,20 @@ pub(crate) enum ShardRequest {
         commit: CommitId,
     },
     Control(Control),
-    /// Asks for the [`EntityPlace`] of this key.
+    /// Asks for the [`EntityLocation`] of this key.
     Locate(Name),
 }
 
 /// Where an entity is, from [`EntityAdmin::locate`](crate::admin::EntityAdmin::locate).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct EntityPlace {
+pub struct EntityLocation {
     /// The node that owns its shard.
     pub node: NodeId,
     /// The number of its shard.
     pub shard: u32,
     /// What it does there.
-    pub presence: Presence,
+    pub presence: EntityStatus,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -21,7 +21,7 @@ use crate::entity::cluster::{placement, stranded};
 use crate::entity::driver::{ShardDriver, partitions};
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::node_state::EntityStore;
-use crate::entity::ownership::{heartbeats, shard, trial};
+use crate::entity::ownership::{heartbeats, preflight, shard};
 use crate::entity::store::{Manifest, Store, StoreError};
 use crate::entity::store_calls;
 use crate::entity::telemetry::trace::EntityTrace;
@@ -36,7 +36,7 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long one check of an embedded store may take at first, and the pause before the next one.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-const CHECK_PAUSE: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl NodeBuilder {
     /// Lets the node run [entities](Node::entity) of type `E`, with the environment `env`. The node
@@ -187,7 +187,7 @@ impl EntitySetup {
         {
             gauges.set_check_failure(Some(failure.to_string()));
             timeout = PREPARE_TIMEOUT.min(2 * timeout);
-            runtime.sleep_until(runtime.now() + CHECK_PAUSE).await;
+            runtime.sleep_until(runtime.now() + CHECK_INTERVAL).await;
         }
         gauges.set_check_failure(None);
     }
@@ -268,7 +268,7 @@ impl LayerSetup for EntitySetup {
                     node.lifecycle().joined().await;
                     if self.has_kinds() {
                         placement::check_store(&node).await;
-                        trial::run(&node, &*store, &self.kinds).await;
+                        preflight::run(&node, &*store, &self.kinds).await;
                     }
                 };
                 let shards = self.settings.shards;

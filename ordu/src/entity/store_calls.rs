@@ -3,30 +3,33 @@
 use std::pin::pin;
 
 use ordu_core::Time;
-use ordu_shards::store::{Answer, Attempt, Failure, Operation};
-use ordu_shards::{Obstacle, StoreWatch};
+use ordu_shards::store::{Attempt, Failure, Operation, OperationResult};
+use ordu_shards::{StoreWatch, UnavailableReason};
 use tokio::select;
 
 use crate::entity::store::{Store, StoreError, StoreErrorKind};
 use crate::node::Node;
-use crate::telemetry::repeats::counted;
+use crate::telemetry::log_limiter::counted;
 use crate::util::panics::catch_future;
 
 pub(super) async fn run(
     node: &Node,
     store: &dyn Store,
     attempt: &Attempt,
-) -> Result<Answer, Failure> {
+) -> Result<OperationResult, Failure> {
     let operation = async {
         match &attempt.operation {
-            Operation::Open(shards, step) => store.open(shards, *step).await.map(Answer::Open),
-            Operation::Read(reads) => store.read(reads).await.map(Answer::Read),
-            Operation::Commit(commits) => store.commit(commits).await.map(Answer::Commit),
-            Operation::Due(queries) => store.due(queries).await.map(Answer::Due),
+            Operation::Open(shards, step) => {
+                store.open(shards, *step).await.map(OperationResult::Open)
+            }
+            Operation::Read(reads) => store.read(reads).await.map(OperationResult::Read),
+            Operation::Commit(commits) => store.commit(commits).await.map(OperationResult::Commit),
+            Operation::Due(queries) => store.due(queries).await.map(OperationResult::Due),
         }
     };
     let began = node.runtime().now();
-    let began_in_outage = node.entity_store().standing().obstacle() == Some(Obstacle::OutOfReach);
+    let began_in_outage = node.entity_store().service_status().unavailable_reason()
+        == Some(UnavailableReason::OutOfReach);
     let answer = select! {
         biased;
         answer = limited(node, attempt.deadline, operation) => answer?,
@@ -35,7 +38,7 @@ pub(super) async fn run(
     let records = written_records(attempt);
     if 0 < records {
         node.entity_store()
-            .standing()
+            .service_status()
             .record_commit(attempt.server, node.runtime().now().since(began));
         let latency = node.runtime().now().since(attempt.since);
         node.entity_store().gauges().count_commit(latency, records);
@@ -45,7 +48,7 @@ pub(super) async fn run(
 
 /// An attempt from an outage has a long timeout, and probably hangs on a dead connection.
 async fn outage_has_ended(node: &Node) {
-    node.entity_store().standing().wait_until_in_reach().await;
+    node.entity_store().service_status().wait_until_in_reach().await;
     node.runtime().sleep_until(node.runtime().now() + StoreWatch::PERIOD).await;
 }
 
@@ -65,7 +68,7 @@ pub(super) async fn limited<T>(
         Some(Ok(Ok(result))) => return Ok(result),
         Some(Ok(Err(error))) => {
             if error.kind() == StoreErrorKind::Full {
-                node.entity_store().standing().with_watch(StoreWatch::handle_full_store);
+                node.entity_store().service_status().with_watch(StoreWatch::handle_full_store);
             }
             Failure::Error(error.to_string())
         }
@@ -74,7 +77,7 @@ pub(super) async fn limited<T>(
         None if node.runtime().now() < deadline => return Err(Failure::TimedOut),
         None => Failure::TimedOut,
     };
-    let repeats = node.reporter().repeats();
-    counted!(repeats, warn, "an operation of the store has failed; repeating it", %error);
+    let limiter = node.reporter().log_limiter();
+    counted!(limiter, warn, "an operation of the store has failed; repeating it", %error);
     Err(error)
 }

@@ -3,8 +3,8 @@
 //! A question travels like a call. It begins with the byte 255, with which no encoded kind begins.
 //! Therefore, no message of a user looks like a question.
 //!
-//! `ASK_MAILBOX` gets a [`MailboxLoad`], and `ASK_STATE` a `Result<String, NoState>`. `ASK_ROOM`
-//! gets `()` once the earlier messages fill at most an eighth of the mailbox.
+//! `ASK_MAILBOX` gets a [`MailboxLoad`], and `ASK_STATE` a `Result<String, NoState>`.
+//! `ASK_CAPACITY` gets `()` once the earlier messages fill at most an eighth of the mailbox.
 
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use ordu_core::internal::RemoteCall;
-use ordu_core::internal::services::{ASK_MAILBOX, ASK_ROOM};
+use ordu_core::internal::services::{ASK_CAPACITY, ASK_MAILBOX};
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::messages::EndReason;
 use ordu_core::transport::Runtime;
@@ -42,7 +42,7 @@ use crate::instance::watchers::{Watcher, Watchers};
 use crate::links::Link;
 use crate::telemetry::counters::Counters;
 use crate::telemetry::drops::{Dropped, ProcessLabel};
-use crate::telemetry::repeats::{Repeats, counted};
+use crate::telemetry::log_limiter::{LogLimiter, counted};
 use crate::util::locks::{lock, wait_for};
 use crate::util::panics::catch;
 use crate::util::scheduler::{TIME_SLICE, has_backlog};
@@ -310,7 +310,7 @@ impl Instance {
         state.code = code;
         // Calls can arrive before the first poll.
         if code == UserCode::Start && !state.messages.is_empty() {
-            self.sweep_by(state, Time::ZERO);
+            self.scan_by(state, Time::ZERO);
         }
     }
 
@@ -337,7 +337,7 @@ impl Instance {
     pub(crate) fn finish(
         &self,
         outcome: Option<Result<ProcessEvent, String>>,
-        repeats: &Repeats,
+        limiter: &LogLimiter,
     ) -> Ending {
         let mut last = self.close();
         let interrupted = self.interrupted_code(&last, outcome.as_ref());
@@ -356,7 +356,7 @@ impl Instance {
         // A temporary child continues only from a state, so its messages cannot move without one.
         let departure =
             departure.filter(|_| last.has_state || self.restart() != Restart::Temporary);
-        let mut event = self.final_event(last, outcome, repeats);
+        let mut event = self.final_event(last, outcome, limiter);
         let mut dropped = unread.len();
         if let (Some(departure), ProcessEvent::Stopped { state, is_state_lost }) =
             (departure, &mut event)
@@ -405,7 +405,7 @@ impl Instance {
         &self,
         mut last: InstanceState,
         outcome: Option<Result<ProcessEvent, String>>,
-        repeats: &Repeats,
+        limiter: &LogLimiter,
     ) -> ProcessEvent {
         let process = &self.process;
         let has_started = last.phase == ProcessPhase::Running;
@@ -423,7 +423,7 @@ impl Instance {
             // Hand over no state, because another process of the child may already have newer
             // state.
             None if last.lease == Expiry::PASSED => {
-                counted!(repeats, warn, "the lease of a process has expired", %process);
+                counted!(limiter, warn, "the lease of a process has expired", %process);
                 return ProcessEvent::Exited { failure: Some("its lease ended".into()) };
             }
             None if has_started => failed("it did not stop within its grace period".into()),
@@ -444,7 +444,7 @@ impl Instance {
         let state = last.saved_state.or(last.handover.take_state());
         let mut is_state_lost = false;
         if let ProcessEvent::Exited { failure: Some(reason) } = event {
-            counted!(repeats, warn, "a process failed while it stopped", %process, reason);
+            counted!(limiter, warn, "a process failed while it stopped", %process, reason);
             is_state_lost = last.has_state && state.is_none();
         }
         ProcessEvent::Stopped { state, is_state_lost }
@@ -538,11 +538,11 @@ impl Instance {
                     state.has_gap |= delivery.message.method().is_empty();
                     CallFailure::Overloaded
                 } else {
-                    let sweep_at = state.enqueue(delivery);
+                    let scan_at = state.enqueue(delivery);
                     let is_filling = self.mailbox_capacity / 2 < state.messages.len();
                     let reader = state.reader.take();
-                    match sweep_at {
-                        Some(at) => self.sweep_by(state, at),
+                    match scan_at {
+                        Some(at) => self.scan_by(state, at),
                         None => drop(state),
                     }
                     if let Some(reader) = reader {
@@ -580,7 +580,7 @@ impl Instance {
             drop(state);
             return question.answer(self.mailbox(self.runtime().now()));
         }
-        if question.message.bytes() == ASK_ROOM {
+        if question.message.bytes() == ASK_CAPACITY {
             let Some(cell) = question.reply.filter(|_| !self.is_stopping()) else { return };
             let ahead = state.messages.len();
             return state.senders.push(ahead, self.low_mark(), cell);

@@ -23,10 +23,10 @@ use crate::util::panics::catch;
 const SERVICE_TIME_LIFETIME: Duration = Duration::from_secs(30);
 
 /// A sweep comes this part of a call's time after its latest start. So one sweep finds many calls.
-const SWEEPS_PER_TIMEOUT: u32 = 64;
+const SCANS_PER_TIMEOUT: u32 = 64;
 
 /// The longest pause between two sweeps, so that an idle process soon loses the task.
-const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(5);
+const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Each run of a method with this service time is measured.
 const SLOW_METHOD: Duration = Duration::from_millis(1);
@@ -39,7 +39,7 @@ pub(super) struct Load {
     /// When the running method began, if it handles a call.
     call_began: Option<Time>,
     /// The time of the next sweep; `None` if no task sweeps.
-    sweep_at: Option<Time>,
+    scan_at: Option<Time>,
     /// By the index of the method. It is empty until a message has waited behind a call.
     methods: Vec<MethodLoad>,
 }
@@ -91,9 +91,9 @@ impl CallWindow {
     }
 
     /// A sweep ignores service times, because they change while the call waits.
-    fn sweep_at(self, now: Time) -> Time {
-        let slack = self.deadline.since(self.arrival) / SWEEPS_PER_TIMEOUT;
-        (self.latest_start(Duration::ZERO) + slack).min(now + SWEEP_PAUSE_MAX)
+    fn scan_at(self, now: Time) -> Time {
+        let slack = self.deadline.since(self.arrival) / SCANS_PER_TIMEOUT;
+        (self.latest_start(Duration::ZERO) + slack).min(now + SCAN_INTERVAL_MAX)
     }
 }
 
@@ -107,7 +107,7 @@ impl InstanceState {
         let can_be_shed = must_wait && self.code != UserCode::Absent;
         let window = CallWindow::of(&delivery).filter(|_| can_be_shed);
         self.messages.push_back(delivery);
-        window.map(|window| window.sweep_at(window.arrival))
+        window.map(|window| window.scan_at(window.arrival))
     }
 }
 
@@ -165,35 +165,35 @@ impl Instance {
     /// Treats the calls in the inbox as waiting, because other messages now stand before them.
     pub(super) fn end_exemption(self: &Arc<Self>, mut state: MutexGuard<'_, InstanceState>) {
         if std::mem::take(&mut state.load.is_next_exempt) {
-            self.sweep_by(state, Time::ZERO);
+            self.scan_by(state, Time::ZERO);
         }
     }
 
     /// Unlocks the state, and makes sure that a sweep happens by `at`.
-    pub(super) fn sweep_by(self: &Arc<Self>, mut state: MutexGuard<'_, InstanceState>, at: Time) {
-        let planned = state.load.sweep_at;
+    pub(super) fn scan_by(self: &Arc<Self>, mut state: MutexGuard<'_, InstanceState>, at: Time) {
+        let planned = state.load.scan_at;
         if planned.is_some_and(|planned| planned <= at) {
             return;
         }
-        state.load.sweep_at = Some(at);
+        state.load.scan_at = Some(at);
         drop(state);
         match planned {
             Some(_) => self.instructed.notify_waiters(),
-            None => self.runtime().spawn(Box::pin(Arc::clone(self).sweep_while_calls_wait())),
+            None => self.runtime().spawn(Box::pin(Arc::clone(self).scan_while_calls_wait())),
         }
     }
 
-    async fn sweep_while_calls_wait(self: Arc<Self>) {
+    async fn scan_while_calls_wait(self: Arc<Self>) {
         loop {
             let changed = self.instructed.notified();
             // The end of the process resets the time.
-            let Some(at) = lock(&self.state).load.sweep_at else { return };
+            let Some(at) = lock(&self.state).load.scan_at else { return };
             select! {
                 biased;
                 () = changed => continue,
                 () = self.runtime().sleep_until(at) => (),
             }
-            if !self.sweep() {
+            if !self.scan() {
                 return;
             }
         }
@@ -201,11 +201,11 @@ impl Instance {
 
     /// Refuses the late calls, and returns whether others still wait. Takes time in proportion to
     /// the messages.
-    fn sweep(&self) -> bool {
+    fn scan(&self) -> bool {
         let now = self.runtime().now();
         let mut state = lock(&self.state);
         let mut late = Vec::new();
-        let mut next_sweep: Option<Time> = None;
+        let mut next_scan: Option<Time> = None;
         let mut kept = VecDeque::with_capacity(state.messages.len());
         for delivery in std::mem::take(&mut state.messages) {
             let is_exempt = kept.is_empty() && state.load.is_next_exempt;
@@ -215,18 +215,18 @@ impl Instance {
                     late.push(delivery);
                     continue;
                 }
-                let at = window.sweep_at(now);
-                next_sweep = Some(next_sweep.map_or(at, |earlier| earlier.min(at)));
+                let at = window.scan_at(now);
+                next_scan = Some(next_scan.map_or(at, |earlier| earlier.min(at)));
             }
             kept.push_back(delivery);
         }
         state.messages = kept;
-        state.load.sweep_at = next_sweep;
+        state.load.scan_at = next_scan;
         drop(state);
         for call in late {
             self.shed(call);
         }
-        next_sweep.is_some()
+        next_scan.is_some()
     }
 }
 

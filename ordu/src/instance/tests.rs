@@ -127,7 +127,7 @@ async fn process_that_was_replaced_receives_no_new_messages() {
 
 /// An early answer would return credits for messages that still fill the mailbox.
 #[test]
-fn refusal_of_a_later_call_makes_no_room_for_a_sender() {
+fn refusal_of_a_later_call_frees_no_capacity_for_a_sender() {
     let mut senders = WaitingSenders::default();
     let (cell, mut answer) = ReplyCell::local(Waiting::default());
     senders.push(3, 2, cell);

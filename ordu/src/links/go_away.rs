@@ -12,13 +12,13 @@ use ordu_core::messages::{AnswerWhen, CallInfo};
 use ordu_core::{MemberId, ProcessId};
 use tokio::sync::oneshot;
 
-use crate::encoding::message::Answer;
+use crate::encoding::message::RemoteReply;
 use crate::links::{Link, LinkState, Open, Sent, Waiter};
 use crate::util::locks::lock;
 
 impl Link {
     /// Sends a `GoAway`. Fails unless the peer is up.
-    pub(crate) fn go_away(self: &Arc<Self>, remaining: Duration) -> Sent<Open<Answer>> {
+    pub(crate) fn go_away(self: &Arc<Self>, remaining: Duration) -> Sent<Open<RemoteReply>> {
         let Some(mut state) = self.connected()? else { return Ok(None) };
         state.is_closing = true;
         let flushed = self.send_bundle(&mut state)?;

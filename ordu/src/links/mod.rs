@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
-use ordu_core::internal::routing::PeerStanding;
+use ordu_core::internal::routing::PeerStatus;
 use ordu_core::internal::services::GO_AWAY_NUMBER;
 use ordu_core::internal::{Arrival, Bundle, CallKey, Map, Peer, RemoteCall};
 use ordu_core::messages::{AnswerWhen, CallInfo, EndReason};
@@ -31,7 +31,7 @@ use ordu_core::{
 };
 use tokio::sync::{oneshot, watch};
 
-use crate::encoding::message::Answer;
+use crate::encoding::message::RemoteReply;
 use crate::links::credit::{Credit, Credits};
 use crate::links::sessions::Sessions;
 use crate::telemetry::counters::{FrameCounter, Traffic};
@@ -40,7 +40,7 @@ use crate::util::locks::{lock, read, write};
 /// No further answer waits behind a bundle once the waiting frames have this size.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
-const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
+const FULL_QUEUE_BACKOFF: Duration = Duration::from_millis(1);
 
 /// The links to all members, and to all nodes with a session.
 pub(crate) struct Links {
@@ -202,7 +202,7 @@ impl Links {
     }
 
     /// Repeats `send` until there is a session with room in its queue, or until `deadline`.
-    pub(crate) async fn with_room<T>(
+    pub(crate) async fn with_capacity<T>(
         &self,
         deadline: Time,
         timeout: Duration,
@@ -216,13 +216,16 @@ impl Links {
             if deadline <= now {
                 return Err(CallError::TimedOut { timeout });
             }
-            self.runtime.sleep_until(now + FULL_QUEUE_PAUSE).await;
+            self.runtime.sleep_until(now + FULL_QUEUE_BACKOFF).await;
         }
     }
 
-    /// Like [`Links::with_room`], but only the end of the session or of the node ends the wait.
-    pub(crate) async fn when_room<T>(&self, send: impl Fn() -> Sent<T>) -> Result<T, CallError> {
-        self.with_room(Time::from_micros(u64::MAX), Duration::MAX, send).await
+    /// Like [`Links::with_capacity`], but only the end of the session or of the node ends the wait.
+    pub(crate) async fn when_capacity<T>(
+        &self,
+        send: impl Fn() -> Sent<T>,
+    ) -> Result<T, CallError> {
+        self.with_capacity(Time::from_micros(u64::MAX), Duration::MAX, send).await
     }
 
     /// Returns how many one-way messages were still in a bundle when their session ended.
@@ -260,7 +263,7 @@ struct LinkState {
     is_closing: bool,
     /// The `GoAway` of the peer, until it is answered.
     go_away: Option<RemoteCall>,
-    member: PeerStanding,
+    member: PeerStatus,
     /// Whether a message waits while there is no session.
     awaits_session: bool,
     is_leaving: bool,
@@ -279,7 +282,7 @@ impl LinkState {
     /// Returns whether subscribers must learn that the member has changed to `view`.
     fn is_interrupted_by(&self, view: &MemberView) -> bool {
         let Some(known) = self.member.incarnation() else { return false };
-        let is_up = PeerStanding::of(Some(view)).up() == Some(known);
+        let is_up = PeerStatus::of(Some(view)).up() == Some(known);
         if self.member.up().is_none() {
             return is_up;
         }
@@ -290,9 +293,9 @@ impl LinkState {
 
 /// The task that waits for the result of a call or monitor.
 pub(crate) enum Waiter {
-    Call(oneshot::Sender<Answer>),
+    Call(oneshot::Sender<RemoteReply>),
     /// Does not count as a call, so that two leaving nodes do not wait for each other.
-    GoAway(oneshot::Sender<Answer>),
+    GoAway(oneshot::Sender<RemoteReply>),
     Monitor(oneshot::Sender<EndReason>),
 }
 
@@ -335,7 +338,7 @@ impl Link {
         info: &CallInfo,
         when: AnswerWhen,
         message: &[u8],
-    ) -> Sent<Open<Answer>> {
+    ) -> Sent<Open<RemoteReply>> {
         let (caller, result) = oneshot::channel();
         let Some(mut state) = self.reachable(process)? else { return Ok(None) };
         let Some(()) = self.send_bundle(&mut state)? else { return Ok(None) };
@@ -353,7 +356,7 @@ impl Link {
         number: u64,
         request: &[u8],
         remaining: Duration,
-    ) -> Sent<Open<Answer>> {
+    ) -> Sent<Open<RemoteReply>> {
         let member = Some(lock(&self.state)).filter(|state| state.peer.is_connected());
         let incarnation =
             member.and_then(|peer| peer.member.incarnation()).ok_or_else(|| self.unreachable())?;
@@ -522,7 +525,7 @@ impl Link {
     }
 
     fn handle_member(&self, view: Option<&MemberView>, may_wait: bool) {
-        let member = PeerStanding::of(view);
+        let member = PeerStatus::of(view);
         let mut state = lock(&self.state);
         state.is_leaving = view.is_some_and(|view| view.status == MemberStatus::Leaving);
         state.was_cut &= view.is_some();

@@ -42,7 +42,7 @@ impl Side {
         self.node.links()
     }
 
-    fn call(&self) -> Sent<Open<Answer>> {
+    fn call(&self) -> Sent<Open<RemoteReply>> {
         let info = CallInfo { remaining: SECOND, ..CallInfo::default() };
         self.links().to(&process(1))?.call(&process(1), &info, AnswerWhen::Handled, b"m")
     }

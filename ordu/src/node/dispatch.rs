@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ordu_core::internal::routing::{self, Carriage, Mailboxes};
+use ordu_core::internal::routing::{self, ArrivalMode, Mailboxes};
 use ordu_core::internal::services::{CLOCK_NUMBER, CREDITS, REPORT_NUMBER, STORE_NUMBER};
 use ordu_core::internal::{Arrival, RemoteCall};
 use ordu_core::messages::{CallInfo, EndReason, Payload};
@@ -78,7 +78,12 @@ struct Inbound<'a> {
 }
 
 impl Mailboxes for Inbound<'_> {
-    fn deliver(&mut self, number: u64, payload: Payload, by: Carriage) -> Result<(), CallFailure> {
+    fn deliver(
+        &mut self,
+        number: u64,
+        payload: Payload,
+        by: ArrivalMode,
+    ) -> Result<(), CallFailure> {
         let node = self.node;
         let last = self.last.take().filter(|last| last.id().number == number);
         self.last = last.or_else(|| node.processes().get(number));
@@ -86,7 +91,7 @@ impl Mailboxes for Inbound<'_> {
         let now = *self.now.get_or_insert_with(|| node.runtime().now());
         if instance.kind().is_of_layer()
             && !is_question(&payload)
-            && let Carriage::Call(call, CallInfo { remaining, path, trace }) = by
+            && let ArrivalMode::Call(call, CallInfo { remaining, path, trace }) = by
         {
             let waiting = Waiting::new(path, now + remaining, trace);
             let link = Arc::clone(&self.link);
@@ -99,16 +104,16 @@ impl Mailboxes for Inbound<'_> {
         }
         let delivery = |reply| Delivery::new(Message::Encoded(payload), reply).since(now);
         // These senders do not wait for room, so the reader of the session must slow down.
-        let is_unpaced = matches!(by, Carriage::Call(..) | Carriage::Published);
+        let is_unpaced = matches!(by, ArrivalMode::Call(..) | ArrivalMode::Published);
         let delivered = match by {
-            Carriage::Call(call, CallInfo { remaining, path, trace }) => {
+            ArrivalMode::Call(call, CallInfo { remaining, path, trace }) => {
                 let waiting = Waiting::new(path, now + remaining, trace);
                 let reply = ReplyCell::remote(Arc::clone(&self.link), call, waiting);
                 instance.deliver(delivery(Some(reply)))
             }
-            Carriage::Confirmed | Carriage::Published => instance.deliver(delivery(None)),
+            ArrivalMode::Confirmed | ArrivalMode::Published => instance.deliver(delivery(None)),
             // Credits limit these messages, so a filling mailbox needs no pause.
-            Carriage::OneWay => {
+            ArrivalMode::OneWay => {
                 let credits = || CREDITS * node.links().count();
                 instance.deliver_beyond(delivery(None), credits).map(|_| false)
             }

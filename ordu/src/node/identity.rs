@@ -6,13 +6,13 @@ use ordu_core::internal::routing;
 use ordu_core::{CallError, MemberId, MemberKey, NodeId, ProcessId};
 
 /// Tells the processes of this node from those of other nodes and of earlier incarnations.
-pub(crate) struct Identity {
+pub(crate) struct LocalIdentity {
     id: NodeId,
     /// The [key](MemberId::key) of the current incarnation; 0 before the node has joined.
     key: AtomicU64,
 }
 
-impl Identity {
+impl LocalIdentity {
     pub(super) fn new(id: NodeId) -> Self {
         Self { id, key: AtomicU64::new(0) }
     }

@@ -67,7 +67,7 @@ impl LocalProcess {
     pub(crate) async fn run(self, body: BoxFuture<ProcessEvent>) {
         let outcome = self.instance.guarded(body).await;
         let Ending { event, dropped, interrupted, unmerged, watchers } =
-            self.instance.finish(outcome, self.node.reporter().repeats());
+            self.instance.finish(outcome, self.node.reporter().log_limiter());
         self.node.processes().remove_name(&self.instance);
         (0..unmerged).for_each(|_| self.report_unmerged());
         if let Some((what, cause)) = interrupted {

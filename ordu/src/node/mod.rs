@@ -1,8 +1,8 @@
 //! The handle of a running node, and its parts.
 //!
-//! Each part owns its state, and knows nothing of the node. `Identity` and the slot of the entity
-//! [`Layer`] are here, and lower modules have further parts. `dispatch` brings arriving messages to
-//! mailboxes, and `LocalProcess` reports the start and the end of a process.
+//! Each part owns its state, and knows nothing of the node. `LocalIdentity` and the slot of the
+//! entity [`Layer`] are here, and lower modules have further parts. `dispatch` brings arriving
+//! messages to mailboxes, and `LocalProcess` reports the start and the end of a process.
 
 pub(crate) mod decoder;
 pub(crate) mod dispatch;
@@ -34,15 +34,15 @@ use crate::engine::view::View;
 use crate::instance::processes::Processes;
 use crate::links::Links;
 use crate::links::open_calls::OpenCalls;
-use crate::node::identity::Identity;
+use crate::node::identity::LocalIdentity;
 use crate::node::layer::{Layer, LayerSlot};
 use crate::node::surveys::Surveys;
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
+use crate::telemetry::log_limiter::{LogLimiter, counted};
 use crate::telemetry::observer::{Activity, Fact, Observer, Watch};
 use crate::telemetry::problem::Problem;
 use crate::telemetry::queues::Queues;
-use crate::telemetry::repeats::{Repeats, counted};
 use crate::telemetry::reporter::Reporter;
 use crate::util::locks::lock;
 use crate::util::scheduler::Scheduler;
@@ -64,7 +64,7 @@ pub(crate) struct WeakNode(Weak<NodeParts>);
 
 /// Each part owns its state, and knows nothing of the [`Node`].
 struct NodeParts {
-    identity: Identity,
+    identity: LocalIdentity,
     /// Runs the processes.
     runtime: Arc<dyn Runtime>,
     scheduler: Arc<Scheduler>,
@@ -96,7 +96,7 @@ pub(crate) struct NodeSetup {
     pub(crate) observer: Option<Arc<dyn Observer>>,
     pub(crate) callback_panics: CallbackPanics,
     /// The counts of the log, which the callbacks share with the reporter.
-    pub(crate) repeats: Repeats,
+    pub(crate) log_limiter: LogLimiter,
 }
 
 impl Node {
@@ -149,16 +149,7 @@ impl Node {
         self.reporter().subscribe()
     }
 
-    /// Returns how many messages to its processes this node has dropped without an error for the
-    /// sender. A publication is dropped if the mailbox is full. Each message is dropped if the
-    /// process is of another kind or cannot decode the message, or if the process ends before it
-    /// has read the message. Unread messages of a moving child are not dropped, but move with its
-    /// state. [`MessageDropped`](crate::Event::MessageDropped) contains the reason.
-    ///
-    /// The count also includes one-way messages to a peer that had not reached the transport when
-    /// their session ended, the failed messages of timers and entities, and the publications that a
-    /// subscription has skipped. They cause a warning in the log, and no event.
-    pub fn dropped_messages(&self) -> u64 {
+    pub(crate) fn dropped_messages(&self) -> u64 {
         self.reporter().counters().dropped_messages() + self.links().dropped_messages()
     }
 }
@@ -178,7 +169,7 @@ impl Node {
         let engine = Arc::new(Engine::new(Arc::clone(own_runtime)));
         let parts = NodeParts {
             requests: Requests::new(id.clone(), runtime.clone(), engine.clone(), lifecycle.clone()),
-            identity: Identity::new(id),
+            identity: LocalIdentity::new(id),
             runtime: Arc::clone(runtime),
             scheduler,
             lifecycle,
@@ -188,7 +179,7 @@ impl Node {
             links,
             open_calls: Arc::default(),
             publications: Mutex::default(),
-            reporter: Reporter::new(config, setup.repeats.clone()),
+            reporter: Reporter::new(config, setup.log_limiter.clone()),
             surveys: Surveys::default(),
             layer: LayerSlot::default(),
             retirement: Once::new(),
@@ -205,7 +196,7 @@ impl Node {
         &self.parts.surveys
     }
 
-    pub(crate) fn identity(&self) -> &Identity {
+    pub(crate) fn identity(&self) -> &LocalIdentity {
         &self.parts.identity
     }
 
@@ -331,14 +322,14 @@ impl Node {
     pub(crate) fn record_undecodable(&self, reason: String) -> String {
         self.note(|| Fact::Undecodable(reason.clone()));
         self.reporter().symptoms().add_undecodable(self.runtime().now(), &reason);
-        counted!(self.reporter().repeats(), warn, "cannot decode a value", reason);
+        counted!(self.reporter().log_limiter(), warn, "cannot decode a value", reason);
         reason
     }
 
     /// Shows in the health and in the log that code has tried to change data that it has misread.
     pub(crate) fn record_misread(&self, reason: &str) {
         self.reporter().symptoms().add_misread(self.runtime().now(), reason);
-        counted!(self.reporter().repeats(), warn, "misreads stored data", reason);
+        counted!(self.reporter().log_limiter(), warn, "misreads stored data", reason);
     }
 
     /// Returns whether the node is [ready](Node::wait_ready), can serve its entities, and does not

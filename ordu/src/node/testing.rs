@@ -22,7 +22,7 @@ use crate::links::Links;
 use crate::links::sessions::Sessions;
 use crate::node::{Node, NodeSetup};
 use crate::telemetry::callbacks::CallbackPanics;
-use crate::telemetry::repeats::Repeats;
+use crate::telemetry::log_limiter::LogLimiter;
 use crate::util::locks::lock;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -168,7 +168,7 @@ pub(crate) fn test_node() -> (Node, Arc<TestTransport>) {
         always_encodes: false,
         observer: None,
         callback_panics: CallbackPanics::default(),
-        repeats: Repeats::default(),
+        log_limiter: LogLimiter::default(),
     };
     let sessions = Sessions::new(transport.clone(), Arc::clone(&runtime), Relay::new(&config, 0));
     let links = Links::new(config.id.clone(), Arc::clone(&runtime), sessions, false);

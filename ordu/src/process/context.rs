@@ -261,8 +261,8 @@ impl<P> Context<P> {
     }
 
     /// Ends the process normally after the current message. Unread calls return to their callers
-    /// as not handled, and [`Node::dropped_messages`] counts the other unread messages. A process
-    /// that is an `async fn` is not polled again.
+    /// as not handled, and [`dropped_messages`](crate::inspect::Stats::dropped_messages) counts the
+    /// other unread messages. A process that is an `async fn` is not polled again.
     ///
     /// A child starts again from its arguments, unless its [restart policy](crate::Restart) is
     /// `Transient` or `Temporary`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ordu_core::Blob;
 use ordu_core::internal::Map;
-use ordu_shards::{Generation, RollbackCause};
+use ordu_shards::{EntityGeneration, RollbackCause};
 
 use crate::builder::sandbox_rows::SandboxRows;
 use crate::encoding::codec::Codec;
@@ -22,7 +22,7 @@ use crate::entity::testing::rows::row_source;
 use crate::node::Node;
 use crate::node::decoder::on_node;
 use crate::process::state::fields_of;
-use crate::samples::{Flavor, Samples, Specimen, StateSample, pack, unpack};
+use crate::samples::{Flavor, SampleLine, Samples, StateSample, pack, unpack};
 use crate::telemetry::observer::TurnSeed;
 
 impl<P: Entity> Samples<P> {
@@ -100,7 +100,7 @@ fn read_state<E: Entity>(node: &Node, (packed, entries): &StateSample) -> Result
     });
     let listings = listings.map_err(|cause| cause.to_string())??;
     for collection in collections_of(packed) {
-        let own = Generation::default().collection(collection.id());
+        let own = EntityGeneration::default().collection(collection.id());
         // An upgrade or a `removed` can drop a whole collection.
         let Some(listing) = listings.iter().find(|listing| listing.rows.overlaps(&own.rows()))
         else {
@@ -118,7 +118,7 @@ fn read_state<E: Entity>(node: &Node, (packed, entries): &StateSample) -> Result
     Ok(())
 }
 
-fn missing<E: Entity>(samples: &Samples<E>, present: &[&Specimen]) -> Vec<String> {
+fn missing<E: Entity>(samples: &Samples<E>, present: &[&SampleLine]) -> Vec<String> {
     let mut missing = Vec::new();
     let states = Vec::from_iter(present.iter().filter_map(|sample| sample.state().ok()));
     if states.is_empty() {
@@ -133,7 +133,7 @@ fn missing<E: Entity>(samples: &Samples<E>, present: &[&Specimen]) -> Vec<String
     }
     let lacks = |sort: &str, name: &str, arguments: Codec| {
         let recoded = on_node(&samples.node, || arguments.recode(Form::Current, &[NO_ARGUMENTS]));
-        let is_sampled = |sample: &&Specimen| {
+        let is_sampled = |sample: &&SampleLine| {
             sample.sort == sort && sample.name == name && !sample.bytes.is_empty()
         };
         recoded != Ok(vec![NO_ARGUMENTS]) && !present.iter().any(is_sampled)
@@ -157,7 +157,7 @@ fn collections_of(packed: &[u8]) -> Vec<StoredCollection> {
 fn turn(node: &Node, stored: Option<Blob>) -> Arc<TurnRows> {
     TurnRows::new(
         row_source(node, &SandboxRows::default()),
-        Generation::default(),
+        EntityGeneration::default(),
         TurnSeed::default(),
         stored,
     )

@@ -49,7 +49,7 @@ const BLESS: &str = "ORDU_BLESS";
 pub struct Samples<P> {
     path: PathBuf,
     node: Node,
-    present: Vec<Result<Specimen, String>>,
+    present: Vec<Result<SampleLine, String>>,
     flavor: Flavor<P>,
 }
 
@@ -67,11 +67,11 @@ struct Flavor<P> {
     write_state: fn(&Node, &P) -> Result<StateSample, String>,
     read_state: fn(&Node, &StateSample) -> Result<(), String>,
     /// Returns the samples that the test must still add.
-    missing: fn(&Samples<P>, &[&Specimen]) -> Vec<String>,
+    missing: fn(&Samples<P>, &[&SampleLine]) -> Vec<String>,
 }
 
 /// A line of the file.
-struct Specimen {
+struct SampleLine {
     /// `state`, `args`, `call`, `reply` or `job`. A call without bytes only records its name.
     sort: String,
     /// The name of the method or the job, or else the version of the kind.
@@ -157,7 +157,7 @@ impl<P: Actor> Samples<P> {
     fn add(mut self, sort: &str, name: &str, bytes: Result<Vec<u8>, String>) -> Self {
         let sort = sort.into();
         let name = name.into();
-        self.present.push(bytes.map(|bytes| Specimen { sort, name, bytes }));
+        self.present.push(bytes.map(|bytes| SampleLine { sort, name, bytes }));
         self
     }
 
@@ -179,7 +179,7 @@ impl<P: Actor> Samples<P> {
         };
         let mut known = Vec::new();
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
-            let sample = Specimen::parse(line).ok_or(format!("line {number} is damaged"))?;
+            let sample = SampleLine::parse(line).ok_or(format!("line {number} is damaged"))?;
             self.read(&sample).map_err(|error| format!("line {number}: {error}"))?;
             known.push(sample.identity());
         }
@@ -198,7 +198,7 @@ impl<P: Actor> Samples<P> {
             if known.contains(&sample.identity()) {
                 continue;
             }
-            let Specimen { sort, name, bytes } = sample;
+            let SampleLine { sort, name, bytes } = sample;
             if !may_add {
                 let advice = format!("run the test with {BLESS}=1, and commit the file");
                 return Err(format!("the {sort} `{name}` has a new encoding; {advice}"));
@@ -216,8 +216,8 @@ impl<P: Actor> Samples<P> {
         if text.len() == length { Ok(()) } else { write().map_err(|error| error.to_string()) }
     }
 
-    fn read(&self, sample: &Specimen) -> Result<(), String> {
-        let Specimen { sort, name, bytes } = sample;
+    fn read(&self, sample: &SampleLine) -> Result<(), String> {
+        let SampleLine { sort, name, bytes } = sample;
         let method = P::METHODS.iter().find(|method| method.name == name);
         let codec = match sort.as_str() {
             "state" => {
@@ -260,7 +260,7 @@ fn unpack<P: Actor>(node: &Node, packed: &[u8]) -> Result<P, String> {
     preserved.losses().next().map_or(Ok(state), |loss| Err(format!("this release {loss}")))
 }
 
-impl Specimen {
+impl SampleLine {
     fn parse(line: &str) -> Option<Self> {
         let ((sort, name), digits) = line
             .trim()

@@ -12,8 +12,8 @@ use ordu_core::resolution::{ConflictRule, Contender};
 use ordu_core::transport::Runtime;
 use ordu_core::{Config, Time};
 
+use crate::telemetry::log_limiter::{LogLimiter, counted};
 use crate::telemetry::problem::Problem;
-use crate::telemetry::repeats::{Repeats, counted};
 use crate::util::locks::lock;
 use crate::util::panics::{Contained, catch};
 
@@ -43,15 +43,15 @@ impl CallbackPanics {
     pub(crate) fn catch_in(
         config: &mut Config,
         runtime: &Arc<dyn Runtime>,
-        repeats: &Repeats,
+        log_limiter: &LogLimiter,
     ) -> Self {
         let panics = Self::default();
         config.rule = mem::take(&mut config.rule).wrapped(|rule| {
-            panics.guard(format!("conflict rule {:?}", rule.name()), rule, runtime, repeats)
+            panics.guard(format!("conflict rule {:?}", rule.name()), rule, runtime, log_limiter)
         });
         config.strategies = mem::take(&mut config.strategies).wrapped(|strategy| {
             let description = format!("placement strategy {:?}", strategy.name());
-            panics.guard(description, strategy, runtime, repeats)
+            panics.guard(description, strategy, runtime, log_limiter)
         });
         panics
     }
@@ -72,7 +72,7 @@ impl CallbackPanics {
         description: String,
         code: T,
         runtime: &Arc<dyn Runtime>,
-        repeats: &Repeats,
+        log_limiter: &LogLimiter,
     ) -> Callback<T> {
         let code = Contained::new(code);
         Callback {
@@ -80,7 +80,7 @@ impl CallbackPanics {
             description,
             panics: self.clone(),
             runtime: Arc::clone(runtime),
-            repeats: repeats.clone(),
+            log_limiter: log_limiter.clone(),
         }
     }
 
@@ -98,14 +98,20 @@ struct Callback<T> {
     description: String,
     panics: CallbackPanics,
     runtime: Arc<dyn Runtime>,
-    repeats: Repeats,
+    log_limiter: LogLimiter,
 }
 
 impl<T> Callback<T> {
     fn call<R>(&self, method: impl FnOnce(&T) -> R) -> Result<R, String> {
         catch(|| method(&self.code)).map_err(|text| {
             self.panics.record(self.runtime.now(), &self.description, &text);
-            counted!(self.repeats, error, "a callback panicked", callback = self.description, text);
+            counted!(
+                self.log_limiter,
+                error,
+                "a callback panicked",
+                callback = self.description,
+                text
+            );
             format!("it panicked: {text}")
         })
     }

@@ -5,9 +5,9 @@ use ordu_core::{Conflict, Event};
 use tracing::{debug, info, warn};
 
 use crate::telemetry::drops::Dropped;
-use crate::telemetry::repeats::{Repeats, counted};
+use crate::telemetry::log_limiter::{LogLimiter, counted};
 
-pub(crate) fn event(repeats: &Repeats, event: &Event) {
+pub(crate) fn event(log_limiter: &LogLimiter, event: &Event) {
     match event {
         Event::Joined { member_id } => info!(%member_id, "joined the cluster"),
         Event::Ready { member_id } => info!(%member_id, "received the state of the cluster"),
@@ -21,13 +21,13 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
             let winner = &winner.process;
             let loser = &loser.process;
             counted!(
-                repeats, warn, "two processes claim one child or name",
+                log_limiter, warn, "two processes claim one child or name",
                 %winner, %loser, ?claim_key, rule
             );
         }
         Event::Merged { winner, loser } => {
             counted!(
-                repeats, info, "merged a process into the winner of a conflict",
+                log_limiter, info, "merged a process into the winner of a conflict",
                 %winner, loser
             );
         }
@@ -36,13 +36,13 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
         }
         Event::StateLost { child, number, reason } => {
             counted!(
-                repeats, warn, "discarded the final state of a process",
+                log_limiter, warn, "discarded the final state of a process",
                 ?child, number, %reason
             );
         }
         Event::MoveAborted { child, source, next } => {
             counted!(
-                repeats, warn, "the state of a moving child did not arrive",
+                log_limiter, warn, "the state of a moving child did not arrive",
                 %child, %source, %next
             );
         }
@@ -51,13 +51,13 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
         }
         Event::ChildFailed { child, reason, backoff } => {
             counted!(
-                repeats, warn, "a child failed and will be restarted",
+                log_limiter, warn, "a child failed and will be restarted",
                 %child, reason, ?backoff
             );
         }
         Event::ChildGivenUp { child, reason, given_up_by, quarantined } => {
             counted!(
-                repeats, warn, "a child exceeded its restart budget on this node",
+                log_limiter, warn, "a child exceeded its restart budget on this node",
                 %child, reason, given_up_by, quarantined
             );
         }
@@ -66,18 +66,18 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
                 Some(obstacle) => format!("the best candidate is excluded: {obstacle}"),
                 None => "the placement strategy chose no member".to_owned(),
             };
-            counted!(repeats, warn, "no member can run a child", %child, kind, reason);
+            counted!(log_limiter, warn, "no member can run a child", %child, kind, reason);
         }
         Event::StartedAlone { seeds } => warn!(?seeds, "no seed answered: started a new cluster"),
         Event::ClockDiffers { peer, ours, theirs } => {
-            counted!(repeats, warn, "the wall clock of a peer differs", %peer, %ours, %theirs);
+            counted!(log_limiter, warn, "the wall clock of a peer differs", %peer, %ours, %theirs);
         }
         Event::Incompatible { peer, reason } => {
-            counted!(repeats, warn, "refused a peer", %peer, reason)
+            counted!(log_limiter, warn, "refused a peer", %peer, reason)
         }
         Event::VotersChanged { voter_set } => info!(%voter_set, "the voters have changed"),
         Event::LeaseExpired(child) => {
-            counted!(repeats, warn, "the lease on a child has expired", %child)
+            counted!(log_limiter, warn, "the lease on a child has expired", %child)
         }
         Event::Quorum { supervisor, met: true, up, of } => {
             info!(?supervisor, up, of, "this node has gained a quorum");
@@ -86,20 +86,20 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
             warn!(?supervisor, up, of, "this node has lost a quorum");
         }
         Event::Refused { peer, reason } => {
-            counted!(repeats, warn, "refused data of a peer", %peer, ?reason);
+            counted!(log_limiter, warn, "refused data of a peer", %peer, ?reason);
         }
         // The reporter logs it by `dropped`, with kind and key.
         Event::MessageDropped { .. } => (),
         Event::DutyMissed { duty, detail } => warn!(%duty, detail, "the shell has missed a duty"),
         Event::HandshakeFailed { peer, reason, .. } => warn!(peer, reason, "a handshake failed"),
         // `Event` is non-exhaustive: later variants are logged in their debug format.
-        other => counted!(repeats, info, "event", event = ?other),
+        other => counted!(log_limiter, info, "event", event = ?other),
     }
 }
 
 /// Logs `count` equal drops.
 pub(crate) fn dropped(
-    repeats: &Repeats,
+    log_limiter: &LogLimiter,
     what: Dropped,
     kind: &str,
     key: &str,
@@ -109,15 +109,15 @@ pub(crate) fn dropped(
     let topic = || hash64([kind, key, cause].join("\n").as_bytes());
     match what {
         Dropped::Message => counted!(
-            repeats, times = count, topic = topic(), warn, "dropped a message",
+            log_limiter, times = count, topic = topic(), warn, "dropped a message",
             kind, %key, %cause
         ),
         Dropped::Task => counted!(
-            repeats, times = count, topic = topic(), warn, "dropped a task",
+            log_limiter, times = count, topic = topic(), warn, "dropped a task",
             kind, %key, %cause
         ),
         Dropped::Turn => counted!(
-            repeats, times = count, topic = topic(), warn,
+            log_limiter, times = count, topic = topic(), warn,
             "dropped a turn, whose own I/O may have run",
             kind, %key, %cause
         ),

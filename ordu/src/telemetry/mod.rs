@@ -12,12 +12,12 @@ pub(crate) mod events;
 #[cfg(feature = "flight")]
 pub(crate) mod flight;
 pub(crate) mod log;
+pub(crate) mod log_limiter;
 #[cfg(not(feature = "flight"))]
 pub(crate) mod no_flight;
 pub(crate) mod observer;
 pub(crate) mod problem;
 pub(crate) mod queues;
-pub(crate) mod repeats;
 pub(crate) mod reporter;
 pub(crate) mod spans;
 pub(crate) mod symptoms;

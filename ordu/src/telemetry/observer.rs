@@ -180,7 +180,7 @@ pub enum Fact {
     /// A turn changes a timer or a job. The text is a clause, such as "cancels the job pay".
     Ordered(String),
     /// A turn has no effect, for this reason.
-    Discarded(String),
+    RolledBack(String),
     /// The code of an attempt has returned this encoded result, or has failed for this reason.
     Returned(Result<Blob, String>),
     /// A call goes to an entity as this request.

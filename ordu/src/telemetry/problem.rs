@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ordu_core::{Address, BootstrapProgress, ChildId, Delay, ExitReason, NodeId};
+use ordu_core::{Address, BootstrapProgress, ChildId, ExitReason, NodeId, StartDelay};
 use serde::Serialize;
 
 use crate::telemetry::entity_reports::StuckCall;
@@ -190,7 +190,7 @@ pub enum Problem {
         /// The first of these children. The list can be shorter than `count`.
         children: Vec<ChildId>,
         /// What the first child waits for.
-        delay: Delay,
+        delay: StartDelay,
     },
     /// Some children of one kind have failed on this node at least three times in a row, with or
     /// without a [budget](crate::Budget). A child has recovered once it has run for
@@ -398,30 +398,22 @@ pub enum Problem {
         /// Up to 8 of these queues, the longest first.
         queues: Vec<QueueView>,
     },
-    /// The wall clock of a peer differs by more than
-    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance).
+    /// A wall clock is off by more than
+    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). Skew never endangers data, but
+    /// it can change which process wins a conflict, and when timers fire.
     #[error(
-        "the clock of node {peer} differs by {ahead_ms:+} ms, so conflicts can get the wrong \
-         winner; synchronise the clocks"
+        "the clock of node {node} differs by {ahead_ms:+} ms from {}; synchronise the clocks, for \
+         example with NTP",
+        if *.is_outvoted { "the majority, so entities ignore it" } else { "this node's clock" }
     )]
-    ClocksApart {
-        /// The name of the other node.
-        peer: NodeId,
-        /// How far the clock of the peer is at least ahead. Negative if that clock is behind.
-        ahead_ms: i64,
-    },
-    /// A wall clock differs from the time of the cluster by more than
-    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). A node that uses entities
-    /// checks its own clock and those of up to four peers.
-    #[error(
-        "the clock of node {node} is wrong by {ahead_ms:+} ms, so entities ignore it; set that \
-         clock before a second one goes wrong"
-    )]
-    WrongClock {
-        /// The node with that clock, which can be this one.
+    ClockSkew {
+        /// The node whose clock differs, which can be this one.
         node: NodeId,
-        /// How far the clock is at least ahead. Negative if it is behind.
+        /// A lower bound on how far that clock is ahead. Negative if it is behind.
         ahead_ms: i64,
+        /// Whether a majority of clocks disagrees with that one, which only nodes that use entities
+        /// check. If not, either that clock or this node's may be the wrong one.
+        is_outvoted: bool,
     },
     /// The journal of this node is full, so the node refuses new children, names and metadata.
     #[error("the journal of this node is full, with {max} bytes; raise max_journal_bytes")]
@@ -488,8 +480,7 @@ impl Problem {
             Self::CallsPaused { .. } => "calls-paused",
             Self::EntityNearLimit { .. } => "entity-near-limit",
             Self::SlowQueues { .. } => "slow-queues",
-            Self::ClocksApart { .. } => "clocks-apart",
-            Self::WrongClock { .. } => "wrong-clock",
+            Self::ClockSkew { .. } => "clock-skew",
             Self::JournalFull { .. } => "journal-full",
             Self::MembersDown { .. } => "members-down",
         }
@@ -520,7 +511,7 @@ pub enum SeedFailure {
     /// The transport has reported nothing.
     #[default]
     #[error("no answer, so the host is misspelt, down or behind a firewall")]
-    NoAnswer,
+    NoResponse,
     /// The host has refused the connection.
     #[error("nothing listens on this port")]
     NotListening,
@@ -540,13 +531,16 @@ pub(crate) fn exit_text(reason: &Option<ExitReason>) -> String {
 }
 
 /// The delays that can last, and that no other problem reports, with their texts.
-pub(crate) const LASTING_DELAYS: [(Delay, &str); 3] = [
-    (Delay::StrategyFailed, "their placement strategy fails; `explain` shows its name"),
-    (Delay::TooFewMembers, "too few members are up; start more nodes"),
-    (Delay::MaybePartitioned, "they may still run on members that are down; evict these members"),
+pub(crate) const LASTING_DELAYS: [(StartDelay, &str); 3] = [
+    (StartDelay::StrategyFailed, "their placement strategy fails; `explain` shows its name"),
+    (StartDelay::TooFewMembers, "too few members are up; start more nodes"),
+    (
+        StartDelay::MaybePartitioned,
+        "they may still run on members that are down; evict these members",
+    ),
 ];
 
-fn delay_text(delay: Delay) -> &'static str {
+fn delay_text(delay: StartDelay) -> &'static str {
     LASTING_DELAYS
         .iter()
         .find(|(lasting, _)| *lasting == delay)

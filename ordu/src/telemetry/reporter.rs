@@ -10,7 +10,7 @@ use crate::telemetry::counters::Counters;
 use crate::telemetry::drops::{Dropped, ProcessLabel};
 use crate::telemetry::events::{Broadcast, Events};
 use crate::telemetry::log;
-use crate::telemetry::repeats::Repeats;
+use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::symptoms::{Symptoms, push_recent};
 use crate::util::locks::lock;
 
@@ -22,17 +22,17 @@ pub(crate) struct Reporter {
     conflicts: Mutex<VecDeque<Conflict>>,
     counters: Arc<Counters>,
     symptoms: Symptoms,
-    repeats: Repeats,
+    log_limiter: LogLimiter,
 }
 
 impl Reporter {
-    pub(crate) fn new(config: &Config, repeats: Repeats) -> Self {
+    pub(crate) fn new(config: &Config, log_limiter: LogLimiter) -> Self {
         Self {
             events: Broadcast::default(),
             conflicts: Mutex::default(),
             counters: Arc::default(),
             symptoms: Symptoms::new(config),
-            repeats,
+            log_limiter,
         }
     }
 
@@ -45,8 +45,8 @@ impl Reporter {
         &self.symptoms
     }
 
-    pub(crate) fn repeats(&self) -> &Repeats {
-        &self.repeats
+    pub(crate) fn log_limiter(&self) -> &LogLimiter {
+        &self.log_limiter
     }
 
     pub(crate) fn subscribe(&self) -> Events {
@@ -79,7 +79,7 @@ impl Reporter {
             return;
         }
         self.counters.count_drops(what, count);
-        log::dropped(&self.repeats, what, kind, &key.to_string(), &cause.to_string(), count);
+        log::dropped(&self.log_limiter, what, kind, &key.to_string(), &cause.to_string(), count);
     }
 
     /// Records a one-way message that `process` has refused.
@@ -105,13 +105,13 @@ impl Reporter {
     }
 
     fn publish(&self, event: Event) {
-        log::event(&self.repeats, &event);
+        log::event(&self.log_limiter, &event);
         self.events.send(|| event);
     }
 
     /// Ends all subscriptions and writes the counts of the log, because the node has stopped.
     pub(crate) fn close(&self) {
         self.events.close();
-        self.repeats.close();
+        self.log_limiter.close();
     }
 }

@@ -53,7 +53,7 @@ struct Observed {
     refusals: VecDeque<Refusal>,
     /// The latest refusals of programs that have dialled this node, oldest first. They have their
     /// own list, so that they cannot displace the others.
-    strangers: VecDeque<Refusal>,
+    rejected_peers: VecDeque<Refusal>,
     /// The latest incarnations that have ended, oldest first.
     retired: VecDeque<MemberId>,
     /// The latest children that `ensure` has found with other arguments than it was given.
@@ -226,15 +226,15 @@ impl Symptoms {
     /// Keeps one refusal for each IP address and code, because a stranger can vary the reason.
     fn add_stranger(&self, at: Time, address: &str, problem: Problem) {
         let peer = Some(address.to_owned());
-        let strangers = &mut lock(&self.observed).strangers;
-        strangers.retain(|other| other.peer != peer || other.problem.code() != problem.code());
-        push_recent(strangers, RECENT_MAX, Refusal { at, peer, problem });
+        let rejected_peers = &mut lock(&self.observed).rejected_peers;
+        rejected_peers.retain(|other| other.peer != peer || other.problem.code() != problem.code());
+        push_recent(rejected_peers, RECENT_MAX, Refusal { at, peer, problem });
     }
 
-    pub(crate) fn strangers(&self, now: Time) -> Vec<Problem> {
-        let strangers = &mut lock(&self.observed).strangers;
-        strangers.retain(|refusal| now.since(refusal.at) < REFUSAL_TIMEOUT);
-        strangers.iter().map(|refusal| refusal.problem.clone()).collect()
+    pub(crate) fn rejected_peers(&self, now: Time) -> Vec<Problem> {
+        let rejected_peers = &mut lock(&self.observed).rejected_peers;
+        rejected_peers.retain(|refusal| now.since(refusal.at) < REFUSAL_TIMEOUT);
+        rejected_peers.iter().map(|refusal| refusal.problem.clone()).collect()
     }
 
     pub(crate) fn has_session(&self, peer: &NodeId) -> bool {
@@ -287,7 +287,11 @@ impl Symptoms {
         problems.extend(error.map(|error| Problem::InvalidCredentials { error }));
         problems.extend(observed.validity.as_ref().and_then(|validity| expiry(validity, wall)));
         problems.extend(observed.sessions.iter().filter_map(|(peer, ahead_ms)| {
-            ahead_ms.map(|ahead_ms| Problem::ClocksApart { peer: peer.clone(), ahead_ms })
+            ahead_ms.map(|ahead_ms| Problem::ClockSkew {
+                node: peer.clone(),
+                ahead_ms,
+                is_outvoted: false,
+            })
         }));
         problems
     }

@@ -11,7 +11,7 @@ use madsim::net::{TcpListener, TcpStream};
 use madsim::task::spawn;
 use madsim::time::timeout;
 use ordu_core::Address;
-use ordu_core::driver::{Input, Origin, Response};
+use ordu_core::driver::{Direction, Input, Response};
 use ordu_core::transport::Runtime as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -21,7 +21,7 @@ use crate::shell::MadsimRuntime;
 /// What wakes the shell of a machine.
 pub(super) enum Arrival {
     Input(Box<Input<Sender<Response>>>),
-    Connection(TcpStream, Origin),
+    Connection(TcpStream, Direction),
 }
 
 /// Passes `input` to a shell, unless that has ended.
@@ -94,7 +94,7 @@ impl Machine {
         spawn(async move {
             let listener = TcpListener::bind(address).await.expect("the address is free");
             while let Ok((stream, from)) = listener.accept().await {
-                drop(inbox.send(Arrival::Connection(stream, Origin::Accepted(Some(from.ip())))));
+                drop(inbox.send(Arrival::Connection(stream, Direction::Accepted(Some(from.ip())))));
             }
         });
     }
@@ -104,7 +104,7 @@ impl Machine {
         let inbox = self.inbox();
         spawn(async move {
             if let Ok(Ok(stream)) = timeout(within, TcpStream::connect(address.to_string())).await {
-                drop(inbox.send(Arrival::Connection(stream, Origin::Dialled(address))));
+                drop(inbox.send(Arrival::Connection(stream, Direction::Dialled(address))));
             } else {
                 // Madsim reports a cut link as a refusal too.
                 post(&inbox, Input::DialFailed { address, is_refused: false });

@@ -3,7 +3,7 @@
 use ordu_core::crdt::{
     Applied, Change, Delta, DeltaEntry, DeltaLimits, Journal, JournalCopy, Written,
 };
-use ordu_core::internal::follower::{Follower, JournalStep};
+use ordu_core::internal::copy_model::{CopyModel, JournalStep};
 use ordu_core::wire::encode;
 use ordu_core::{Blob, Incarnation, MemberId, NodeId};
 
@@ -50,7 +50,7 @@ const PARTS_MAX: usize = 8;
 struct DeltaScenario {
     member_id: MemberId,
     /// The owner, and the copy that gets only valid deltas, complete or truncated.
-    follower: Follower,
+    copy_model: CopyModel,
     /// The copy that also gets forged deltas.
     untrusted_copy: JournalCopy,
     run: DeltaRun,
@@ -60,41 +60,41 @@ impl DeltaScenario {
     fn new() -> Self {
         let node = NodeId::new("a").expect("a letter is a valid id");
         let member_id = MemberId::new(node, Incarnation { counter: 1, nonce: 7 });
-        let follower = Follower::new(member_id.clone());
-        Self { member_id, follower, untrusted_copy: JournalCopy::new(), run: DeltaRun::default() }
+        let copy_model = CopyModel::new(member_id.clone());
+        Self { member_id, copy_model, untrusted_copy: JournalCopy::new(), run: DeltaRun::default() }
     }
 
     fn step(&mut self, step: u8, bytes: &mut Bytes<'_>) {
         match step % 16 {
-            0..=3 => self.follower.turn(&JournalStep::Put(key(bytes.byte()), value(bytes))),
-            4 => self.follower.turn(&JournalStep::Delete(key(bytes.byte()))),
-            5 => self.follower.turn(&JournalStep::Collect(bytes.byte())),
-            6 => self.follower.turn(&JournalStep::Send(bytes.byte(), budget(bytes))),
-            7 | 8 => self.follower.turn(&JournalStep::Answer(budget(bytes))),
+            0..=3 => self.copy_model.turn(&JournalStep::Put(key(bytes.byte()), value(bytes))),
+            4 => self.copy_model.turn(&JournalStep::Delete(key(bytes.byte()))),
+            5 => self.copy_model.turn(&JournalStep::Collect(bytes.byte())),
+            6 => self.copy_model.turn(&JournalStep::Send(bytes.byte(), budget(bytes))),
+            7 | 8 => self.copy_model.turn(&JournalStep::Answer(budget(bytes))),
             9 | 10 => {
-                self.run.delivered += u32::from(!self.follower.sent.is_empty());
-                self.follower.turn(&JournalStep::Deliver(usize::from(bytes.byte())));
+                self.run.delivered += u32::from(!self.copy_model.sent.is_empty());
+                self.copy_model.turn(&JournalStep::Deliver(usize::from(bytes.byte())));
             }
             11 => self.deliver_truncated_delta(bytes),
-            12 => self.follower.turn(&JournalStep::DropStaged),
-            13 => self.follower.turn(&JournalStep::Refetch),
+            12 => self.copy_model.turn(&JournalStep::DropStaged),
+            13 => self.copy_model.turn(&JournalStep::Refetch),
             _ => self.deliver_forged_delta(bytes),
         }
     }
 
     /// Truncates a delta after some of its entries, as a smaller budget does.
     fn deliver_truncated_delta(&mut self, bytes: &mut Bytes<'_>) {
-        let Some(mut delta) = self.follower.pick(bytes.byte().into()) else { return };
+        let Some(mut delta) = self.copy_model.pick(bytes.byte().into()) else { return };
         if delta.entries.len() > 1 {
             delta.entries.truncate(1 + bytes.below(delta.entries.len() - 1));
             delta.to = delta.from + delta.entries.iter().map(|entry| entry.step).sum::<u64>();
         }
         self.run.delivered += 1;
-        self.follower.deliver(delta);
+        self.copy_model.deliver(delta);
     }
 
     fn deliver_forged_delta(&mut self, bytes: &mut Bytes<'_>) {
-        let sent = self.follower.pick(bytes.byte().into());
+        let sent = self.copy_model.pick(bytes.byte().into());
         let mut delta = sent.unwrap_or_else(|| self.random_delta(bytes));
         for _ in 0..=bytes.byte() % 3 {
             change(&mut delta, bytes);
@@ -102,9 +102,9 @@ impl DeltaScenario {
         let verdict = delta.check();
         if let Err(error) = verdict {
             self.run.refused += 1;
-            let mut honest = self.follower.copy().clone();
+            let mut honest = self.copy_model.copy().clone();
             assert_eq!(honest.apply(delta.clone()), Err(error), "the check has another error");
-            assert_eq!(encode(&honest), encode(self.follower.copy()), "the copy has changed");
+            assert_eq!(encode(&honest), encode(self.copy_model.copy()), "the copy has changed");
         }
         let copy = &mut self.untrusted_copy;
         let head = copy.head();
@@ -133,8 +133,8 @@ impl DeltaScenario {
     }
 
     fn end(mut self, bytes: &mut Bytes<'_>) -> DeltaRun {
-        self.follower.repair(budget(bytes));
-        let owner = self.follower.owner();
+        self.copy_model.repair(budget(bytes));
+        let owner = self.copy_model.owner();
         check_any_order(owner, &self.member_id, bytes);
 
         // The copy fetches the journal anew, which replaces forged entries.

@@ -19,8 +19,8 @@ use futures_util::FutureExt;
 use ordu::NodeBuilder;
 use ordu::internal::{StagedCommit, has_committed, with_shard_bounds};
 use ordu::store::{
-    Commit, CommitId, DueQuery, DueRow, Embedded, Heartbeat, Key, Manifest, MemoryStore, Page,
-    Partitioned, Read, Row, RowId, Shard, Store, StoreError,
+    Commit, CommitId, DueQuery, DueRow, Embedded, HeartbeatUpdate, Key, Manifest, MemoryStore,
+    Page, Partitioned, Read, Row, RowId, Shard, Store, StoreError,
 };
 use ordu_core::Blob;
 use ordu_shards::internal::Bounds;
@@ -261,7 +261,7 @@ impl Store for MirroredStore {
         self.inner.export(after, limit).await
     }
 
-    async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
+    async fn heartbeat(&self, heartbeat: &HeartbeatUpdate) -> Result<Vec<(u64, Blob)>, StoreError> {
         self.inner.heartbeat(heartbeat).await
     }
 

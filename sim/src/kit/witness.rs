@@ -423,7 +423,7 @@ impl Observer for NodeWitness {
             }
             (Some(Topic::Turn(turn)), Fact::Fired(timer)) => turns[turn].timer = Some(timer),
             (Some(Topic::Turn(turn)), Fact::Ordered(clause)) => turns[turn].orders.push(clause),
-            (Some(Topic::Turn(turn)), Fact::Discarded(why)) => turns[turn].discarded = Some(why),
+            (Some(Topic::Turn(turn)), Fact::RolledBack(why)) => turns[turn].discarded = Some(why),
             (Some(Topic::Attempt(attempt)), Fact::Returned(report)) => {
                 attempts[attempt].report = Some(report)
             }

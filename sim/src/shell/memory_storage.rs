@@ -71,13 +71,13 @@ impl Server {
         let fault = match self.conditions.get(&host).copied().unwrap_or(StoreCondition::Fine) {
             StoreCondition::Flaky(percent) if thread_rng().gen_range(0..100) < percent => {
                 let delay = up_to(Duration::from_millis(one_of([10, 300, 4_000])));
-                one_of([Fault::Refuse, Fault::LoseAnswer(delay), Fault::Delay(delay)])
+                one_of([Fault::Refuse, Fault::LoseReply(delay), Fault::Delay(delay)])
             }
             StoreCondition::Fine | StoreCondition::Flaky(_) => Fault::Delay(usual_delay),
             StoreCondition::Slow(ms) => Fault::Delay(Duration::from_millis(ms / 2)),
             StoreCondition::Down => Fault::Refuse,
             StoreCondition::ReadOnly => Fault::ReadOnly,
-            StoreCondition::Mute => Fault::LoseAnswer(usual_delay),
+            StoreCondition::Mute => Fault::LoseReply(usual_delay),
         };
         self.has_failed |= !matches!(fault, Fault::Delay(_));
         fault

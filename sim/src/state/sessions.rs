@@ -170,7 +170,7 @@ impl Transport<'_> {
         let dials = &mut self.sessions.end(host).dials;
         let attempts = dials.get_mut(&address)?;
         *attempts += 1;
-        let backoff = REDIAL.pause(*attempts, self.timeline.random());
+        let backoff = REDIAL.delay(*attempts, self.timeline.random());
         if let Some(target) = known
             && (target == host || self.is_connected(host, target))
         {

@@ -240,7 +240,7 @@ async fn leave_keeps_the_messages_to_entities() {
     for _ in 0..10 {
         customer(&staying, 1).charge_other("2".into(), 10 * SECOND).await.unwrap();
     }
-    assert_eq!((leaving.leave().await, leaving.dropped_messages()), (Ok(()), 0));
+    assert_eq!((leaving.leave().await, leaving.stats().dropped_messages), (Ok(()), 0));
     pass(100).await;
     assert_eq!((shop.charges(), customer(&staying, 2).payments().await), (10, Ok(10)));
 }
@@ -271,9 +271,9 @@ async fn leave_that_drops_messages_to_a_child_says_so() {
     }
     let result = leaving.leave().await;
     let Err(LeaveError::CutOff { turns: 0, messages }) = result else { panic!("{result:?}") };
-    assert_eq!(leaving.dropped_messages(), messages as u64);
+    assert_eq!(leaving.stats().dropped_messages, messages as u64);
     pass(100).await;
-    assert_eq!(leaving.dropped_messages(), messages as u64);
+    assert_eq!(leaving.stats().dropped_messages, messages as u64);
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,7 +282,7 @@ async fn each_dropped_turn_message_and_task_has_a_log_line_and_a_metric() {
     let config = EntityConfig::new().turn_timeout(2 * SECOND).sleep_after(9 * SECOND);
     let node = started(Shop { config, ..Shop::new(1) }.node("a")).await;
     let error = customer(&node, 1).charge(HOUR).await.unwrap_err();
-    let expected = RollbackCause::TimedOut { limit: 2 * SECOND };
+    let expected = RollbackCause::TimedOut { timeout: 2 * SECOND };
     assert!(matches!(error, EntityError::RolledBack { cause, .. } if cause == expected));
     let clerk = node.supervisor("default").get::<Counter>("nobody");
     customer(&node, 2).call_clerk(clerk).await.unwrap();
@@ -296,7 +296,10 @@ async fn each_dropped_turn_message_and_task_has_a_log_line_and_a_metric() {
         assert_eq!(log.counts(line), [1], "{line}");
     }
     let totals = node.stats().totals;
-    assert_eq!([totals.dropped_turns, totals.dropped_tasks, node.dropped_messages()], [1, 1, 1]);
+    assert_eq!(
+        [totals.dropped_turns, totals.dropped_tasks, node.stats().dropped_messages],
+        [1, 1, 1]
+    );
 }
 
 #[tokio::test(start_paused = true)]

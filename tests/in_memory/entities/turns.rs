@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use ordu::config::Role;
-use ordu::store::{Commit, Fault, Heartbeat, Key, MemoryStore, Read, Row, Shard, Store};
+use ordu::store::{Commit, Fault, HeartbeatUpdate, Key, MemoryStore, Read, Row, Shard, Store};
 use ordu::{
     Blob, CallError, EntityError, Later, Node, NodeBuilder, NotRunCause, Turn, UnknownCause,
 };
@@ -263,7 +263,7 @@ async fn failed_turn_leaves_no_trace() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_leaves_while_the_store_fails_and_all_continues_afterwards() {
-    for fault in [Fault::Refuse, Fault::LoseAnswer(SECOND), Fault::Delay(99 * SECOND)] {
+    for fault in [Fault::Refuse, Fault::LoseReply(SECOND), Fault::Delay(99 * SECOND)] {
         let (app, node, tally) = TallyApp::with_tally().await;
         let process = node.spawn::<Meter>((), ()).await.unwrap();
         let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
@@ -294,7 +294,7 @@ async fn call_takes_effect_once_if_the_owner_dies_between_commit_and_reply() {
     let (app, a, _) = TallyApp::with_tally().await;
     let b = started(app.node("b").seeds(["a"])).await;
     let before = app.record("7").await;
-    app.rig.set_fault(Fault::LoseAnswer(Duration::ZERO));
+    app.rig.set_fault(Fault::LoseReply(Duration::ZERO));
     let call = tokio::spawn(b.entity::<Tally>("7").add(1).timeout(30 * SECOND).into_future());
     pass(1).await;
     assert_ne!(app.record("7").await, before);
@@ -311,7 +311,7 @@ async fn two_owners_share_one_history_and_both_progress() {
     tokio::spawn(async move {
         let mut removed = Vec::new();
         loop {
-            let notes = store.heartbeat(&Heartbeat { note: None, removed }).await.unwrap();
+            let notes = store.heartbeat(&HeartbeatUpdate { record: None, removed }).await.unwrap();
             removed = notes.into_iter().map(|(member, _)| member).collect();
             tokio::time::sleep(SECOND / 50).await;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ordu::admin::EvictError;
 use ordu::config::Role;
-use ordu::inspect::Link;
+use ordu::inspect::LinkStatus;
 use ordu::{Address, ExitReason, RequestError, WriteError};
 
 use crate::harness::{Counter, Rig, lone_node, node_id, pass};
@@ -76,7 +76,7 @@ async fn every_node_reports_all_links() {
         let links = node.admin().links().await.unwrap();
         assert_eq!(links.len(), 6);
         for link in links {
-            assert!(!link.broken && link.session == Link::Open, "{link}");
+            assert!(!link.broken && link.session == LinkStatus::Open, "{link}");
             assert!((link.silence + link.age).as_millis() < 1_200, "{link}");
             assert!(link.observer != *node.id() || link.age.is_zero(), "{link}");
         }

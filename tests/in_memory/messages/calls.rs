@@ -174,7 +174,7 @@ async fn process_refuses_messages_for_another_kind() {
     }
     node.groups("default").join("all", &child).await.unwrap();
     node.groups("default").publish_at_most_once("all", &250).await.unwrap();
-    assert_eq!((child.pass(vec![]).await, node.dropped_messages()), (Ok(None), 1));
+    assert_eq!((child.pass(vec![]).await, node.stats().dropped_messages), (Ok(None), 1));
 }
 
 /// Two nodes send to one process faster than it reads. Their messages wait in the connections when
@@ -192,5 +192,5 @@ async fn no_message_is_lost_in_a_burst() {
         sender.add(1).send_at_most_once().await.unwrap();
     }
     wait_until("all messages", async || counter.add(0).await == Ok(2 * COUNT)).await;
-    assert_eq!(c.dropped_messages(), 0);
+    assert_eq!(c.stats().dropped_messages, 0);
 }

@@ -184,7 +184,7 @@ async fn leave_delivers_a_waiting_bundle() {
     let (local, remote) = spawn(&b, &a).await;
     send_into_full_queue(&slow, &remote, 3).await;
     a.leave().await.unwrap();
-    assert_eq!((local.count_after(0).await, a.dropped_messages()), (Ok(1), 0));
+    assert_eq!((local.count_after(0).await, a.stats().dropped_messages), (Ok(1), 0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -200,7 +200,7 @@ async fn leave_reports_and_counts_a_dropped_bundle() {
         });
         let unaware = vec![b.id().clone()];
         assert_eq!(left, Err(LeaveError::TimedOut { remaining: 0, unaware, unshared: vec![] }));
-        assert_eq!(a.dropped_messages(), 1);
+        assert_eq!(a.stats().dropped_messages, 1);
     }
 }
 
@@ -242,5 +242,5 @@ async fn broken_sessions_do_not_overfill_a_mailbox() {
     }
     pass(100).await;
     remote.add(String::new()).send_at_most_once().await.expect("the credits have returned");
-    assert_eq!((remote.count_after(0).await, b.dropped_messages()), (Ok(sent + 1), 0));
+    assert_eq!((remote.count_after(0).await, b.stats().dropped_messages), (Ok(sent + 1), 0));
 }

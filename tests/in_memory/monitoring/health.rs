@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ordu::config::{Quorum, Rule, SeedFile};
-use ordu::inspect::{Delay, Problem, SeedFailure};
+use ordu::inspect::{Problem, SeedFailure, StartDelay};
 use ordu::{
     Budget, ExitReason, LeaveError, Node, NodeBuilder, Secret, SupervisorConfig, WaitError,
 };
@@ -19,7 +19,7 @@ use crate::harness::{Counter, Puppet, Rig, codes, pass, problems, started, wait_
 const HEALTHY: [&str; 0] = [];
 
 async fn strangers(node: &Node) -> Vec<&'static str> {
-    node.health().await.strangers.iter().map(Problem::code).collect()
+    node.health().await.rejected_peers.iter().map(Problem::code).collect()
 }
 
 /// Lets `guest` dial `host` over TCP, and checks the problem that each of them reports. Returns
@@ -96,8 +96,10 @@ async fn stranger_has_one_entry_for_each_code() {
         let mut stream = TcpStream::connect(node.local_addr().as_str()).unwrap();
         stream.write_all(&[b'o', b'r', b'd', b'u', version, 1]).unwrap();
         let is_latest = |problem: &Problem| problem.to_string().contains(&format!(" {version}"));
-        wait_until("the refusal", async || node.health().await.strangers.iter().any(is_latest))
-            .await;
+        wait_until("the refusal", async || {
+            node.health().await.rejected_peers.iter().any(is_latest)
+        })
+        .await;
     }
     assert_eq!((strangers(&node).await, codes(&node).await), (vec!["incompatible"], vec![]));
 }
@@ -215,7 +217,7 @@ async fn clocks_are_reported_while_they_differ() {
     let b = started(rig.node_at("b", "b", Arc::clone(&ahead_ms)).seeds(["a"])).await;
     for (node, expected) in [(&a, 2_000), (&b, -2_000)] {
         let found = problems(node).await;
-        let [Problem::ClocksApart { ahead_ms, .. }] = found[..] else { panic!("{found:?}") };
+        let [Problem::ClockSkew { ahead_ms, .. }] = found[..] else { panic!("{found:?}") };
         assert!(ahead_ms.abs_diff(expected) < 100, "{found:?}");
     }
     ahead_ms.store(400, Ordering::Relaxed);
@@ -295,7 +297,7 @@ async fn children_wait_and_are_reported_while_too_few_members_are_up() {
     let early = start.timeout(Duration::from_secs(1)).await;
     assert!(matches!(early, Err(ordu::StartChildError::TimedOut { .. })), "{early:?}");
     let found = problems(&a).await;
-    let [Problem::Delayed { count: 1, delay: Delay::TooFewMembers, .. }] = found[..] else {
+    let [Problem::Delayed { count: 1, delay: StartDelay::TooFewMembers, .. }] = found[..] else {
         panic!("{found:?}")
     };
 

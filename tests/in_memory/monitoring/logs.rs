@@ -126,7 +126,7 @@ async fn log_accounts_for_each_dropped_message() {
     pass(1).await;
     node.abort().await;
     pass(1).await;
-    assert_eq!(node.dropped_messages(), 100);
+    assert_eq!(node.stats().dropped_messages, 100);
     assert_eq!(log.counts("dropped a message"), [1, 99]);
 }
 

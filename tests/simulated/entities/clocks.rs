@@ -32,7 +32,11 @@ async fn check(cluster: &Cluster, wrong: Option<Host>) {
     for host in cluster.up() {
         let problems = cluster.node(host).health().await.problems.into_iter();
         let named = problems.filter_map(|problem| {
-            if let Problem::WrongClock { node, .. } = problem { Some(node) } else { None }
+            if let Problem::ClockSkew { node, is_outvoted: true, .. } = problem {
+                Some(node)
+            } else {
+                None
+            }
         });
         assert_eq!(Vec::from_iter(named), Vec::from_iter(wrong.map(Host::id)));
     }

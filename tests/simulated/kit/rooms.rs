@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use madsim::time::timeout;
-use ordu::{FollowError, Log, Map, Position};
+use ordu::{Log, Map, Position, SubscribeError};
 use ordu_sim::Class;
 use ordu_sim::kit::{Client, Simulation, always};
 use serde::{Deserialize, Serialize};
@@ -89,7 +89,7 @@ struct Outside {
 }
 
 /// Follows for a while, from a little before the last message that any follower has seen.
-async fn follow(client: &Client, back: usize, quiet: Duration) -> Result<(), FollowError> {
+async fn follow(client: &Client, back: usize, quiet: Duration) -> Result<(), SubscribeError> {
     let outside = client.shared::<Outside>();
     let seen = || outside.seen.lock().expect("no client panics");
     let mut index = seen().len().saturating_sub(back);
@@ -97,7 +97,7 @@ async fn follow(client: &Client, back: usize, quiet: Duration) -> Result<(), Fol
     let mut messages = client.node().entity::<Room>("1").messages().after(after);
     while let Ok(Some(next)) = timeout(quiet, messages.next()).await {
         let (position, Message { id }) = match next {
-            Err(error @ FollowError::Call(_)) => return Err(error),
+            Err(error @ SubscribeError::Call(_)) => return Err(error),
             next => next.unwrap_or_else(|error| panic!("a follower fails: {error}")),
         };
         let mut seen = seen();

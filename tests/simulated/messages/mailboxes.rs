@@ -85,7 +85,7 @@ async fn move_with_unread_messages(log: Log, medium: Medium, count: u32, bytes: 
 
     let list = slow_from(&new).list();
     assert_eq!(list.timeout(CONVERGENCE_TIMEOUT).await, Ok(Vec::from_iter(0..count + 20)));
-    assert_eq!((old.dropped_messages(), new.dropped_messages()), (0, 0));
+    assert_eq!((old.stats().dropped_messages, new.stats().dropped_messages), (0, 0));
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn confirmed_message_to_an_ending_child_is_counted() {
             message.deliver_at_most_once().await.unwrap();
         }
         cluster.pass(Duration::from_secs(1)).await;
-        assert_eq!(cluster.node(host).dropped_messages(), 1);
+        assert_eq!(cluster.node(host).stats().dropped_messages, 1);
     });
 }
 
@@ -181,7 +181,7 @@ async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Dur
     };
     let list = slow_from(&new).list();
     assert_eq!(list.timeout(Duration::from_secs(100)).await, Ok(vec![7]));
-    assert_eq!(old.dropped_messages() + new.dropped_messages(), lost);
+    assert_eq!(old.stats().dropped_messages + new.stats().dropped_messages, lost);
     assert_eq!(left.err(), (0 < lost).then_some(LeaveError::StateLost { children: 1 }));
 }
 

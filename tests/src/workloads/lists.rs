@@ -8,7 +8,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::{EntityError, FollowError, Later, Log, Map, Node, NodeBuilder, Turn};
+use ordu::{EntityError, Later, Log, Map, Node, NodeBuilder, SubscribeError, Turn};
 use serde::{Deserialize, Serialize};
 
 use super::history::{Action, BEATS, Event, KEYS, Outcome, Request, Token};
@@ -233,13 +233,13 @@ impl Load {
     /// Reports the list after each entry of its log. A skipped or repeated entry shows as a fork.
     async fn follow(&self, node: &Node, key: u64) -> Option<()> {
         loop {
-            let mut follower = list(node, key).log();
+            let mut subscriber = list(node, key).log();
             let mut tokens = Vec::new();
             loop {
-                match follower.next().await? {
+                match subscriber.next().await? {
                     Ok((_, token)) => tokens.push(token),
-                    Err(FollowError::Call(_)) => continue,
-                    Err(FollowError::Position(_)) if key == 0 => break,
+                    Err(SubscribeError::Call(_)) => continue,
+                    Err(SubscribeError::Position(_)) if key == 0 => break,
                     Err(_) => tokens.push(Token::Miscounted(key)),
                 }
                 self.record(Event::Output(key, tokens.clone()));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::error::RequestError;
 use crate::api::explain::GivenUp;
 use crate::quorum::Mode;
-use crate::spec::{Exclusion, Outcome};
+use crate::spec::{ChildOutcome, Exclusion};
 use crate::types::{ChildId, NodeId};
 
 /// Why a child was not started.
@@ -53,7 +53,7 @@ pub enum StartChildError {
     #[error("the child ended during its start: {outcome:?}")]
     Ended {
         /// How the child ended.
-        outcome: Outcome,
+        outcome: ChildOutcome,
     },
     /// The deadline passed. The child stays pending, and starts once a member can run it. Wait for
     /// the child, or terminate it by its id.

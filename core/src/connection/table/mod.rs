@@ -32,7 +32,7 @@ const KNOWN_SESSIONS_MAX: usize = 16;
 ///
 /// Invariant: the table contains a peer exactly while the node holds a session with it or awaits a
 /// verdict from it.
-pub(crate) struct Table<S> {
+pub(crate) struct SessionTable<S> {
     us: NodeId,
     sequence: u64,
     peers: Map<NodeId, PeerSessions<S>>,
@@ -59,13 +59,14 @@ pub(crate) enum Outcome<S> {
     Refused,
 }
 
-impl<S> Table<S> {
+impl<S> SessionTable<S> {
     pub(crate) fn new(us: NodeId) -> Self {
         Self { us, sequence: 0, peers: Map::new() }
     }
 
     /// Returns the statement for a connection to `peer` that this node has dialled. The table
-    /// awaits the verdict until [`Table::apply_verdict`] or [`Table::abandon`] is called.
+    /// awaits the verdict until [`SessionTable::apply_verdict`] or [`SessionTable::abandon`] is
+    /// called.
     pub(crate) fn state(&mut self, peer: &Peer) -> Statement {
         self.sequence = self.sequence.saturating_add(1);
         let peer_sessions = self.peer_sessions(&peer.node);

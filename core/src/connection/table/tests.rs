@@ -26,7 +26,7 @@ enum Phase {
 
 /// Two nodes and the connections between them. Sessions are represented by their ids.
 struct Pair {
-    tables: [Table<SessionId>; 2],
+    tables: [SessionTable<SessionId>; 2],
     incarnations: [u64; 2],
     connections: Vec<Connection>,
     /// Closed connections, each with the side that has not noticed it yet.
@@ -37,7 +37,7 @@ struct Pair {
 impl Pair {
     fn new() -> Self {
         Self {
-            tables: [Table::new(name(0)), Table::new(name(1))],
+            tables: [SessionTable::new(name(0)), SessionTable::new(name(1))],
             incarnations: [100, 200],
             connections: Vec::new(),
             closed: Vec::new(),
@@ -133,7 +133,7 @@ impl Pair {
 
     /// Restarts `side`. The peer still holds the old session.
     fn restart(&mut self, side: usize) {
-        self.tables[side] = Table::new(name(side));
+        self.tables[side] = SessionTable::new(name(side));
         self.incarnations[side] += 1;
         // The connections that this side dialled no longer exist. The connections that its peer
         // dialled fail.

@@ -137,7 +137,7 @@ impl Cluster {
         cluster.cart = cluster.spawn("a");
         cluster.request("a", cluster.register("cart", Blob::default()));
         cluster.connect();
-        cluster.write_member("x", Presence::Active);
+        cluster.write_member("x", MemberPhase::Active);
         cluster.run_for(SECOND);
         assert_eq!(cluster.status("x"), Some(MemberStatus::Alive));
         assert!(cluster.seen.errors.is_empty(), "{:?}", cluster.seen.errors);
@@ -242,7 +242,7 @@ impl Cluster {
         self.x = member("x", self.x.incarnation().counter + 1);
         self.journal = Journal::new();
         self.pushed = 0;
-        self.write_member("x", Presence::Active);
+        self.write_member("x", MemberPhase::Active);
     }
 
     pub(super) fn envelope(&self, message: Message) -> Envelope {
@@ -301,11 +301,11 @@ impl Cluster {
         }
     }
 
-    pub(super) fn write_member(&mut self, address: &str, presence: Presence) {
+    pub(super) fn write_member(&mut self, address: &str, presence: MemberPhase) {
         self.write(&Key::Member, Self::member_entry(address, presence));
     }
 
-    pub(super) fn member_entry(address: &str, presence: Presence) -> Blob {
+    pub(super) fn member_entry(address: &str, presence: MemberPhase) -> Blob {
         let worker = MemberEntry::of_worker(Address::new(address).unwrap());
         MemberEntry { presence, role: Role::Client, ..worker }.encode()
     }
@@ -376,7 +376,7 @@ impl Cluster {
             let member_id = self.x.key();
             let counter = self.heartbeat;
             let head = self.pushed;
-            let link = Link::Open;
+            let link = LinkStatus::Open;
             let row = HeartbeatRow { member_id, counter, age_ms: 0, head, link, silent_ms: 0 };
             self.broadcast(Message::Heartbeat(Heartbeat { rows: [row].into(), is_table: true }));
         }

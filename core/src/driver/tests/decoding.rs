@@ -107,12 +107,12 @@ const VALUES: &[Row] = &[
     // No message has a float field, so this case puts the bits of floats into an integer field.
     ("D-11", "the bits of NaN and infinity as durations", Ignored, |c| {
         for number in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
-            c.send(heartbeat(&c.b, 1_000, number.to_bits(), Link::Open));
+            c.send(heartbeat(&c.b, 1_000, number.to_bits(), LinkStatus::Open));
         }
     }),
     ("D-12", "odd addresses, and the victim's own", Bounded, |c| {
         for address in ["[::ffff:10.0.0.1]:1", "224.0.0.1:1", "0.0.0.0:0", "a"] {
-            c.write_member(address, Presence::Active);
+            c.write_member(address, MemberPhase::Active);
         }
         c.disconnect();
         c.run_for(SECOND);
@@ -140,7 +140,7 @@ const VALUES: &[Row] = &[
     ("D-16", "the highest heartbeat counters", Ignored, |c| {
         for counter in [u64::MAX - 1, u64::MAX] {
             for of in [c.a.clone(), c.b.clone(), c.x.clone()] {
-                c.send(heartbeat(&of, counter, 0, Link::Open));
+                c.send(heartbeat(&of, counter, 0, LinkStatus::Open));
             }
         }
         c.run_for(4 * SECOND);

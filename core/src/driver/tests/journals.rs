@@ -50,12 +50,12 @@ const FORGERIES: &[Row] = &[
         }
     }),
     ("C-13", "a notice that a third member has left", Ignored, |c| {
-        let left = entry(1, Key::Member.encode(), Cluster::member_entry("b", Presence::Left));
+        let left = entry(1, Key::Member.encode(), Cluster::member_entry("b", MemberPhase::Left));
         let head = c.copy(&c.b).head();
         c.send(Message::Delta(delta(&c.b, head, head + 1, vec![left])));
     }),
     ("C-13", "a notice that the victim has left", Reported("own journal"), |c| {
-        let left = entry(1, Key::Member.encode(), Cluster::member_entry("a", Presence::Left));
+        let left = entry(1, Key::Member.encode(), Cluster::member_entry("a", MemberPhase::Left));
         let head = c.copy(&c.a).head();
         c.send(Message::Delta(delta(&c.a, head, head + 1, vec![left])));
     }),
@@ -140,7 +140,7 @@ const SIZES: &[Row] = &[
     }),
     ("C-20", "the largest shared entry of an unknown class", Bounded, |c| {
         c.journal.put(Blob::from([128]), bytes(PAYLOAD_BYTES_MAX - 9));
-        c.write_member("x", Presence::Left);
+        c.write_member("x", MemberPhase::Left);
         c.run_for(4 * SECOND);
         assert!([&c.a, &c.b].iter().any(|writer| c.copy(writer).get(&[128]).is_some()));
     }),
@@ -191,7 +191,7 @@ const SIZES: &[Row] = &[
         }
         // Once the attacker `x` has left, the other nodes copy its child specifications into their
         // journals.
-        c.write_member("x", Presence::Left);
+        c.write_member("x", MemberPhase::Left);
         c.run_for(6 * SECOND);
         assert!(40 < c.seen.starts, "{}", c.seen.starts);
         assert!(c.copy(&c.a).size() < 2 * LIMIT && c.copy(&c.b).size() < 2 * LIMIT);

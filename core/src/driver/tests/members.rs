@@ -20,7 +20,7 @@ fn write_eviction(c: &mut Cluster, of: &MemberId) {
 
 fn send_as_earlier(c: &mut Cluster, counter: u64) {
     let earlier = member("x", counter);
-    c.send_as(earlier.incarnation(), heartbeat(&earlier, 1_000, 0, Link::Open));
+    c.send_as(earlier.incarnation(), heartbeat(&earlier, 1_000, 0, LinkStatus::Open));
 }
 
 fn propose(c: &mut Cluster, proposer: MemberKey, nodes: &[&str]) {
@@ -32,12 +32,12 @@ fn propose(c: &mut Cluster, proposer: MemberKey, nodes: &[&str]) {
 const INCARNATIONS: &[Row] = &[
     ("M-1", "a known id at another address", Bounded, |c| {
         c.reincarnate();
-        c.write_member("elsewhere", Presence::Active);
+        c.write_member("elsewhere", MemberPhase::Active);
         assert_eq!(c.node("a").visible().collect::<Vec<_>>(), [&c.a, &c.b, &c.x]);
     }),
     ("M-2", "the address of another member", Bounded, |c| {
-        c.write_member("b", Presence::Active);
-        c.write_member("b", Presence::Left);
+        c.write_member("b", MemberPhase::Active);
+        c.write_member("b", MemberPhase::Left);
         c.run_for(4 * SECOND);
         assert_eq!(c.status("b"), Some(MemberStatus::Alive));
     }),
@@ -58,10 +58,10 @@ const INCARNATIONS: &[Row] = &[
     }),
     ("M-7", "a lower incarnation", Ignored, |c| send_as_earlier(c, 4)),
     ("M-9", "a member that returns after it has left", Ignored, |c| {
-        c.write_member("x", Presence::Left);
+        c.write_member("x", MemberPhase::Left);
         c.run_for(3 * SECOND);
         c.mark();
-        c.write_member("x", Presence::Active);
+        c.write_member("x", MemberPhase::Active);
         assert_eq!(c.status("x"), None);
     }),
     ("M-10", "an evicted incarnation that joins again", Ignored, |c| {
@@ -93,7 +93,7 @@ const REPORTS: &[Row] = &[
     ("M-5", "reports that the correct nodes are dead", Ignored, |c| {
         for _ in 0..8 {
             for of in [c.a.clone(), c.b.clone()] {
-                c.send(heartbeat(&of, 1, 3_600_000, Link::Refused));
+                c.send(heartbeat(&of, 1, 3_600_000, LinkStatus::Refused));
                 c.send(digest(vec![digest_row(&of, 0, 3_600_000)]));
             }
             c.run_for(SECOND / 2);
@@ -125,27 +125,27 @@ const REPORTS: &[Row] = &[
     }),
     ("M-12", "heartbeats from the future and the past", Ignored, |c| {
         for counter in [1_000_000, 1] {
-            c.send(heartbeat(&c.b, counter, 0, Link::Open));
+            c.send(heartbeat(&c.b, counter, 0, LinkStatus::Open));
         }
         c.run_for(4 * SECOND);
         assert_eq!(c.seen.events, []);
     }),
     ("M-12", "heartbeat counters that jump several times", Ignored, |c| {
         for (of, jumps) in [(c.a.clone(), 3), (c.b.clone(), 6)] {
-            (1..=jumps).for_each(|jump| c.send(heartbeat(&of, jump << 32, 0, Link::Open)));
+            (1..=jumps).for_each(|jump| c.send(heartbeat(&of, jump << 32, 0, LinkStatus::Open)));
         }
         c.run_for(4 * SECOND);
         assert_eq!((c.node("b").visible().count(), &c.seen.events), (3, &vec![]));
     }),
     ("M-12", "old heartbeats that stay ahead of the real ones", Ignored, |c| {
         for round in 1..40 {
-            c.send(heartbeat(&c.b, 1_000 * round, 3_600_000, Link::Open));
+            c.send(heartbeat(&c.b, 1_000 * round, 3_600_000, LinkStatus::Open));
             c.run_for(SECOND / 10);
         }
         assert_eq!(c.seen.events, []);
     }),
     ("M-12", "a burst of heartbeats", Ignored, |c| {
-        (0..1_000).for_each(|counter| c.send(heartbeat(&c.x, counter, 0, Link::Open)));
+        (0..1_000).for_each(|counter| c.send(heartbeat(&c.x, counter, 0, LinkStatus::Open)));
         assert_eq!(c.seen.messages, []);
     }),
     ("M-12", "no heartbeats", Bounded, |c| {
@@ -171,7 +171,7 @@ const REPORTS: &[Row] = &[
         assert_eq!(c.node("a").voter_set(), Some(&forged));
     }),
     ("M-17", "a report that the sender cannot reach itself", Ignored, |c| {
-        c.send(heartbeat(&c.x, 1, 3_600_000, Link::Refused));
+        c.send(heartbeat(&c.x, 1, 3_600_000, LinkStatus::Refused));
         assert!(c.node("a").links().iter().all(|link| link.observer != link.subject));
     }),
 ];

@@ -131,7 +131,7 @@ fn digest(rows: Vec<DigestRow>) -> Message {
 }
 
 /// Returns a heartbeat that reports one member as silent for `silent_ms`.
-fn heartbeat(of: &MemberId, counter: u64, silent_ms: u64, link: Link) -> Message {
+fn heartbeat(of: &MemberId, counter: u64, silent_ms: u64, link: LinkStatus) -> Message {
     let member_id = of.key();
     let age_ms = silent_ms;
     let row = HeartbeatRow { member_id, counter, age_ms, head: 0, link, silent_ms };

@@ -44,7 +44,9 @@ fn silent_member_is_down_as_soon_as_the_node_has_caught_up() {
 fn lag_delays_the_request_for_missing_entries_and_its_repetition() {
     let mut c = Cluster::new(|_| ());
     c.set_lag("a", 4 * SECOND);
-    let Message::Heartbeat(mut ahead) = heartbeat(&c.x, 0, 0, Link::Open) else { unreachable!() };
+    let Message::Heartbeat(mut ahead) = heartbeat(&c.x, 0, 0, LinkStatus::Open) else {
+        unreachable!()
+    };
     ahead.rows[0].head = c.journal.head() + 1;
     let mut asked_at = Vec::new();
     for second in 0..21 {
@@ -129,7 +131,7 @@ fn heartbeat_leaves_unfinished_work_to_other_inputs() {
         c.node("a").names().count()
     };
     let names = names_after(&mut c, Message::Delta(delta));
-    let heartbeat = heartbeat(&c.x, 0, 0, Link::Open);
+    let heartbeat = heartbeat(&c.x, 0, 0, LinkStatus::Open);
     assert_eq!(names_after(&mut c, heartbeat), names);
     c.input(Input::Tick);
     assert_eq!(c.node("a").names().count(), 1_001);

@@ -16,9 +16,9 @@ use crate::api::{
     CallError, CallId, Command, Config, Duty, Event, ExitReason, LeaveError, ProcessEvent,
     Replicas, Reply, RequestError, StartChildError, StateLoss, Target,
 };
-use crate::driver::{Access, Driver, Input, Now, Origin, Output, Request, Response};
+use crate::driver::{Access, Direction, Driver, Input, Now, Output, Request, Response};
 use crate::messages::EndReason;
-use crate::messages::services::{ASK_ROOM, CREDITS};
+use crate::messages::services::{ASK_CAPACITY, CREDITS};
 use crate::resolution::Rule;
 use crate::spec::ChildSpec;
 use crate::testing::network::{address, id};
@@ -137,7 +137,7 @@ impl Pair {
             self.inputs.push_back((1 - node, Input::Received { connection, bytes }));
         } else if let Output::Disconnect { connection } = output {
             self.close(connection);
-        } else if let Output::AwaitRoom { call, .. } = output {
+        } else if let Output::AwaitCapacity { call, .. } = output {
             self.inputs.push_back((node, Input::Answer { call, result: Ok(Blob::default()) }));
         } else if let Output::Start(start) = output {
             let event = ProcessEvent::Started;
@@ -153,10 +153,14 @@ impl Pair {
         self.last_connection += 1;
         let connection = self.last_connection;
         self.connections.insert(connection);
-        self.inputs
-            .push_back((node, Input::Connected { connection, origin: Origin::Dialled(address) }));
-        self.inputs
-            .push_back((1 - node, Input::Connected { connection, origin: Origin::Accepted(None) }));
+        self.inputs.push_back((
+            node,
+            Input::Connected { connection, origin: Direction::Dialled(address) },
+        ));
+        self.inputs.push_back((
+            1 - node,
+            Input::Connected { connection, origin: Direction::Accepted(None) },
+        ));
     }
 
     fn close(&mut self, connection: u64) {
@@ -327,11 +331,11 @@ fn node_that_dials_itself_stops_dialling() {
                 dials += 1;
                 driver.handle(
                     now,
-                    Input::Connected { connection: 0, origin: Origin::Dialled(address) },
+                    Input::Connected { connection: 0, origin: Direction::Dialled(address) },
                 );
                 driver.handle(
                     now,
-                    Input::Connected { connection: 1, origin: Origin::Accepted(None) },
+                    Input::Connected { connection: 1, origin: Direction::Accepted(None) },
                 );
             } else if let Output::Send { connection, bytes } = output {
                 driver.handle(now, Input::Received { connection: 1 - connection, bytes });
@@ -608,7 +612,7 @@ fn ticks_that_keep_coming_late_are_reported_once() {
 fn reused_number_of_a_connection_is_reported() {
     let mut pair = Pair::with_cart();
     let connection = *pair.connections.first().unwrap();
-    pair.handle(0, Input::Connected { connection, origin: Origin::Accepted(None) });
+    pair.handle(0, Input::Connected { connection, origin: Direction::Accepted(None) });
     assert_eq!(pair.missed(), [Duty::Disconnect]);
 }
 
@@ -644,7 +648,7 @@ fn any_input() -> impl Strategy<Value = Input<()>> {
     let requests = vec![call(), call(), start("cart"), start("second"), command(Command::Leave)];
     (0..4_u64, select(events), select(requests)).prop_flat_map(|(number, event, request)| {
         select(vec![
-            Input::Connected { connection: number, origin: Origin::Dialled(address(0)) },
+            Input::Connected { connection: number, origin: Direction::Dialled(address(0)) },
             Input::DialFailed { address: address(0), is_refused: true },
             Input::Received { connection: number, bytes: vec![0; 7] },
             Input::Disconnected { connection: number },
@@ -786,7 +790,7 @@ fn nodes_that_cannot_talk_both_say_why_and_the_joiner_starts_no_cluster() {
 
 #[test]
 fn other_version_of_the_handshake_is_reported_by_both_sides() {
-    for origin in [Origin::Accepted(None), Origin::Dialled(address(9))] {
+    for origin in [Direction::Accepted(None), Direction::Dialled(address(9))] {
         let mut pair = Pair::with_cart();
         pair.handle(0, Input::Connected { connection: 99, origin });
         pair.handle(0, Input::Received { connection: 99, bytes: b"ordu\x02\x00".into() });
@@ -825,7 +829,7 @@ fn silent_strangers_are_limited_and_keep_no_member_out() {
     let mut pair = Pair::with_access([0, 1].map(|_| Access::new("shop", secret(0))));
     for connection in 1_000..2_000 {
         pair.connections.insert(connection);
-        pair.handle(0, Input::Connected { connection, origin: Origin::Accepted(None) });
+        pair.handle(0, Input::Connected { connection, origin: Direction::Accepted(None) });
     }
     assert_eq!((pair.connections.len(), pair.rejections().len()), (64, 8));
     pair.handle(0, Input::Received { connection: 1_999, bytes: b"ordu\x01\x00".into() });
@@ -839,14 +843,14 @@ fn silent_strangers_are_limited_and_keep_no_member_out() {
 fn stranger_gets_few_signatures_even_if_garbage_follows_its_hello() {
     let authority = Authority::new("shop");
     let mut pair = Pair::with_access([0, 1].map(|node| certificate(&authority, node)));
-    pair.handle(1, Input::Connected { connection: 9, origin: Origin::Dialled(address(0)) });
+    pair.handle(1, Input::Connected { connection: 9, origin: Direction::Dialled(address(0)) });
     let hello = pair.inputs.drain(..).find_map(|(_, input)| {
         let Input::Received { bytes, .. } = input else { return None };
         Some(bytes)
     });
     let bytes = [hello.unwrap(), vec![0x17, 3, 3, 0, 32], vec![0; 32]].concat();
     for connection in 0..20 {
-        let origin = Origin::Accepted(Some([192, 0, 2, 1].into()));
+        let origin = Direction::Accepted(Some([192, 0, 2, 1].into()));
         pair.handle(0, Input::Connected { connection, origin });
         pair.handle(0, Input::Received { connection, bytes: bytes.clone() });
         pair.handle(0, Input::Disconnected { connection });
@@ -873,7 +877,7 @@ fn one_way_messages_need_credits_which_return_also_after_a_lost_session() {
 }
 
 #[test]
-fn subscriber_learns_once_of_the_publications_that_found_no_room() {
+fn subscriber_learns_once_of_the_publications_that_found_no_capacity() {
     let mut pair = Pair::with_cart();
     let scope = Scope::named("default");
     let group = Name::new("news").unwrap();
@@ -900,8 +904,8 @@ fn subscriber_learns_once_of_the_publications_that_found_no_room() {
 #[test]
 fn payload_that_equals_a_question_is_delivered_or_refused() {
     let mut pair = Pair::with_cart();
-    pair.request(1, Request::Send { to: cart(), payload: ASK_ROOM.into() });
-    pair.request(1, Request::Call { to: cart(), payload: ASK_ROOM.into(), timeout: TIMEOUT });
+    pair.request(1, Request::Send { to: cart(), payload: ASK_CAPACITY.into() });
+    pair.request(1, Request::Call { to: cart(), payload: ASK_CAPACITY.into(), timeout: TIMEOUT });
     pair.run(1);
     assert_eq!(pair.deliveries(), 1);
     assert!(matches!(pair.responses()[..], [Response::Sent(Ok(_)), Response::Call(Err(_))]));

@@ -170,7 +170,7 @@ fn crowded_keys() {
 fn long_lists_in_entries_are_truncated() {
     assert_eq!(HandoverEntry::decode(&handover(10_000).encode()), Some(handover(256)));
 
-    let entry = MemberEntry::decode(&Cluster::member_entry("x", Presence::Active)).unwrap();
+    let entry = MemberEntry::decode(&Cluster::member_entry("x", MemberPhase::Active)).unwrap();
     let with = |kinds: usize, strategies: usize| MemberEntry {
         kinds: vec![String::new(); kinds],
         versions: vec![Default::default(); kinds],

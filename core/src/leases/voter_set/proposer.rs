@@ -225,7 +225,7 @@ impl Proposer {
                 self.round = self.round.max(ballot.round.min(EPOCHS_MAX));
                 self.attempt = None;
                 self.rejections = self.rejections.saturating_add(1);
-                self.next = Some(now + BACKOFF.pause(self.rejections, &mut self.random));
+                self.next = Some(now + BACKOFF.delay(self.rejections, &mut self.random));
             }
             VoteAnswer::TooEarly { remaining_ms } => {
                 let at = now + Duration::from_millis(remaining_ms);

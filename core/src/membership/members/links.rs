@@ -14,7 +14,7 @@ use crate::membership::peers::Peers;
 use crate::membership::timeouts::Timeouts;
 use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{Map, MemberId, MemberKey, NodeId, Time};
-use crate::wire::message::{Heartbeat, HeartbeatRow, Link};
+use crate::wire::message::{Heartbeat, HeartbeatRow, LinkStatus};
 
 /// The state of a member's direct links, from its heartbeats.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,7 @@ struct Reported {
 struct LinkReport {
     /// Milliseconds since the last frame on the link, at most `u32::MAX`.
     silent_ms: u32,
-    link: Link,
+    link: LinkStatus,
 }
 
 impl LinkReports {
@@ -61,7 +61,7 @@ impl LinkReports {
 
     /// Returns whether the member reported that it has no open session with `subject`.
     pub(super) fn is_cut_off(&self, subject: MemberKey) -> bool {
-        self.last(subject).is_some_and(|(_, report)| report.link != Link::Open)
+        self.last(subject).is_some_and(|(_, report)| report.link != LinkStatus::Open)
     }
 
     /// Returns what the last heartbeat says about `subject`, and when it arrived.
@@ -115,7 +115,7 @@ impl Members {
     /// Returns whether the last heartbeat of `node` implies an open session with `subject`.
     pub(crate) fn reaches(&self, node: &NodeId, subject: &MemberId) -> bool {
         let last = self.present(node).and_then(|record| record.link_reports.last(subject.key()));
-        last.map_or_else(|| self.omits_rows(node), |(_, report)| report.link == Link::Open)
+        last.map_or_else(|| self.omits_rows(node), |(_, report)| report.link == LinkStatus::Open)
     }
 
     /// Returns whether the last heartbeat of `node` listed only broken links.
@@ -148,7 +148,7 @@ impl Members {
             let record = &self.incarnations[&row.member_id];
             let is_silent = timeouts.suspect_after() <= Duration::from_millis(row.silent_ms);
             let matters = record.state.is_up() || now.since(record.since) < timeouts.down_after();
-            self.is_own(record) || matters && (is_silent || row.link != Link::Open)
+            self.is_own(record) || matters && (is_silent || row.link != LinkStatus::Open)
         });
         Heartbeat { rows: rows.cloned().collect(), is_table: false }
     }
@@ -181,13 +181,13 @@ impl Members {
         has_row.then_some(HeartbeatRow { member_id, counter, age_ms, head, link, silent_ms })
     }
 
-    fn link(&self, record: &IncarnationRecord, peers: &Peers) -> Link {
+    fn link(&self, record: &IncarnationRecord, peers: &Peers) -> LinkStatus {
         if self.is_own(record) || peers.is_open(record.member_id.node()) {
-            Link::Open
+            LinkStatus::Open
         } else if record.is_unreachable {
-            Link::Refused
+            LinkStatus::Refused
         } else {
-            Link::Closed
+            LinkStatus::Closed
         }
     }
 
@@ -207,7 +207,7 @@ impl Members {
             let key = of.member_id.key();
             // A short heartbeat omits the links that work, so the last table speaks for these.
             let works = |(_, report): &(Time, LinkReport)| {
-                report.link == Link::Open
+                report.link == LinkStatus::Open
                     && u128::from(report.silent_ms) < suspect_after.as_millis()
             };
             let earlier = || reports.table.as_ref()?.get(key).filter(works);

@@ -22,7 +22,7 @@ use crate::membership::timeouts::Timeouts;
 use crate::membership::{JUMP_MAX, MembershipOutput, MembershipSettings, Outputs, SenderStatus};
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Address, Incarnation, Map, MemberId, MemberKey, NodeId, Role, Time};
-use crate::wire::entry::{MemberEntry, Presence};
+use crate::wire::entry::{MemberEntry, MemberPhase};
 use crate::wire::message::{Heartbeat, HeartbeatRow};
 
 /// Invariants: `incarnations` contains the incarnations in `current`, and no others. If this node
@@ -219,7 +219,7 @@ impl Members {
         &mut self,
         member_id: &MemberId,
         entry: Option<MemberEntry>,
-    ) -> Option<(Address, Presence)> {
+    ) -> Option<(Address, MemberPhase)> {
         let record = self.record_mut(member_id)?;
         record.has_published = true;
         let entry = entry?;
@@ -265,7 +265,7 @@ impl Members {
         if record.state == Liveness::Retired {
             // After a node has left, it keeps sending messages until the other members have copied
             // its journal.
-            let has_left = record.entry.as_ref().is_some_and(|e| e.presence == Presence::Left);
+            let has_left = record.entry.as_ref().is_some_and(|e| e.presence == MemberPhase::Left);
             if has_left {
                 return SenderStatus::Left(record.member_id.clone());
             }

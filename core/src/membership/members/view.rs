@@ -6,13 +6,13 @@ use core::time::Duration;
 
 use crate::api::{MemberStatus, MemberView};
 use crate::crdt::Version;
-use crate::membership::Standing;
+use crate::membership::Familiarity;
 use crate::membership::members::{IncarnationRecord, Liveness, Members};
 use crate::membership::timeouts::Timeouts;
 use crate::quorum::Observation;
 use crate::ring::Weight;
 use crate::types::{Incarnation, MemberId, NodeId, Set, Time};
-use crate::wire::entry::{MemberEntry, Presence};
+use crate::wire::entry::{MemberEntry, MemberPhase};
 
 impl Members {
     /// Returns the current incarnation of this node, or `None` before it has joined.
@@ -114,7 +114,7 @@ impl Members {
             let is_live = (is_joined || !self.is_own(record))
                 && record.role.counts()
                 && record.state.is_up()
-                && entry.presence == Presence::Active;
+                && entry.presence == MemberPhase::Active;
             is_live.then_some((node, entry))
         })
     }
@@ -178,7 +178,7 @@ impl Members {
 
     pub(crate) fn has_left(&self, member_id: &MemberId) -> bool {
         let entry = self.record(member_id).and_then(|record| record.entry.as_ref());
-        entry.is_some_and(|entry| entry.presence == Presence::Left)
+        entry.is_some_and(|entry| entry.presence == MemberPhase::Left)
     }
 
     /// Returns whether `member_id` is not up, although nothing shows that it has stopped.
@@ -286,13 +286,17 @@ impl Members {
     }
 
     /// Returns the standing of `node` and its last heartbeat, or `None` if it has no incarnation.
-    pub(in crate::membership) fn standing(&self, node: &NodeId) -> Option<(Standing, Time)> {
+    pub(in crate::membership) fn familiarity(&self, node: &NodeId) -> Option<(Familiarity, Time)> {
         let record = self.present(node)?;
         let standing = match record.state {
-            Liveness::Retired => Standing::NoMember,
-            Liveness::Down => Standing::Down,
+            Liveness::Retired => Familiarity::NoMember,
+            Liveness::Down => Familiarity::Down,
             Liveness::Alive | Liveness::Suspect | Liveness::Returning { .. } => {
-                if record.session_since.is_some() { Standing::Met } else { Standing::Reported }
+                if record.session_since.is_some() {
+                    Familiarity::Met
+                } else {
+                    Familiarity::Reported
+                }
             }
         };
         Some((standing, record.heard))
@@ -337,10 +341,10 @@ impl IncarnationRecord {
 
     fn is_leaving(&self) -> bool {
         let presence = self.entry.as_ref().map(|entry| entry.presence);
-        matches!(presence, Some(Presence::Leaving | Presence::Left))
+        matches!(presence, Some(MemberPhase::Leaving | MemberPhase::Left))
     }
 
     fn is_bootstrapping(&self) -> bool {
-        self.entry.as_ref().is_some_and(|entry| entry.presence == Presence::Bootstrapping)
+        self.entry.as_ref().is_some_and(|entry| entry.presence == MemberPhase::Bootstrapping)
     }
 }

@@ -49,7 +49,7 @@ impl Member {
         self.membership.at(now).handle_closed(&own, *head);
     }
 
-    fn publish_entry(&mut self, now: Time, presence: Presence, role: Role) {
+    fn publish_entry(&mut self, now: Time, presence: MemberPhase, role: Role) {
         let own = self.membership.table().own().unwrap().clone();
         let entry = MemberEntry { presence, role, ..MemberEntry::of_worker(address(self.number)) };
         self.entries.insert(own.clone(), entry.clone());
@@ -162,7 +162,7 @@ impl Machine for Member {
                 actions.extend(action_of(output));
             } else if let MembershipOutput::Joined { member_id, .. } = &output {
                 self.heads.insert(member_id.clone(), 0);
-                self.publish_entry(now, Presence::Active, Role::Worker);
+                self.publish_entry(now, MemberPhase::Active, Role::Worker);
             } else if let MembershipOutput::Exit(_) = output {
                 actions.push(Action::Exit);
             }
@@ -244,7 +244,7 @@ impl TestCluster {
         self.with(number, |member, now| member.write(now, writes));
     }
 
-    pub(super) fn publish_entry(&mut self, number: usize, presence: Presence, role: Role) {
+    pub(super) fn publish_entry(&mut self, number: usize, presence: MemberPhase, role: Role) {
         self.with(number, |member, now| member.publish_entry(now, presence, role));
     }
 

@@ -179,7 +179,7 @@ fn delayed_heartbeat_does_not_keep_a_member_up() {
         cluster.run_for(ms(2_400));
 
         // A heartbeat of n3 arrives late through n2, with a counter that n1 does not know yet.
-        cluster.forge(1, 2, relayed(&three, count + 1, 2_200, Link::Closed));
+        cluster.forge(1, 2, relayed(&three, count + 1, 2_200, LinkStatus::Closed));
         assert!(cluster.sees(1, &cluster.member_id(2)));
         cluster.run_for(ms(1_100));
         assert!(cluster.down_at(1, &three) <= at + TIMEOUT + HEARTBEAT);

@@ -10,8 +10,8 @@ fn impossible_counter_does_not_silence_a_node() {
         let one = cluster.member_id(1);
         let three = cluster.member_id(3);
         for count in 1_000..1_005 {
-            cluster.replay(2, &one, count, relayed(&three, u64::MAX, 0, Link::Open));
-            cluster.replay(3, &one, count, relayed(&three, u64::MAX, 0, Link::Open));
+            cluster.replay(2, &one, count, relayed(&three, u64::MAX, 0, LinkStatus::Open));
+            cluster.replay(3, &one, count, relayed(&three, u64::MAX, 0, LinkStatus::Open));
         }
         let rows = cluster.of(2).table_heartbeat().rows;
         assert!(rows.iter().any(|row| row.member_id == three.key() && row.counter < 1_000));
@@ -28,7 +28,7 @@ fn node_exceeds_its_forged_counter() {
     for mut cluster in clusters(20, 3) {
         let three = cluster.member_id(3);
         let forged = (1 << 32) - 1_000;
-        cluster.forge(2, 1, relayed(&three, forged, 0, Link::Open));
+        cluster.forge(2, 1, relayed(&three, forged, 0, LinkStatus::Open));
 
         // The next heartbeat of n2 carries the forged counter to n3.
         cluster.run_for(ms(1_100));

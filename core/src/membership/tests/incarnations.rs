@@ -45,7 +45,7 @@ fn restart_retires_the_old_incarnation_at_once() {
 fn departed_member_does_not_return() {
     for mut cluster in clusters(30, 3) {
         let stopped = cluster.member_id(3);
-        cluster.publish_entry(3, Presence::Leaving, Role::Worker);
+        cluster.publish_entry(3, MemberPhase::Leaving, Role::Worker);
         assert_eq!(cluster.live(3), [1, 2].map(id), "it gets no more children");
         cluster.run_for(ms(1_500));
         for number in 1..=3 {
@@ -55,7 +55,7 @@ fn departed_member_does_not_return() {
         }
 
         // The node leaves, and its last heartbeat arrives late.
-        cluster.publish_entry(3, Presence::Left, Role::Worker);
+        cluster.publish_entry(3, MemberPhase::Left, Role::Worker);
         cluster.run_for(ms(1_500));
         let late = Message::Heartbeat(cluster.of(3).table_heartbeat());
         cluster.kill(3);
@@ -97,7 +97,7 @@ impl TestCluster {
         for (count, &(pause_ms, counter, age_ms)) in (50..).zip(heartbeats) {
             self.run_for(ms(pause_ms));
             assert!(self.of(3).is_joined(), "before the counter {counter}");
-            self.replay(3, &one, count, relayed(&rival(), counter, age_ms, Link::Open));
+            self.replay(3, &one, count, relayed(&rival(), counter, age_ms, LinkStatus::Open));
         }
     }
 
@@ -276,8 +276,8 @@ fn only_the_latest_incarnation_is_remembered() {
 #[test]
 fn client_is_not_counted_and_gets_no_children() {
     for mut cluster in clusters(20, 3) {
-        cluster.publish_entry(3, Presence::Active, Role::Client);
-        cluster.publish_entry(2, Presence::Active, Role::Witness);
+        cluster.publish_entry(3, MemberPhase::Active, Role::Client);
+        cluster.publish_entry(2, MemberPhase::Active, Role::Witness);
         cluster.run_for(ms(2_500));
         for number in 1..=2 {
             let table = cluster.of(number).table();

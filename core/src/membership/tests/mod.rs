@@ -17,8 +17,8 @@ use crate::ring::Ring;
 use crate::testing::network::{address, id, member};
 use crate::types::{Incarnation, MemberId, Random, Role, Stamp, Time, WallTime};
 use crate::wire::ProtocolRange;
-use crate::wire::entry::{MemberEntry, Presence};
-use crate::wire::message::{Heartbeat, HeartbeatRow, Hello, Link, Message, Welcome};
+use crate::wire::entry::{MemberEntry, MemberPhase};
+use crate::wire::message::{Heartbeat, HeartbeatRow, Hello, LinkStatus, Message, Welcome};
 
 const RULE: &str = "oldest/1";
 const WALL_MS: u64 = 1_790_000_000_000;
@@ -46,7 +46,7 @@ fn greeting(rule: &str, echo: Option<Time>) -> Hello {
 }
 
 /// Returns a heartbeat that relays one counter.
-fn relayed(of: &MemberId, counter: u64, age_ms: u64, link: Link) -> Message {
+fn relayed(of: &MemberId, counter: u64, age_ms: u64, link: LinkStatus) -> Message {
     let member_id = of.key();
     let silent_ms = age_ms;
     let row = HeartbeatRow { member_id, counter, age_ms, head: 0, link, silent_ms };

@@ -3,7 +3,7 @@
 use super::*;
 use crate::node::Node;
 use crate::node::tests::peers::{self, child_entries, value_and_deletion};
-use crate::node::tests::{founder, member};
+use crate::node::tests::{bootstrap_node, member};
 use crate::replication::ReplicationOutput;
 use crate::wire::message::{Ack, Message};
 
@@ -33,7 +33,7 @@ fn row<'a>(digest: &'a mut Digest, writer: &MemberId) -> &'a mut DigestRow {
 
 impl Fixture {
     fn new() -> Self {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         let me = node.me.clone().unwrap();
         for writer in [peer(), stopped(), bystander()] {
             peers::join(&mut node, &writer);

@@ -6,7 +6,7 @@ use super::*;
 use crate::crdt::{DeltaLimits, Journal, Written};
 use crate::leases::LeaseOutput;
 use crate::node::cluster::cluster;
-use crate::node::tests::{founder, member, scope};
+use crate::node::tests::{bootstrap_node, member, scope};
 use crate::node::{Node, STEPS_MAX};
 use crate::quorum::Quorums;
 use crate::quorum::mode::Mode;
@@ -29,7 +29,7 @@ struct Fixture {
 impl Fixture {
     /// The node has started at time zero, and it is now one minute later.
     fn new(voters: &[usize]) -> Self {
-        let mut node = founder();
+        let mut node = bootstrap_node();
         let voters = Voters::new(voters.iter().copied().map(id));
         let acceptor =
             Acceptor::new(VoterSet::of(&voters), &VoterStore::Empty, voters.promise(), node.now);
@@ -275,7 +275,7 @@ fn only_valid_successors_of_the_voter_set_are_adopted() {
 /// therefore match a request of the current incarnation. Such a reply must not grant a lease.
 #[test]
 fn replies_to_previous_incarnation_grant_nothing() {
-    let node = founder();
+    let node = bootstrap_node();
     let earlier = member(0, 1);
     let present = member(0, 2);
     let cluster = Cluster { me: Some(&present), ..node.cluster() };

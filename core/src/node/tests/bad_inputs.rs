@@ -29,7 +29,7 @@ fn clock_may_go_back_a_little_and_less_with_leases() {
 
 #[test]
 fn clock_that_wraps_around_stops_the_node_and_its_request_gets_a_reply() {
-    let mut node = founder();
+    let mut node = bootstrap_node();
     let to = Time::from_micros(u64::MAX);
     let timeout = Duration::from_secs(1);
     node.handle(to, Input::Request { request_id: 1, timeout, command: start_cart() });
@@ -41,14 +41,14 @@ fn clock_that_wraps_around_stops_the_node_and_its_request_gets_a_reply() {
 /// A shell that passes nanoseconds as milliseconds causes this reading.
 #[test]
 fn stamps_increase_at_the_latest_wall_time() {
-    let mut node = founder();
+    let mut node = bootstrap_node();
     node.handle(Time::ZERO, Input::WallTime(WallTime::MAX));
     assert!((0..100_000).map(|_| node.clock.stamp()).is_sorted_by(|a, b| a < b));
 }
 
 #[test]
 fn request_with_the_id_of_an_open_one_is_refused() {
-    let mut node = founder();
+    let mut node = bootstrap_node();
     ask(&mut node, 1, 1_000, start_cart());
     outputs(&mut node);
 
@@ -61,7 +61,7 @@ fn request_with_the_id_of_an_open_one_is_refused() {
 
 #[test]
 fn session_with_itself_is_closed() {
-    let mut node = founder();
+    let mut node = bootstrap_node();
     node.handle(Time::ZERO, Input::Connected { peer: id(0) });
     assert!(outputs(&mut node).contains(&Output::Disconnect { peer: id(0) }));
     node.handle(Time::ZERO, Input::Disconnected { peer: id(0) });

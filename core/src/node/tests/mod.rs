@@ -20,7 +20,7 @@ pub(super) fn scope() -> Scope {
 }
 
 /// Returns the node 0, which has founded a cluster and can run the kind `cart`.
-pub(super) fn founder() -> Node {
+pub(super) fn bootstrap_node() -> Node {
     let config = Config { kinds: ["cart".into()].into(), ..Config::new(id(0), address(0)) };
     let mut node = Node::new(config, 7, Time::ZERO);
     node.handle(Time::ZERO, Input::Flush);

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::crdt::{Delta, DeltaLimits, Dot, Write};
-use crate::spec::Outcome;
+use crate::spec::ChildOutcome;
 use crate::types::{Blob, ChildId, Generation, MemberId, Name, Stamp};
 use crate::wire::entry::{EndedEntry, Entry as _, Key, SharedKey, SpecEntry};
 use crate::wire::message::Ack;
@@ -19,7 +19,7 @@ pub(in crate::node) struct ChildEntries {
 }
 
 pub(in crate::node) fn child_entries(label: &str) -> ChildEntries {
-    let mut creator = founder();
+    let mut creator = bootstrap_node();
     ask(&mut creator, 1, 1_000, start_cart());
     let written = Vec::from_iter(creator.cluster().decoded(creator.me.as_ref().unwrap()));
     let (_, claim) = written.iter().find(|(key, _)| matches!(key, Key::Claim(..))).unwrap();
@@ -33,7 +33,8 @@ pub(in crate::node) fn child_entries(label: &str) -> ChildEntries {
     let mut nested_spec = spec.clone();
     nested_spec.spec.parent = Some(child);
     nested_spec.parent_generation = Some(generation);
-    let end = EndedEntry { stamp: Stamp::default(), outcome: Outcome::Terminated, process: None };
+    let end =
+        EndedEntry { stamp: Stamp::default(), outcome: ChildOutcome::Terminated, process: None };
     ChildEntries {
         spec: (Key::Spec(scope(), child, generation), spec.encode()),
         claim: (Key::Claim(scope(), child), Blob::clone(claim)),

@@ -164,7 +164,7 @@ impl Contention {
         let voters = voters(context);
         let least = if is_outbid { BACK_OFF_MIN } else { voters.period() };
         let backoff = Backoff { min: least, max: voters.promise() };
-        let end = context.now + backoff.pause(retry.refusals.saturating_add(1), context.random);
+        let end = context.now + backoff.delay(retry.refusals.saturating_add(1), context.random);
         retry.refusals = retry.refusals.saturating_add(1);
         retry.waits_since = None;
         retry.ballot = retry.ballot.max(ballot);

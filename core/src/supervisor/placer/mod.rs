@@ -31,7 +31,7 @@ use core::ops::Bound;
 use crate::api::{Config, Event, shorten_failure};
 use crate::effect::Effect;
 use crate::placement::candidates::CandidateSet;
-use crate::spec::{Candidate, Choice, Exclusion, Outcome, Restart};
+use crate::spec::{Candidate, ChildOutcome, Choice, Exclusion, Restart};
 use crate::supervisor::Context;
 use crate::supervisor::child::Child;
 use crate::supervisor::failover_pace::FailoverPace;
@@ -221,7 +221,7 @@ impl Placer {
                 return None;
             }
             let reason = "its node went down".into();
-            context.end(key, &Outcome::Failed { reason });
+            context.end(key, &ChildOutcome::Failed { reason });
             return None;
         }
         (!context.end_orphans(key)).then_some(turn)

@@ -17,7 +17,7 @@ use crate::api::{
 use crate::effect::Effect;
 use crate::quorum::Quorums;
 use crate::resolution::Origin;
-use crate::spec::{Exclusion, FencingToken, Outcome};
+use crate::spec::{ChildOutcome, Exclusion, FencingToken};
 use crate::supervisor::fetches::Fetches;
 use crate::supervisor::instances::{
     AfterStop, FAILING_MIN, Instance, Instances, RunPhase, StopLimit,
@@ -156,7 +156,7 @@ impl Runs {
         let instance = self.instances.edit(number);
         let crashes = instance.claim.crashes;
         let pauses = Backoff { min: context.config.min_backoff, max: context.config.max_backoff };
-        let backoff = pauses.pause(crashes.saturating_sub(1).saturating_mul(2), context.random);
+        let backoff = pauses.delay(crashes.saturating_sub(1).saturating_mul(2), context.random);
         let reason = format!("{crashes} nodes in a row have died soon after they started it");
         let child = instance.key.1;
         instance.last_failure = Some(Box::new((context.now, reason.clone())));
@@ -239,7 +239,7 @@ impl Runs {
             }
             (RunPhase::Stopping { then: AfterStop::Failed }, _) => {
                 let reason = String::from("a nested child is in quarantine");
-                self.handle_run_end(context, number, Outcome::Failed { reason });
+                self.handle_run_end(context, number, ChildOutcome::Failed { reason });
             }
             (RunPhase::Stopping { then: AfterStop::Restarted }, _) => {
                 self.await_restart(context, number, Time::ZERO);
@@ -304,7 +304,7 @@ impl Runs {
         context.effects.push_back(Effect::Running { number });
     }
 
-    fn handle_run_end(&mut self, context: &mut Context<'_>, number: u64, end: Outcome) {
+    fn handle_run_end(&mut self, context: &mut Context<'_>, number: u64, end: ChildOutcome) {
         let instance = &self.instances[number];
         let key = instance.key;
         let is_stopping = instance.deferred_stop.is_some();
@@ -316,7 +316,7 @@ impl Runs {
         }
         if !is_last && instance.phase == RunPhase::Starting {
             self.keep_own_state(context, number);
-        } else if !is_last && context.is_leaving && matches!(end, Outcome::Failed { .. }) {
+        } else if !is_last && context.is_leaving && matches!(end, ChildOutcome::Failed { .. }) {
             self.kept.report_loss(context, key, number, StateLoss::Failed);
         }
         if is_last && self.instances[number].runs_active_generation(context.children) {
@@ -327,11 +327,11 @@ impl Runs {
         self.drop_instance(context, number, DeletionReason::Ended);
     }
 
-    fn back_off(&mut self, context: &mut Context<'_>, number: u64, end: Outcome) {
+    fn back_off(&mut self, context: &mut Context<'_>, number: u64, end: ChildOutcome) {
         let config = context.config;
         let instance = self.instances.edit(number);
         instance.claim.has_exited = instance.phase == RunPhase::Running;
-        if let Outcome::StartFailed { reason } = &end {
+        if let ChildOutcome::StartFailed { reason } = &end {
             // Store the failure reason in the claim, which is replicated to the node that received
             // the user's start request. If the request is still pending, that node ends the child.
             instance.claim.failure = Some(reason.as_str().into());
@@ -342,13 +342,14 @@ impl Runs {
         let pauses = Backoff { min: config.min_backoff, max: config.max_backoff };
         instance.failures = instance.failures.saturating_add(1);
         let child = instance.key.1;
-        let backoff = pauses.pause(instance.failures, context.random);
+        let backoff = pauses.delay(instance.failures, context.random);
 
-        let reason = if let Outcome::StartFailed { reason } | Outcome::Failed { reason } = end {
-            reason
-        } else {
-            String::from("the process ended, but the child is permanent")
-        };
+        let reason =
+            if let ChildOutcome::StartFailed { reason } | ChildOutcome::Failed { reason } = end {
+                reason
+            } else {
+                String::from("the process ended, but the child is permanent")
+            };
         instance.last_failure = Some(Box::new((context.now, reason.clone())));
         let is_over_budget = instance.record_failure(context.now);
         let gives_up = is_over_budget || has_move_failed(context, instance);
@@ -469,16 +470,16 @@ fn has_move_failed(context: &Context<'_>, instance: &Instance) -> bool {
 
 /// Returns the outcome of a run, if `event` reports that the process ended by itself. `has_run`
 /// tells whether the child has ever run.
-fn end_of_run(event: ProcessEvent, has_run: bool) -> Option<Outcome> {
+fn end_of_run(event: ProcessEvent, has_run: bool) -> Option<ChildOutcome> {
     match event {
         ProcessEvent::StartFailed { reason } if !has_run => {
-            Some(Outcome::StartFailed { reason: shorten_failure(&reason) })
+            Some(ChildOutcome::StartFailed { reason: shorten_failure(&reason) })
         }
         ProcessEvent::StartFailed { reason } | ProcessEvent::Exited { failure: Some(reason) } => {
-            Some(Outcome::Failed { reason: shorten_failure(&reason) })
+            Some(ChildOutcome::Failed { reason: shorten_failure(&reason) })
         }
-        ProcessEvent::Exited { failure: None } => Some(Outcome::Finished),
-        ProcessEvent::Ignored => Some(Outcome::Ignored),
+        ProcessEvent::Exited { failure: None } => Some(ChildOutcome::Finished),
+        ProcessEvent::Ignored => Some(ChildOutcome::Ignored),
         // Neither event means that the process ended by itself. `Stopped` is the response to a stop
         // request.
         ProcessEvent::Started | ProcessEvent::Stopped { .. } => None,

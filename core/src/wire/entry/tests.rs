@@ -23,7 +23,7 @@ impl MemberEntry {
             address,
             kinds: vec![],
             versions: vec![],
-            presence: Presence::Active,
+            presence: MemberPhase::Active,
             role: Role::Worker,
             labels: Labels::new(),
             is_full: false,
@@ -61,7 +61,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
     let member = MemberEntry {
         kinds: vec!["cart/2".into()],
         versions: vec![("cart".into(), 2)],
-        presence: Presence::Leaving,
+        presence: MemberPhase::Leaving,
         role: Role::Client,
         labels,
         is_full: true,
@@ -136,7 +136,7 @@ fn shared_entries() -> Vec<(Key, Blob)> {
     };
     let member_id = MemberId::new(node(), Incarnation { counter: 2, nonce: 3 });
     let process = Some(ProcessId { member_id, number: 4 });
-    let outcome = Outcome::ParentEnded { parent: CHILD };
+    let outcome = ChildOutcome::ParentEnded { parent: CHILD };
     let write = |key, value| {
         let write = Write { value: Some(value), seen: vec![(MemberKey(8), STAMP)] };
         sample(Key::SharedEntry(key, Dot { stamp: STAMP, writer: MemberKey(9) }), write)

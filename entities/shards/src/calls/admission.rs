@@ -99,11 +99,11 @@ impl<T> Admission<T> {
     /// Opens a call with a message of so many `bytes`, if it need not wait. Each open call must
     /// [finish](Self::finish) with the same size.
     pub fn try_admit(&mut self, bytes: usize) -> bool {
-        let has_room = self.open < self.limit && self.waiting.is_empty();
-        if has_room {
+        let has_capacity = self.open < self.limit && self.waiting.is_empty();
+        if has_capacity {
             self.open_call(weight_of(bytes));
         }
-        has_room
+        has_capacity
     }
 
     /// Queues a call to the entity `key` of `kind`. Returns its position, and the time at which it

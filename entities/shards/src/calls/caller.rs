@@ -10,13 +10,13 @@ use ordu_core::internal::{Random, Set, millis};
 use ordu_core::{Blob, CallError, CallFailure, Name, Time, WallTime};
 
 use crate::calls::error::{EntityError, NotRunCause, UnknownCause};
-use crate::calls::protocol::{CallId, Response};
+use crate::calls::protocol::{EntityCallId, Response};
 use crate::rollback::RollbackCause;
 use crate::store::Key;
 
 /// The range of the longest pause before a call tries a full mailbox again.
-const FULL_PAUSE_MIN: Duration = Duration::from_millis(100);
-const FULL_PAUSE_MAX: Duration = Duration::from_secs(2);
+const FULL_BACKOFF_MIN: Duration = Duration::from_millis(100);
+const FULL_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Numbers the calls of one node, and knows which of them are still open.
 #[derive(Debug, Default)]
@@ -30,18 +30,18 @@ impl CallIds {
     /// Opens a call to `key` with a number of at least `min`. `origin` must differ between all
     /// nodes, and between the runs of one node. Numbers follow the `wall` clock only to stay above
     /// most low watermarks.
-    pub fn open(&mut self, origin: u64, key: &Key, wall: WallTime, min: u64) -> CallId {
+    pub fn open(&mut self, origin: u64, key: &Key, wall: WallTime, min: u64) -> EntityCallId {
         // No correct shard reports a higher watermark.
-        let min = min.min(CallId::ceiling(wall));
-        let number = self.last.saturating_add(1).max(CallId::number_at(wall)).max(min);
+        let min = min.min(EntityCallId::ceiling(wall));
+        let number = self.last.saturating_add(1).max(EntityCallId::number_at(wall)).max(min);
         self.last = number;
         self.open.insert((key.hash(), number));
         let (_, oldest) = self.open.range((key.hash(), 0)..).next().expect("this call is open");
-        CallId { origin, number, oldest: *oldest }
+        EntityCallId { origin, number, oldest: *oldest }
     }
 
     /// Records that the node never repeats the call, so that its entity can forget the reply.
-    pub fn close(&mut self, key: &Key, id: CallId) {
+    pub fn close(&mut self, key: &Key, id: EntityCallId) {
         self.open.remove(&(key.hash(), id.number));
     }
 }
@@ -61,7 +61,7 @@ pub struct Retries {
     /// Whether an attempt may have taken effect.
     is_in_doubt: bool,
     /// What the shard has said about its store.
-    store_trouble: Option<String>,
+    store_error: Option<String>,
 }
 
 /// What follows an attempt.
@@ -74,7 +74,7 @@ pub enum Next {
     /// The call has failed.
     Fail(EntityError),
     /// Find the owner of the shard again, and send it the request.
-    Repeat {
+    Retry {
         /// When to do that.
         at: Time,
         /// What to change first. Without it, the request must stay the same.
@@ -105,7 +105,7 @@ impl Retries {
             overload_deadline: began + deadline.since(began) / 2,
             random,
             is_in_doubt: false,
-            store_trouble: None,
+            store_error: None,
         }
     }
 
@@ -136,7 +136,7 @@ impl Retries {
             Response::Exists(exists) => Next::Exists(exists),
             Response::RolledBack(
                 cause @ (RollbackCause::Backlog { .. } | RollbackCause::CleanupBehind { .. }),
-            ) => self.wait_for_room(now, self.rolled_back(cause)),
+            ) => self.wait_for_capacity(now, self.rolled_back(cause)),
             Response::RolledBack(cause) => self.fail(self.rolled_back(cause)),
             Response::Refused(failure) => self.fail(self.refused(failure)),
             Response::NotRun(cause) => self.fail(cause.into()),
@@ -145,7 +145,7 @@ impl Retries {
             Response::WritesLost(shard) => self.fail(NotRunCause::WritesLost { shard }.into()),
             Response::ReplyLost(reason) => self.fail(in_doubt(&reason)),
             Response::TooLate | Response::MailboxFull => {
-                self.wait_for_room(now, self.refused(CallFailure::Overloaded))
+                self.wait_for_capacity(now, self.refused(CallFailure::Overloaded))
             }
             // Under a new number, an attempt that has taken effect would do so again (rule 4).
             Response::BelowWatermark(_) if self.is_in_doubt => {
@@ -161,7 +161,7 @@ impl Retries {
             }
             Response::StoreUnavailable(reason) => {
                 self.is_in_doubt = true;
-                self.store_trouble = Some(reason.clone());
+                self.store_error = Some(reason.clone());
                 self.repeat(now, None, UnknownCause::StoreUnavailable { reason }.into())
             }
         }
@@ -174,17 +174,17 @@ impl Retries {
     /// Repeats soon, or gives up with `error` if no time is left.
     fn repeat(&self, now: Time, correction: Option<Correction>, error: EntityError) -> Next {
         let at = Resend::next_attempt(self.began, now);
-        if at < self.deadline { Next::Repeat { at, correction } } else { self.give_up(error) }
+        if at < self.deadline { Next::Retry { at, correction } } else { self.give_up(error) }
     }
 
     /// A full mailbox can be a short burst. But in an overload, each attempt adds to the load. So
     /// the pauses are random and grow fast, and the attempts end after half of the time.
-    fn wait_for_room(&mut self, now: Time, error: EntityError) -> Next {
+    fn wait_for_capacity(&mut self, now: Time, error: EntityError) -> Next {
         let waited = now.since(self.began);
-        let longest = waited.saturating_mul(4).clamp(FULL_PAUSE_MIN, FULL_PAUSE_MAX);
+        let longest = waited.saturating_mul(4).clamp(FULL_BACKOFF_MIN, FULL_BACKOFF_MAX);
         let at = now + Duration::from_millis(self.random.below(millis(longest)));
         if at < self.overload_deadline {
-            Next::Repeat { at, correction: None }
+            Next::Retry { at, correction: None }
         } else {
             self.give_up(error)
         }
@@ -192,9 +192,9 @@ impl Retries {
 
     /// Ends a call that has run out of time. If the store has taken that time, it is the cause.
     fn give_up(&self, error: EntityError) -> Next {
-        let store_trouble = self.store_trouble.clone();
+        let store_error = self.store_error.clone();
         self.fail(
-            store_trouble.map_or(error, |reason| UnknownCause::StoreUnavailable { reason }.into()),
+            store_error.map_or(error, |reason| UnknownCause::StoreUnavailable { reason }.into()),
         )
     }
 

@@ -8,8 +8,8 @@ use ordu_core::{Blob, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::bounds::Bounds;
-use crate::calls::protocol::CallId;
-use crate::rows::{Generation, reply_row};
+use crate::calls::protocol::EntityCallId;
+use crate::rows::{EntityGeneration, reply_row};
 
 /// For how long after its last call an entity remembers a calling node.
 const ORIGIN_WINDOW: Duration = Duration::from_secs(600);
@@ -40,7 +40,7 @@ struct CallsOfOrigin {
 struct HandledCall {
     number: u64,
     /// That of the entity when the call began.
-    generation: Generation,
+    generation: EntityGeneration,
     reply: Option<KeptReply>,
 }
 
@@ -52,7 +52,7 @@ enum KeptReply {
 
 /// What an entity knows about a call.
 #[derive(Debug, Eq, PartialEq)]
-pub(crate) enum Recall {
+pub(crate) enum DedupResult {
     New,
     /// Contains the reply, if the entity has kept it.
     Handled(Option<Blob>),
@@ -67,20 +67,20 @@ impl DedupTable {
         Self { low_watermark, origins: Vec::new() }
     }
 
-    pub(crate) fn recall(&self, id: CallId) -> Recall {
+    pub(crate) fn lookup(&self, id: EntityCallId) -> DedupResult {
         let origin = self.origins.iter().find(|known| known.origin == id.origin);
         let low_watermark = origin.map_or(self.low_watermark, |origin| origin.low_watermark);
         let calls = origin.map_or(&[][..], |origin| &origin.calls);
         match calls.binary_search_by_key(&id.number, |call| call.number) {
             Ok(index) => match &calls[index].reply {
-                Some(KeptReply::Inline(reply)) => Recall::Handled(Some(reply.clone())),
+                Some(KeptReply::Inline(reply)) => DedupResult::Handled(Some(reply.clone())),
                 Some(KeptReply::InRow { .. }) => {
-                    Recall::HandledWithRow(reply_row(id.origin, id.number))
+                    DedupResult::HandledWithRow(reply_row(id.origin, id.number))
                 }
-                None => Recall::Handled(None),
+                None => DedupResult::Handled(None),
             },
-            Err(_) if id.number < low_watermark => Recall::BelowWatermark(low_watermark),
-            Err(_) => Recall::New,
+            Err(_) if id.number < low_watermark => DedupResult::BelowWatermark(low_watermark),
+            Err(_) => DedupResult::New,
         }
     }
 
@@ -88,12 +88,12 @@ impl DedupTable {
     pub(crate) fn insert(
         &mut self,
         now: WallTime,
-        id: CallId,
-        generation: Generation,
+        id: EntityCallId,
+        generation: EntityGeneration,
         reply: Option<Blob>,
         bounds: &Bounds,
     ) -> Option<(Blob, Blob)> {
-        assert_eq!(self.recall(id), Recall::New, "rule 4: a call takes effect once");
+        assert_eq!(self.lookup(id), DedupResult::New, "rule 4: a call takes effect once");
         let large = reply.clone().filter(|reply| INLINE_REPLY_BYTES_MAX < reply.len());
         let reply = match &large {
             Some(large) => Some(KeptReply::InRow { bytes: large.len() }),
@@ -112,7 +112,7 @@ impl DedupTable {
         self.origins.push(origin);
         self.forget(now, bounds);
         let large = large?;
-        let Recall::HandledWithRow(row) = self.recall(id) else { return None };
+        let DedupResult::HandledWithRow(row) = self.lookup(id) else { return None };
         Some((row, large))
     }
 
@@ -137,7 +137,7 @@ impl DedupTable {
     }
 
     /// Drops the replies of the generations before `first_kept`.
-    pub(crate) fn forget_replies(&mut self, first_kept: Generation) {
+    pub(crate) fn forget_replies(&mut self, first_kept: EntityGeneration) {
         for call in self.calls_mut().filter(|call| call.generation < first_kept) {
             call.reply = None;
         }
@@ -159,7 +159,7 @@ impl DedupTable {
 }
 
 impl CallsOfOrigin {
-    fn insert(&mut self, now: WallTime, id: CallId, call: HandledCall, bounds: &Bounds) {
+    fn insert(&mut self, now: WallTime, id: EntityCallId, call: HandledCall, bounds: &Bounds) {
         self.expiry = now.saturating_add(ORIGIN_WINDOW);
         let index = self.calls.partition_point(|call| call.number < id.number);
         self.calls.reserve_exact(1);

@@ -16,7 +16,7 @@ pub(crate) struct FairQueue<T> {
     /// By the hash of the kind. None is empty.
     kinds: BTreeMap<u64, KindQueue<T>>,
     last_served_kind: u64,
-    last_ticket: u64,
+    last_sequence_number: u64,
 }
 
 #[derive(Debug)]
@@ -27,12 +27,12 @@ struct KindQueue<T> {
     /// The sum of the weights in `calls`.
     weight: usize,
     /// By the hash of the key.
-    entities: BTreeMap<u32, Backlog>,
+    entities: BTreeMap<u32, EntityQueue>,
 }
 
 /// The waiting calls of one entity.
 #[derive(Debug, Default)]
-struct Backlog {
+struct EntityQueue {
     weight: usize,
     last_round: u64,
 }
@@ -41,14 +41,14 @@ struct Backlog {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct QueuePosition {
     round: u64,
-    ticket: u64,
+    sequence_number: u64,
     kind: u64,
     entity: u32,
 }
 
 impl<T> FairQueue<T> {
     pub(crate) fn new() -> Self {
-        Self { kinds: BTreeMap::new(), last_served_kind: 0, last_ticket: 0 }
+        Self { kinds: BTreeMap::new(), last_served_kind: 0, last_sequence_number: 0 }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -72,10 +72,10 @@ impl<T> FairQueue<T> {
         backlog.weight += weight;
         queue.weight += weight;
         backlog.last_round = backlog.last_round.max(queue.round).saturating_add(weight as u64);
-        self.last_ticket = self.last_ticket.saturating_add(1);
+        self.last_sequence_number = self.last_sequence_number.saturating_add(1);
         let position = QueuePosition {
             round: backlog.last_round,
-            ticket: self.last_ticket,
+            sequence_number: self.last_sequence_number,
             kind,
             entity: key.hash(),
         };

@@ -6,8 +6,8 @@ use ordu_core::internal::hash64;
 use ordu_core::{Blob, Name, WallTime};
 use serde::{Deserialize, Serialize};
 
-use crate::calls::dedup::Recall;
-use crate::rows::{Generation, decode_row, encode_row, idempotency_row};
+use crate::calls::dedup::DedupResult;
+use crate::rows::{EntityGeneration, decode_row, encode_row, idempotency_row};
 use crate::store::Row;
 
 /// The key that a user has given to a call, and what that call is.
@@ -26,7 +26,7 @@ pub(crate) struct KeyedCall {
     /// By the clock of the shard.
     expiry: WallTime,
     /// That of the entity when the call began.
-    generation: Generation,
+    generation: EntityGeneration,
     reply: Option<Blob>,
 }
 
@@ -43,7 +43,7 @@ impl IdempotencyKey {
     pub(crate) fn handled(
         &self,
         expiry: WallTime,
-        generation: Generation,
+        generation: EntityGeneration,
         reply: Option<Blob>,
     ) -> Row {
         KeyedCall {
@@ -57,11 +57,11 @@ impl IdempotencyKey {
     }
 
     /// Compares this call with the one in the `bytes` of its row.
-    pub(crate) fn recall(&self, bytes: &Blob) -> Result<Recall, String> {
+    pub(crate) fn lookup(&self, bytes: &Blob) -> Result<DedupResult, String> {
         let earlier = KeyedCall::decode(bytes)?;
         let is_same = earlier.message_hash == self.message_hash
             || self.fingerprint.is_some() && earlier.fingerprint == self.fingerprint;
-        Ok(if is_same { Recall::Handled(earlier.reply) } else { Recall::KeyReused })
+        Ok(if is_same { DedupResult::Handled(earlier.reply) } else { DedupResult::KeyReused })
     }
 }
 
@@ -75,7 +75,7 @@ impl KeyedCall {
     }
 
     /// Returns the row without its reply, if that is from before the generation `first_kept`.
-    pub(crate) fn without_old_reply(self, first_kept: Generation) -> Option<Row> {
+    pub(crate) fn without_old_reply(self, first_kept: EntityGeneration) -> Option<Row> {
         let is_old = self.reply.is_some() && self.generation < first_kept;
         is_old.then(|| Self { reply: None, ..self }.encode())
     }

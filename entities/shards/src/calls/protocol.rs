@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::calls::error::NotRunCause;
 use crate::rollback::RollbackCause;
 use crate::store::CommitId;
-use crate::stored_calls::call::StoredCall;
+use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::job::{JobAttempt, JobReport};
 
 /// The largest reply of an entity. It leaves room in a message for the [`Response`] around it.
@@ -24,7 +24,7 @@ pub struct Request {
     /// The key of the entity.
     pub key: Name,
     /// The same in each attempt.
-    pub id: CallId,
+    pub id: EntityCallId,
     /// What the entity must do.
     pub action: Action,
     /// The attempt of a job of this entity that makes the request. The entity refuses a former one.
@@ -37,8 +37,9 @@ pub struct Request {
 impl Request {
     /// Returns whether a correct caller can have chosen the id.
     pub(crate) fn has_valid_id(&self, wall: WallTime) -> bool {
-        let is_follower = self.id == CallId::FOLLOWER && matches!(self.action, Action::Call { .. });
-        is_follower || self.id.number.max(self.id.oldest) <= CallId::ceiling(wall)
+        let is_subscriber =
+            self.id == EntityCallId::SUBSCRIBER && matches!(self.action, Action::Call { .. });
+        is_subscriber || self.id.number.max(self.id.oldest) <= EntityCallId::ceiling(wall)
     }
 }
 
@@ -62,7 +63,7 @@ pub enum Action {
     /// Store a message. No code of the entity runs before the empty reply.
     Send {
         /// What the entity runs later.
-        call: StoredCall,
+        call: EncodedCall,
         /// A later message with this key is not stored.
         idempotency_key: Option<Name>,
     },
@@ -94,7 +95,7 @@ impl Action {
     pub(crate) fn message(&self) -> Option<(&Blob, Option<&Name>)> {
         match self {
             Self::Call { message, idempotency_key }
-            | Self::Send { call: StoredCall { message, .. }, idempotency_key } => {
+            | Self::Send { call: EncodedCall { message, .. }, idempotency_key } => {
                 Some((message, idempotency_key.as_ref()))
             }
             Self::Edit(bytes)
@@ -111,7 +112,7 @@ impl Action {
 
 /// Identifies a call in all its attempts. [`CallIds`](crate::CallIds) creates it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct CallId {
+pub struct EntityCallId {
     /// Differs between all calling nodes, and between the runs of one node.
     pub origin: u64,
     /// Rises with each call of the origin.
@@ -120,10 +121,10 @@ pub struct CallId {
     pub oldest: u64,
 }
 
-impl CallId {
+impl EntityCallId {
     /// The id of each call for a [feed](crate::Reply::Feed). No entity remembers it, so such a call
     /// can wait for long, and holds back no low watermark.
-    pub const FOLLOWER: Self = Self { origin: 0, number: u64::MAX, oldest: 0 };
+    pub const SUBSCRIBER: Self = Self { origin: 0, number: u64::MAX, oldest: 0 };
 
     /// Above the numbers that any wall clock gives, up to the year 4199.
     const CLOCK_NUMBERS: u64 = 1 << 58;

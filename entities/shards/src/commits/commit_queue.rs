@@ -40,11 +40,11 @@ struct Batch<T> {
     messages: Vec<(RowId, Row)>,
     bytes: usize,
     grows: bool,
-    held: Outputs<T>,
+    held: HeldOutputs<T>,
 }
 
 /// A lone turn holds two outputs: its own end, and its response.
-type Outputs<T> = SmallVec<[T; 2]>;
+type HeldOutputs<T> = SmallVec<[T; 2]>;
 
 type Writes = Map<(Key, Blob), Option<Row>>;
 
@@ -53,7 +53,7 @@ pub(crate) type Write = (Key, Blob, Option<Row>);
 
 /// Rows that commit together.
 #[derive(Default)]
-pub(crate) struct Changes {
+pub(crate) struct WriteSet {
     /// The rows of this shard.
     pub(crate) writes: SmallVec<[Write; 1]>,
     /// New messages to entities of any shard.
@@ -62,7 +62,7 @@ pub(crate) struct Changes {
     pub(crate) grows: bool,
 }
 
-impl<const N: usize> From<[Write; N]> for Changes {
+impl<const N: usize> From<[Write; N]> for WriteSet {
     fn from(writes: [Write; N]) -> Self {
         Self { writes: writes.into_iter().collect(), ..Self::default() }
     }
@@ -91,8 +91,8 @@ impl<T> CommitQueue<T> {
     }
 
     /// Stages `changes`, and returns the sequence of their commit.
-    pub(crate) fn write(&mut self, changes: impl Into<Changes>) -> u64 {
-        let Changes { writes, messages, grows } = changes.into();
+    pub(crate) fn write(&mut self, changes: impl Into<WriteSet>) -> u64 {
+        let WriteSet { writes, messages, grows } = changes.into();
         if self.bounds.batch_bytes <= self.open_batch().bytes {
             self.push_batch();
         }
@@ -177,7 +177,7 @@ impl<T> CommitQueue<T> {
     }
 
     /// Records that the store has accepted the commit `sequence`, and returns its outputs.
-    pub(crate) fn confirm(&mut self, now: Time, sequence: u64) -> Outputs<T> {
+    pub(crate) fn confirm(&mut self, now: Time, sequence: u64) -> HeldOutputs<T> {
         let Progress::Sent(since) = self.first else {
             panic!("rule 3: only a commit that was sent lets outputs pass");
         };
@@ -194,7 +194,7 @@ impl<T> CommitQueue<T> {
         if self.is_sent() { self.pop_sent().into_vec() } else { Vec::new() }
     }
 
-    fn pop_sent(&mut self) -> Outputs<T> {
+    fn pop_sent(&mut self) -> HeldOutputs<T> {
         self.first = Progress::Unannounced;
         let Batch { mut writes, held, .. } =
             self.batches.pop_front().expect("the sent batch is the first");
@@ -267,7 +267,7 @@ impl<T> CommitQueue<T> {
             messages: Vec::new(),
             bytes: 0,
             grows: false,
-            held: Outputs::new(),
+            held: HeldOutputs::new(),
         });
     }
 }

@@ -52,12 +52,12 @@ impl PinnedRows {
         matches!(self.content(key, row), Some(Content::Unread))
     }
 
-    pub(crate) fn begin_read(&mut self, key: &Key, row: &Blob, ticket: u64) {
-        self.change(key, row, |pinned| pinned.content = Content::Reading(ticket));
+    pub(crate) fn begin_read(&mut self, key: &Key, row: &Blob, sequence_number: u64) {
+        self.change(key, row, |pinned| pinned.content = Content::Reading(sequence_number));
     }
 
-    pub(crate) fn awaits(&self, key: &Key, row: &Blob, ticket: u64) -> bool {
-        matches!(self.content(key, row), Some(Content::Reading(own)) if *own == ticket)
+    pub(crate) fn awaits(&self, key: &Key, row: &Blob, sequence_number: u64) -> bool {
+        matches!(self.content(key, row), Some(Content::Reading(own)) if *own == sequence_number)
     }
 
     /// Takes the latest content of a row, if it is pinned.

@@ -51,8 +51,8 @@ pub(crate) struct RequestQueue<T> {
     failed: VecDeque<RequestBatch<T>>,
     /// By the id of the attempt.
     sent: Map<u64, Sent<T>>,
-    first_attempts: Pace,
-    repetitions: Pace,
+    first_attempts: Throttle,
+    retries: Throttle,
     /// The timeout of a first attempt.
     timeout: Duration,
     /// The most requests in a batch, whatever their weight.
@@ -81,7 +81,7 @@ pub(crate) struct Outgoing<'a, T> {
 }
 
 /// Limits attempts in number, and slows them down after failures.
-struct Pace {
+struct Throttle {
     in_flight_max: usize,
     in_flight: usize,
     failures_in_a_row: u32,
@@ -95,8 +95,8 @@ impl<T: Batched> RequestQueue<T> {
             new: VecDeque::new(),
             failed: VecDeque::new(),
             sent: Map::new(),
-            first_attempts: Pace::new(config.store_concurrency.get(), random.draw()),
-            repetitions: Pace::new(config.store_concurrency.get(), random.draw()),
+            first_attempts: Throttle::new(config.store_concurrency.get(), random.draw()),
+            retries: Throttle::new(config.store_concurrency.get(), random.draw()),
             timeout: TIMEOUT_MIN,
             requests_max: config.bounds.store_requests,
         }
@@ -119,8 +119,8 @@ impl<T: Batched> RequestQueue<T> {
     /// [`send`](Self::send) would return a request.
     pub(crate) fn ready_at(&self, has_more: bool) -> Option<Time> {
         let first = self.first_attempts.ready_at().filter(|_| has_more || !self.new.is_empty());
-        let repetition = self.repetitions.ready_at().filter(|_| !self.failed.is_empty());
-        first.into_iter().chain(repetition).min()
+        let retry = self.retries.ready_at().filter(|_| !self.failed.is_empty());
+        first.into_iter().chain(retry).min()
     }
 
     /// Begins the attempt `id`, if a batch can leave. `more` makes requests at the last moment.
@@ -131,14 +131,14 @@ impl<T: Batched> RequestQueue<T> {
         more: impl FnMut() -> Option<T>,
     ) -> Option<Outgoing<'_, T>> {
         let batch = self.take_failed(now).or_else(|| self.take_new(now, more))?;
-        self.pace_of(&batch).in_flight += 1;
+        self.throttle_of(&batch).in_flight += 1;
         let batch = &mut self.sent.get_or_insert_with(id, || Sent { batch, at: now }).batch;
         let deadline = now + batch.timeout;
         Some(Outgoing { requests: &mut batch.requests, since: batch.since, deadline })
     }
 
     fn take_failed(&mut self, now: Time) -> Option<RequestBatch<T>> {
-        self.repetitions.ready_at().filter(|at| *at <= now)?;
+        self.retries.ready_at().filter(|at| *at <= now)?;
         self.failed.pop_front()
     }
 
@@ -185,10 +185,10 @@ impl<T: Batched> RequestQueue<T> {
         }
         let Sent { batch, at } = self.sent.remove(&id).expect("it was there a moment ago");
         self.timeout = now.since(at).saturating_mul(2).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        if batch.failure.is_some() && OUTAGE_FAILURES <= self.repetitions.failures_in_a_row {
+        if batch.failure.is_some() && OUTAGE_FAILURES <= self.retries.failures_in_a_row {
             self.new.extend(self.failed.drain(..).flat_map(|batch| batch.requests));
         }
-        self.pace_of(&batch).handle_success(now);
+        self.throttle_of(&batch).handle_success(now);
         batch.requests.into_iter().zip(results).collect()
     }
 
@@ -198,7 +198,7 @@ impl<T: Batched> RequestQueue<T> {
         if *failure == Failure::TimedOut {
             batch.timeout = batch.timeout.saturating_mul(2).min(TIMEOUT_MAX);
         }
-        self.pace_of(&batch).handle_failure(now);
+        self.throttle_of(&batch).handle_failure(now);
         let RequestBatch { mut requests, since, timeout, .. } = batch;
         let part_length = requests.len().div_ceil(PARTS);
         while !requests.is_empty() {
@@ -231,7 +231,7 @@ impl<T: Batched> RequestQueue<T> {
     }
 
     /// Returns why a request does not finish.
-    pub(crate) fn trouble(&self, now: Time) -> Option<String> {
+    pub(crate) fn last_error(&self, now: Time) -> Option<String> {
         let mut batches =
             self.failed.iter().rev().chain(self.sent.values().map(|sent| &sent.batch));
         if let Some(failure) = batches.find_map(|batch| batch.failure.as_ref()) {
@@ -241,12 +241,12 @@ impl<T: Batched> RequestQueue<T> {
         (SLOW <= waited).then(|| format!("it has not answered for {} s", waited.as_secs()))
     }
 
-    fn pace_of(&mut self, batch: &RequestBatch<T>) -> &mut Pace {
-        if batch.failure.is_some() { &mut self.repetitions } else { &mut self.first_attempts }
+    fn throttle_of(&mut self, batch: &RequestBatch<T>) -> &mut Throttle {
+        if batch.failure.is_some() { &mut self.retries } else { &mut self.first_attempts }
     }
 }
 
-impl Pace {
+impl Throttle {
     fn new(in_flight_max: usize, seed: u64) -> Self {
         let random = Random::new(seed);
         Self { in_flight_max, in_flight: 0, failures_in_a_row: 0, paused_until: Time::ZERO, random }
@@ -265,6 +265,6 @@ impl Pace {
     fn handle_failure(&mut self, now: Time) {
         self.in_flight -= 1;
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
-        self.paused_until = now + BACKOFF.pause(self.failures_in_a_row, &mut self.random);
+        self.paused_until = now + BACKOFF.delay(self.failures_in_a_row, &mut self.random);
     }
 }

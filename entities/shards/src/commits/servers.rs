@@ -14,7 +14,7 @@ use crate::commits::store_client::StoreClient;
 use crate::interface::Config;
 use crate::store::Shard;
 
-pub(crate) struct Servers {
+pub(crate) struct ServerQueues {
     /// Never empty.
     clients: Vec<StoreClient>,
     /// The index of the client of each shard number. It is empty unless the store is partitioned.
@@ -22,7 +22,7 @@ pub(crate) struct Servers {
     seed: u64,
 }
 
-impl Servers {
+impl ServerQueues {
     pub(crate) fn new(seed: u64, config: &Config) -> Self {
         Self {
             clients: alloc::vec![StoreClient::new(0, seed, config)],
@@ -70,7 +70,7 @@ impl Servers {
         self.clients.iter().map(|client| (client.server(), client.overdue(now))).collect()
     }
 
-    pub(crate) fn trouble(&self, now: Time) -> Option<String> {
-        self.clients.iter().find_map(|client| client.trouble(now))
+    pub(crate) fn last_error(&self, now: Time) -> Option<String> {
+        self.clients.iter().find_map(|client| client.last_error(now))
     }
 }

@@ -17,7 +17,8 @@ use crate::commits::request_queue::{Batched, Items, Outgoing, RequestQueue};
 use crate::interface::{Config, ShardId, TurnId};
 use crate::ownership::history;
 use crate::store::{
-    Answer, Attempt, Commit, CommitId, DueQuery, DueRow, Failure, Key, Operation, Page, Read, Shard,
+    Attempt, Commit, CommitId, DueQuery, DueRow, Failure, Key, Operation, OperationResult, Page,
+    Read, Shard,
 };
 use crate::stored_calls::queue::Queue;
 
@@ -28,7 +29,7 @@ const READS_MAX: usize = 128;
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct EpochId {
     pub(crate) shard: ShardId,
-    pub(crate) ticket: u64,
+    pub(crate) sequence_number: u64,
 }
 
 /// What the store has answered to an epoch.
@@ -37,14 +38,14 @@ pub(crate) enum Completion {
         epoch: u64,
     },
     Read {
-        query: Query,
+        query: PendingRead,
         /// The ticket of the attempt. The store has read after all that has a lower ticket.
-        ticket: u64,
+        sequence_number: u64,
         page: Page,
     },
     /// The answer to [`StoreClient::check`], with the ticket of its attempt.
     Checked {
-        ticket: u64,
+        sequence_number: u64,
         is_accepted: bool,
     },
     Accepted(Commit),
@@ -64,9 +65,9 @@ pub(crate) enum Scan {
 }
 
 /// A read, and what its epoch needs with the answer.
-pub(crate) struct Query {
+pub(crate) struct PendingRead {
     pub(crate) read: Read,
-    pub(crate) reader: Reader,
+    pub(crate) reader: ReadPurpose,
     /// The selected writes that the store had not confirmed when the read was made (rule 1).
     pub(crate) unconfirmed: Vec<(Blob, Option<Blob>)>,
     /// The last commit that the store had confirmed by then (rule 11).
@@ -75,7 +76,7 @@ pub(crate) struct Query {
 
 /// What waits for a read.
 #[derive(Clone, Copy)]
-pub(crate) enum Reader {
+pub(crate) enum ReadPurpose {
     Shard,
     Activation,
     /// A pinned row, with the ticket of this read.
@@ -95,7 +96,7 @@ pub(crate) enum Reader {
 pub(crate) struct StoreClient {
     server: u32,
     opens: RequestQueue<Pending<Open>>,
-    reads: RequestQueue<Pending<Query>>,
+    reads: RequestQueue<Pending<PendingRead>>,
     commits: RequestQueue<Pending<Outbound>>,
     /// The commits without writes. Reads wait for these, and must not wait for the disk.
     checks: RequestQueue<Pending<Outbound>>,
@@ -111,7 +112,7 @@ pub(crate) struct StoreClient {
 #[derive(Clone)]
 struct Open {
     shard: Shard,
-    leaps: bool,
+    jumps: bool,
 }
 
 struct Pending<R> {
@@ -165,11 +166,11 @@ impl StoreClient {
         self.is_full = is_full;
     }
 
-    pub(crate) fn open(&mut self, now: Time, epoch: EpochId, shard: Shard, leaps: bool) {
-        self.opens.push(Pending::new(now, epoch, Open { shard, leaps }));
+    pub(crate) fn open(&mut self, now: Time, epoch: EpochId, shard: Shard, jumps: bool) {
+        self.opens.push(Pending::new(now, epoch, Open { shard, jumps }));
     }
 
-    pub(crate) fn read(&mut self, now: Time, epoch: EpochId, query: Query) {
+    pub(crate) fn read(&mut self, now: Time, epoch: EpochId, query: PendingRead) {
         self.reads.push(Pending::new(now, epoch, query));
     }
 
@@ -204,7 +205,7 @@ impl StoreClient {
     }
 
     /// Drops the reads for which nothing waits any more, so that an outage piles up none.
-    pub(crate) fn retain_reads(&mut self, is_wanted: impl Fn(EpochId, &Query) -> bool) {
+    pub(crate) fn retain_reads(&mut self, is_wanted: impl Fn(EpochId, &PendingRead) -> bool) {
         self.reads.retain(|pending| is_wanted(pending.epoch, &pending.request));
     }
 
@@ -234,10 +235,10 @@ impl StoreClient {
             })
         };
         let open = |opens: Vec<Open>| {
-            let step = history::step(self.random.draw(), opens.iter().any(|open| open.leaps));
+            let step = history::step(self.random.draw(), opens.iter().any(|open| open.jumps));
             Operation::Open(opens.into_iter().map(|open| open.shard).collect(), step)
         };
-        let read = |query: &Query| query.read.clone();
+        let read = |query: &PendingRead| query.read.clone();
         let due = |(_, query): &(Scan, DueQuery)| query.clone();
         let commits = self.commits.send(now, id, || seal_next(&mut self.announced));
         let commits =
@@ -266,28 +267,30 @@ impl StoreClient {
         &mut self,
         now: Time,
         id: u64,
-        answer: Answer,
+        answer: OperationResult,
     ) -> Items<(EpochId, Completion)> {
         match answer {
-            Answer::Open(epochs) => {
+            OperationResult::Open(epochs) => {
                 let answered = self.opens.handle_answer(now, id, epochs);
                 complete(answered, |_, epoch| Completion::Opened { epoch })
             }
-            Answer::Read(pages) => {
+            OperationResult::Read(pages) => {
                 let answered = self.reads.handle_answer(now, id, pages);
                 complete(answered, |read, page| Completion::Read {
                     query: read.request,
-                    ticket: id,
+                    sequence_number: id,
                     page,
                 })
             }
-            Answer::Commit(results) => {
+            OperationResult::Commit(results) => {
                 let queue =
                     if self.checks.has_sent(id) { &mut self.checks } else { &mut self.commits };
                 complete(
                     queue.handle_answer(now, id, results),
                     |pending, is_accepted| match pending.request {
-                        Outbound::Check(_) => Completion::Checked { ticket: id, is_accepted },
+                        Outbound::Check(_) => {
+                            Completion::Checked { sequence_number: id, is_accepted }
+                        }
                         Outbound::Batch(commit) if is_accepted => Completion::Accepted(commit),
                         Outbound::Batch(_) => {
                             Completion::Refused { is_in_doubt: 1 < pending.attempts }
@@ -295,7 +298,7 @@ impl StoreClient {
                     },
                 )
             }
-            Answer::Due(pages) => {
+            OperationResult::Due(pages) => {
                 complete(self.due.handle_answer(now, id, pages), |query, page| {
                     Completion::Due(query.request.0, page)
                 })
@@ -332,13 +335,13 @@ impl StoreClient {
     }
 
     /// Returns why a request does not finish.
-    pub(crate) fn trouble(&self, now: Time) -> Option<String> {
+    pub(crate) fn last_error(&self, now: Time) -> Option<String> {
         self.commits
-            .trouble(now)
-            .or_else(|| self.checks.trouble(now))
-            .or_else(|| self.opens.trouble(now))
-            .or_else(|| self.reads.trouble(now))
-            .or_else(|| self.due.trouble(now))
+            .last_error(now)
+            .or_else(|| self.checks.last_error(now))
+            .or_else(|| self.opens.last_error(now))
+            .or_else(|| self.reads.last_error(now))
+            .or_else(|| self.due.last_error(now))
     }
 }
 
@@ -380,11 +383,11 @@ impl Batched for Pending<(Scan, DueQuery)> {
     const BATCH_WEIGHT: usize = SHARDS_MAX;
 }
 
-impl Batched for Pending<Query> {
+impl Batched for Pending<PendingRead> {
     const BATCH_WEIGHT: usize = SHARDS_MAX;
 
     fn weight(&self) -> usize {
-        if matches!(self.request.reader, Reader::Shard) { 1 } else { SHARDS_MAX / READS_MAX }
+        if matches!(self.request.reader, ReadPurpose::Shard) { 1 } else { SHARDS_MAX / READS_MAX }
     }
 }
 

@@ -11,23 +11,23 @@ use ordu_core::internal::hash64;
 use ordu_core::messages::shedding::latest_start;
 use ordu_core::{Blob, Time};
 
-use crate::calls::dedup::Recall;
+use crate::calls::dedup::DedupResult;
 use crate::calls::error::NotRunCause;
 use crate::calls::idempotency::IdempotencyKey;
-use crate::calls::protocol::{Action, CallId, Request, Response};
-use crate::commits::store_client::Reader;
-use crate::epoch::row_work::{damaged, invalid, is_current, recall};
+use crate::calls::protocol::{Action, EntityCallId, Request, Response};
+use crate::commits::store_client::ReadPurpose;
+use crate::epoch::row_work::{damaged, invalid, is_current, lookup};
 use crate::epoch::transaction::{Draft, Screening};
 use crate::epoch::{OwnRecord, Purpose, Running, RunningCall, ShardEpoch};
 use crate::interface::event::{EventKind, Routine};
-use crate::interface::{Arrival, Output, Shell, Turn, TurnId, Work};
+use crate::interface::{IncomingRequest, Output, Shell, Turn, TurnId, Work};
 use crate::ownership::release::{OldestTurn, Release};
 use crate::rollback::RollbackCause;
-use crate::rows::{DEADLINES, Generation, JOBS, Rows, SEND_IDS, idempotency_rows, with_tag};
+use crate::rows::{DEADLINES, EntityGeneration, JOBS, Rows, SEND_IDS, idempotency_rows, with_tag};
 use crate::store::{DueRow, Key, ROW_KEY_BYTES_MAX, RowRange, Selection};
-use crate::stored_calls::call::Identity;
-use crate::stored_calls::message::{Exchange, Lane, inbox_rows, is_message};
-use crate::stored_calls::row::{CallRow, Role};
+use crate::stored_calls::call::CallIdentity;
+use crate::stored_calls::message::{Exchange, SenderQueue, inbox_rows, is_message};
+use crate::stored_calls::row::{CallRow, RoleData};
 use crate::stored_calls::timer::Timer;
 use crate::stored_calls::view::{CallRole, CallView};
 use crate::turns::activation::Activation;
@@ -44,7 +44,7 @@ enum Step {
     /// It goes to sleep, with its stop hook if it has one.
     Sleep,
     /// It handles the mail with this ticket.
-    Dispatch { ticket: u64 },
+    Dispatch { sequence_number: u64 },
     /// It handles the first message of its inbox.
     Deliver,
     /// It has no mail.
@@ -60,7 +60,7 @@ impl<S: Shell> ShardEpoch<S> {
         &mut self,
         cx: &mut Context<'_, S>,
         key: &Key,
-        arrival: Arrival<S>,
+        arrival: IncomingRequest<S>,
     ) {
         self.handle_seen(arrival.request.seen);
         if let Some(refusal) = self.refusal() {
@@ -86,7 +86,7 @@ impl<S: Shell> ShardEpoch<S> {
             | Action::Repair(..)
             | Action::SetPaused(_) => &self.row_work,
         };
-        if !queue.has_room(cx.budget, key, &arrival) {
+        if !queue.has_capacity(cx.budget, key, &arrival) {
             return cx.outputs.respond(arrival.caller, Response::MailboxFull);
         }
         self.pin(cx, key, &rows);
@@ -102,8 +102,11 @@ impl<S: Shell> ShardEpoch<S> {
             }
             Action::Delete => {
                 queued.drain = Drain::Before(inbox_rows().end);
-                let mail =
-                    Mail { ticket: cx.tickets.next(), since, content: Content::Request(queued) };
+                let mail = Mail {
+                    sequence_number: cx.sequencer.next(),
+                    since,
+                    content: Content::Request(queued),
+                };
                 self.deletions.push(cx.budget, key, mail);
                 self.advance_deletions(cx, key);
             }
@@ -172,12 +175,12 @@ impl<S: Shell> ShardEpoch<S> {
         since: Time,
         content: Content<S>,
     ) {
-        let ticket = cx.tickets.next();
-        self.activate(cx, key, ticket);
+        let sequence_number = cx.sequencer.next();
+        self.activate(cx, key, sequence_number);
         if let Content::Cleanup = content {
             self.activation(key).set_cleaning(true);
         }
-        self.mailboxes.push(cx.budget, key, Mail { ticket, since, content });
+        self.mailboxes.push(cx.budget, key, Mail { sequence_number, since, content });
         self.advance(cx, key);
     }
 
@@ -185,17 +188,17 @@ impl<S: Shell> ShardEpoch<S> {
         self.row_work.push(
             cx.budget,
             key,
-            Mail { ticket: cx.tickets.next(), since: cx.now, content },
+            Mail { sequence_number: cx.sequencer.next(), since: cx.now, content },
         );
         self.advance(cx, key);
     }
 
-    /// Keeps an entity in memory for work that has come with `ticket`.
-    fn activate(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
+    /// Keeps an entity in memory for work that has come with `sequence_number`.
+    fn activate(&mut self, cx: &mut Context<'_, S>, key: &Key, sequence_number: u64) {
         if let Some(entity) = self.activations.get_mut(key) {
             return entity.end_idle(cx.kind.idle_mut());
         }
-        self.activations.insert(key.clone(), Box::new(Activation::new(ticket)));
+        self.activations.insert(key.clone(), Box::new(Activation::new(sequence_number)));
         if self.own.is_read() {
             self.load(cx, key);
         }
@@ -215,8 +218,8 @@ impl<S: Shell> ShardEpoch<S> {
         };
         self.inboxes.handle_rows(key, (cx.now, cx.wall), (range, rows), cx.inbox_bytes, inspect);
         if self.inboxes.first(key).is_some() {
-            let ticket = cx.tickets.next();
-            self.activate(cx, key, ticket);
+            let sequence_number = cx.sequencer.next();
+            self.activate(cx, key, sequence_number);
         }
         self.advance(cx, key);
     }
@@ -256,9 +259,9 @@ impl<S: Shell> ShardEpoch<S> {
                 || self.activations.get(&key).is_none_or(|entity| entity.is_loading())
                 || self.finishing.contains_key(&key)
                 || self.commits.is_congested(cx.now);
-            let trouble = if waits_for_store { cx.store.trouble(cx.now) } else { None };
-            let response = match (trouble, &queued.drain) {
-                (Some(trouble), _) => Response::StoreUnavailable(trouble),
+            let last_error = if waits_for_store { cx.store.last_error(cx.now) } else { None };
+            let response = match (last_error, &queued.drain) {
+                (Some(last_error), _) => Response::StoreUnavailable(last_error),
                 (None, Drain::Awaiting(message)) => self.blocked_deletion(&key, message),
                 (None, _) => Response::TooLate,
             };
@@ -292,9 +295,9 @@ impl<S: Shell> ShardEpoch<S> {
         self.advance_row_work(cx, key);
         self.advance_turns(cx, key);
         // Those steps can write a row that other work is reading, and that read then never counts.
-        while let Some(&Mail { ticket, .. }) = self.row_work.first(key) {
+        while let Some(&Mail { sequence_number, .. }) = self.row_work.first(key) {
             self.advance_row_work(cx, key);
-            if self.row_work.contains(key, ticket) {
+            if self.row_work.contains(key, sequence_number) {
                 break;
             }
             self.advance_turns(cx, key);
@@ -306,8 +309,8 @@ impl<S: Shell> ShardEpoch<S> {
         loop {
             match self.next_step(cx, key) {
                 Step::Sleep => self.sleep(cx, key),
-                Step::Dispatch { ticket } if self.load_first_mail(cx, key) => {
-                    self.dispatch(cx, key, ticket)
+                Step::Dispatch { sequence_number } if self.load_first_mail(cx, key) => {
+                    self.dispatch(cx, key, sequence_number)
                 }
                 Step::Deliver => self.deliver(cx, key),
                 Step::Rest => return self.rest(cx, key),
@@ -332,7 +335,7 @@ impl<S: Shell> ShardEpoch<S> {
 
     fn advance_row_work(&mut self, cx: &mut Context<'_, S>, key: &Key) {
         while let Some(mail) = self.row_work.first(key) {
-            let ticket = mail.ticket;
+            let sequence_number = mail.sequence_number;
             let rows = mail.content.rows().to_vec();
             if !self.own.is_read()
                 || self.conflicts_with_turn(key, &mail.content)
@@ -344,8 +347,10 @@ impl<S: Shell> ShardEpoch<S> {
                 self.blocked.insert(key.clone());
                 return;
             }
-            match self.row_work.remove(cx.budget, key, ticket) {
-                Some(Content::Request(queued)) => self.handle_row_request(cx, key, ticket, *queued),
+            match self.row_work.remove(cx.budget, key, sequence_number) {
+                Some(Content::Request(queued)) => {
+                    self.handle_row_request(cx, key, sequence_number, *queued)
+                }
                 Some(Content::Job(row)) => self.begin_due_job(cx, key, &row),
                 Some(Content::Inspection(row)) => self.inspect(cx, key, &row),
                 Some(Content::Timer | Content::Cleanup | Content::CleanupPage(_)) | None => {
@@ -388,14 +393,14 @@ impl<S: Shell> ShardEpoch<S> {
         &mut self,
         cx: &mut Context<'_, S>,
         key: &Key,
-        ticket: u64,
+        sequence_number: u64,
         queued: Queued<S>,
     ) {
-        let Arrival { request, deadline, caller, .. } = queued.arrival;
+        let IncomingRequest { request, deadline, caller, .. } = queued.arrival;
         if let OwnRecord::Damaged(reason) = &self.own {
             return cx.outputs.respond(caller, damaged(reason));
         }
-        let identity = Identity::draw(cx.random, self.epoch());
+        let identity = CallIdentity::draw(cx.random, self.epoch());
         let mut transaction = self.transaction(cx, key);
         let response = match &request.action {
             Action::Send { call, .. } => transaction.store_message(
@@ -412,7 +417,7 @@ impl<S: Shell> ShardEpoch<S> {
             }
         };
         let response = response.unwrap_or_else(|reason| damaged(&reason));
-        transaction.hold(Held::Response(Waiter { caller, deadline, ticket }, response));
+        transaction.hold(Held::Response(Waiter { caller, deadline, sequence_number }, response));
         transaction.stage();
 
         if matches!(request.action, Action::Send { .. }) && self.activations.contains_key(key) {
@@ -457,7 +462,7 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Lets the deletions of an entity join its mailbox, once the earlier messages have run.
     fn advance_deletions(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        while let Some(&Mail { ticket, since, .. }) = self.deletions.first(key)
+        while let Some(&Mail { sequence_number, since, .. }) = self.deletions.first(key)
             && self.own.is_read()
             && self.refusal().is_none()
         {
@@ -471,13 +476,13 @@ impl<S: Shell> ShardEpoch<S> {
                         is_reversed: true,
                         limit: cx.config.bounds.inbox_page,
                     };
-                    self.read(cx, key, rows, Reader::Deletion(ticket));
+                    self.read(cx, key, rows, ReadPurpose::Deletion(sequence_number));
                 }
                 Drain::Awaiting(message) if !self.load_row(cx, key, &message) => return,
                 Drain::Awaiting(message) if self.pinned.get(key, &message).is_none() => {
                     let deletion = self.deletion(key);
                     deletion.rows.pop();
-                    deletion.drain = Drain::Before(Lane::of(&message).start());
+                    deletion.drain = Drain::Before(SenderQueue::of(&message).start());
                     self.pinned.unpin(key, &message);
                 }
                 Drain::Awaiting(message) => {
@@ -486,14 +491,15 @@ impl<S: Shell> ShardEpoch<S> {
                     }
                     let response = self.blocked_deletion(key, &message);
                     if let Some(Content::Request(queued)) =
-                        self.deletions.remove(cx.budget, key, ticket)
+                        self.deletions.remove(cx.budget, key, sequence_number)
                     {
                         self.unpin(key, &queued.rows);
                         cx.outputs.respond(queued.arrival.caller, response);
                     }
                 }
                 Drain::Done => {
-                    let deletion = self.deletions.remove(cx.budget, key, ticket).expect("it waits");
+                    let deletion =
+                        self.deletions.remove(cx.budget, key, sequence_number).expect("it waits");
                     self.enqueue(cx, key, since, deletion);
                 }
             }
@@ -508,7 +514,7 @@ impl<S: Shell> ShardEpoch<S> {
             // Own messages and replies go with the deletion.
             match CallRow::decode(&row, &bytes).as_ref().map(CallRow::envelope) {
                 Ok(envelope) if envelope.sender == own => {
-                    drain = Drain::Before(Lane::of(&row).start())
+                    drain = Drain::Before(SenderQueue::of(&row).start())
                 }
                 Ok(envelope) if envelope.generation.is_some() => continue,
                 Ok(_) | Err(_) => {
@@ -560,7 +566,10 @@ impl<S: Shell> ShardEpoch<S> {
         let has_message = self.inboxes.first(key).is_some();
         let mail = self.mailboxes.first(key).filter(|_| !(has_message && entity.prefers_message()));
         let next = match mail {
-            Some(mail) => Some((mail.content.method(), Step::Dispatch { ticket: mail.ticket })),
+            Some(mail) => Some((
+                mail.content.method(),
+                Step::Dispatch { sequence_number: mail.sequence_number },
+            )),
             None => has_message.then_some((Some(Routine::Message), Step::Deliver)),
         };
         let is_closed = self.release.as_ref().is_some_and(Release::is_closed);
@@ -607,7 +616,7 @@ impl<S: Shell> ShardEpoch<S> {
         } else if !entity.is_idle() {
             let entry =
                 IdleEntity { shard, key: key.clone(), since: cx.now, bytes: entity.bytes() };
-            entity.begin_idle(cx.kind.idle_mut(), cx.tickets.next(), entry);
+            entity.begin_idle(cx.kind.idle_mut(), cx.sequencer.next(), entry);
         }
     }
 
@@ -623,16 +632,16 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Handles the mail with `ticket`, or wakes the entity for it.
-    fn dispatch(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
+    /// Handles the mail with `sequence_number`, or wakes the entity for it.
+    fn dispatch(&mut self, cx: &mut Context<'_, S>, key: &Key, sequence_number: u64) {
         let entity = &self.activations[key];
         let content = &self.mailboxes.first(key).expect("the entity has that mail").content;
         let queued = match content {
             Content::Request(queued) => queued,
-            Content::Timer => return self.dispatch_timer(cx, key, ticket),
+            Content::Timer => return self.dispatch_timer(cx, key, sequence_number),
             Content::Cleanup | Content::CleanupPage(_) => {
                 let Some(Content::CleanupPage(page)) =
-                    self.mailboxes.remove(cx.budget, key, ticket)
+                    self.mailboxes.remove(cx.budget, key, sequence_number)
                 else {
                     return self.begin_cleanup(cx, key);
                 };
@@ -640,8 +649,8 @@ impl<S: Shell> ShardEpoch<S> {
             }
             Content::Job(_) | Content::Inspection(_) => unreachable!("this work needs no record"),
         };
-        if let Some(Recall::HandledWithRow(row)) =
-            entity.sound_record().map(|record| record.calls().recall(queued.arrival.request.id))
+        if let Some(DedupResult::HandledWithRow(row)) =
+            entity.sound_record().map(|record| record.calls().lookup(queued.arrival.request.id))
             && !queued.rows.contains(&row)
         {
             self.pinned.pin(key, &row);
@@ -651,15 +660,16 @@ impl<S: Shell> ShardEpoch<S> {
         let is_late = latest_start <= cx.now;
         let known = self.known_response(key, queued);
         if known.is_none() && !is_late && content.method().is_some() && !entity.is_awake() {
-            return self.wake(cx, key, Some(ticket), Some(queued.arrival.context.clone()));
+            return self.wake(cx, key, Some(sequence_number), Some(queued.arrival.context.clone()));
         }
-        let Some(Content::Request(queued)) = self.mailboxes.remove(cx.budget, key, ticket) else {
+        let Some(Content::Request(queued)) = self.mailboxes.remove(cx.budget, key, sequence_number)
+        else {
             panic!("the mail is that request");
         };
         let Queued { arrival, idempotency_key, rows, .. } = *queued;
         self.unpin(key, &rows);
-        let Arrival { request, method, deadline, caller, context, .. } = arrival;
-        let waiter = Waiter { caller, deadline, ticket };
+        let IncomingRequest { request, method, deadline, caller, context, .. } = arrival;
+        let waiter = Waiter { caller, deadline, sequence_number };
         if let Some(response) = known {
             // The record does not tell whether rows were written without a turn (rule 3).
             if !rows.is_empty() && self.commits.has_work() {
@@ -704,22 +714,22 @@ impl<S: Shell> ShardEpoch<S> {
         }
         let record = entity.record();
         let request = &queued.arrival.request;
-        let reply = match recall(
+        let reply = match lookup(
             record.calls(),
             &self.pinned,
             key,
             request,
             queued.idempotency_key.as_ref(),
         ) {
-            Ok(Recall::New) => {
+            Ok(DedupResult::New) => {
                 let attempt = request.attempt.as_ref()?;
                 return (!is_current(attempt, record, &self.pinned, key))
                     .then_some(Response::Superseded);
             }
-            Ok(Recall::Handled(reply)) => reply,
-            Ok(Recall::HandledWithRow(row)) => self.pinned.get(key, &row).cloned(),
-            Ok(Recall::BelowWatermark(min)) => return Some(Response::BelowWatermark(min)),
-            Ok(Recall::KeyReused) => return Some(Response::KeyReused),
+            Ok(DedupResult::Handled(reply)) => reply,
+            Ok(DedupResult::HandledWithRow(row)) => self.pinned.get(key, &row).cloned(),
+            Ok(DedupResult::BelowWatermark(min)) => return Some(Response::BelowWatermark(min)),
+            Ok(DedupResult::KeyReused) => return Some(Response::KeyReused),
             Err(reason) => return Some(damaged(&reason)),
         };
         Some(match reply {
@@ -769,7 +779,7 @@ impl<S: Shell> ShardEpoch<S> {
     /// A request that nothing has delayed gets its chance, however slow the last turns were. So the
     /// typical time recovers.
     fn latest_start(&self, entity: &Activation<S::Value>, queued: &Queued<S>) -> Time {
-        let Arrival { at, deadline, method, .. } = queued.arrival;
+        let IncomingRequest { at, deadline, method, .. } = queued.arrival;
         if !queued.is_delayed {
             return latest_start(at, deadline, Duration::ZERO);
         }
@@ -777,7 +787,13 @@ impl<S: Shell> ShardEpoch<S> {
         latest_start(at, deadline, turn.saturating_add(self.commits.typical_latency()))
     }
 
-    fn delete(&mut self, cx: &mut Context<'_, S>, key: &Key, call: CallId, waiter: Waiter<S>) {
+    fn delete(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        call: EntityCallId,
+        waiter: Waiter<S>,
+    ) {
         let entity = self.activation(key);
         cx.outputs.drop_value(entity.take_value());
         let record = entity.record_mut();
@@ -787,7 +803,7 @@ impl<S: Shell> ShardEpoch<S> {
         record.calls_mut().insert(cx.wall, call, generation, Some(reply), &cx.config.bounds);
         record.plan_reply_removal(cx.wall);
         let sequence = self.write_record(cx, key, Draft::default());
-        for reply in self.followers.handle_change(key, |_| true) {
+        for reply in self.subscribers.handle_change(key, |_| true) {
             self.commits.hold(reply);
         }
         let epoch = self.epoch();
@@ -795,22 +811,22 @@ impl<S: Shell> ShardEpoch<S> {
         self.answer(cx, key, waiter, Response::Exists(existed));
     }
 
-    fn dispatch_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
+    fn dispatch_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, sequence_number: u64) {
         let row = self.due_timers.first(key).clone();
         let mut timer = self.due_timer(cx, key, &row);
         let screening = timer.as_mut().map(|timer| self.transaction(cx, key).screen(&row, timer));
         match (timer, screening) {
             (_, Some(Screening::After(sequence))) => self.activation(key).set_recorded_in(sequence),
             (_, Some(Screening::Now)) if !self.activation(key).is_awake() => {
-                self.wake(cx, key, Some(ticket), None)
+                self.wake(cx, key, Some(sequence_number), None)
             }
             (Some(timer), Some(Screening::Now)) => {
-                self.mailboxes.remove(cx.budget, key, ticket);
-                let Role::Timer { due, repeat } = timer.role.clone() else {
+                self.mailboxes.remove(cx.budget, key, sequence_number);
+                let RoleData::Timer { due, repeat } = timer.role.clone() else {
                     unreachable!("the row is a timer")
                 };
                 assert!(due <= cx.wall, "no timer fires early");
-                let name = String::from_utf8_lossy(Generation::split(&row).1).into();
+                let name = String::from_utf8_lossy(EntityGeneration::split(&row).1).into();
                 let work = Work::Timer(
                     Box::new(Timer { name, call: timer.call.clone(), due, repeat }),
                     cx.wall,
@@ -819,7 +835,7 @@ impl<S: Shell> ShardEpoch<S> {
                 cx.outputs.push(Output::Run(turn));
             }
             _ => {
-                self.mailboxes.remove(cx.budget, key, ticket);
+                self.mailboxes.remove(cx.budget, key, sequence_number);
                 self.finish_timer(cx, key);
             }
         }
@@ -831,8 +847,9 @@ impl<S: Shell> ShardEpoch<S> {
             self.rescan_later(cx);
             return None;
         };
-        let timer = timer
-            .filter(|timer| matches!(timer.role, Role::Timer { .. }) && !self.own.is_paused(key))?;
+        let timer = timer.filter(|timer| {
+            matches!(timer.role, RoleData::Timer { .. }) && !self.own.is_paused(key)
+        })?;
         if !timer.is_ready(cx.wall) {
             self.timers.set(key, row, timer.due());
             return None;
@@ -843,7 +860,7 @@ impl<S: Shell> ShardEpoch<S> {
             return None;
         }
         // The cleanup removes the timers of a deleted entity.
-        (Generation::split(row).0 == entity.record().generation()).then_some(timer)
+        (EntityGeneration::split(row).0 == entity.record().generation()).then_some(timer)
     }
 
     fn wake(
@@ -866,7 +883,7 @@ impl<S: Shell> ShardEpoch<S> {
         purpose: Purpose<S>,
         work: Work,
     ) -> Turn<S> {
-        let id = TurnId { number: cx.tickets.next(), shard: self.id.shard };
+        let id = TurnId { number: cx.sequencer.next(), shard: self.id.shard };
         if cx.config.reports_steps {
             let routine = purpose.routine();
             let method = cx.kind.method_name(routine);

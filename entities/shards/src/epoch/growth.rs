@@ -7,13 +7,13 @@
 
 use ordu_core::internal::counted_bytes;
 
-use crate::epoch::orders::{CALL_BYTES, bytes_of};
+use crate::epoch::commands::{CALL_BYTES, bytes_of};
 use crate::epoch::{Purpose, Running};
-use crate::interface::{Change, Finished, Order, Shell};
+use crate::interface::{CallCommand, Finished, Shell, StateChange};
 use crate::records::entity_record::EntityRecord;
 use crate::rows::WRITE_BYTES;
 use crate::stored_calls::message::Argument;
-use crate::stored_calls::row::{CallRow, Role};
+use crate::stored_calls::row::{CallRow, RoleData};
 use crate::stored_calls::timer::Repeat;
 
 /// `message` is the first one in the entity's inbox.
@@ -24,23 +24,25 @@ pub(super) fn adds_data<S: Shell>(
     finished: &Finished<S>,
 ) -> bool {
     let (mut added, mut removed) = match &finished.change {
-        Change::Delete => return false,
-        Change::State(state) => (counted_bytes(state), record.size()),
-        Change::None => (0, 0),
+        StateChange::Delete => return false,
+        StateChange::State(state) => (counted_bytes(state), record.size()),
+        StateChange::None => (0, 0),
     };
     match purpose {
         // Hooks also run for reads, which must still work. So they may change the state and set
         // timers, which do not pile up with each wake.
         Purpose::Start { .. } | Purpose::Stop => {
-            let is_new_call = |order: &Order| matches!(order, Order::Send(_) | Order::StartJob(_));
-            return finished.orders.iter().any(is_new_call)
+            let is_new_call = |command: &CallCommand| {
+                matches!(command, CallCommand::Send(_) | CallCommand::StartJob(_))
+            };
+            return finished.commands.iter().any(is_new_call)
                 || finished.rows.writes.iter().any(|(_, value)| value.is_some());
         }
         Purpose::Call(call) if call.idempotency_key.is_some() => added += WRITE_BYTES,
         Purpose::Call(_) => (),
         // The credit lets a timer set itself again.
         Purpose::Timer(timer, _) => {
-            if matches!(timer.role, Role::Timer { repeat: Repeat::Never, .. }) {
+            if matches!(timer.role, RoleData::Timer { repeat: Repeat::Never, .. }) {
                 removed += WRITE_BYTES + key.bytes().len() + stored_bytes(timer);
             }
         }
@@ -59,12 +61,12 @@ pub(super) fn adds_data<S: Shell>(
             None => removed += WRITE_BYTES + row.len(),
         }
     }
-    for order in &finished.orders {
-        match order {
-            Order::Send(_) | Order::SetTimer(_) | Order::StartJob(_) => {
-                added += bytes_of(order, key)
+    for command in &finished.commands {
+        match command {
+            CallCommand::Send(_) | CallCommand::SetTimer(_) | CallCommand::StartJob(_) => {
+                added += bytes_of(command, key)
             }
-            Order::CancelTimer(_) | Order::CancelJob(_) => (),
+            CallCommand::CancelTimer(_) | CallCommand::CancelJob(_) => (),
         }
     }
     removed < added

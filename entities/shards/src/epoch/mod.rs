@@ -1,13 +1,13 @@
 //! One epoch of one shard on this node. All its entities end with it.
 //!
 //! This file has the life of the epoch, and the answers of the store. `dispatch` begins turns, and
-//! `staging` ends them. `orders` works out what a turn does to stored calls. All writes pass
+//! `staging` ends them. `commands` works out what a turn does to stored calls. All writes pass
 //! through a `transaction`, and `row_work` has those that need no turn. `growth` decides which
 //! turns a full store refuses.
 
+mod commands;
 mod dispatch;
 mod growth;
-mod orders;
 mod row_work;
 mod staging;
 mod transaction;
@@ -24,16 +24,16 @@ use ordu_core::{Blob, Time, WallTime};
 
 use crate::bounds::Bounds;
 use crate::calls::idempotency::IdempotencyKey;
-use crate::calls::protocol::{CallId, Response};
+use crate::calls::protocol::{EntityCallId, Response};
 use crate::commits::commit_queue::CommitQueue;
 use crate::commits::pinned_rows::PinnedRows;
-use crate::commits::store_client::{Completion, EpochId, Query, Reader, Scan};
+use crate::commits::store_client::{Completion, EpochId, PendingRead, ReadPurpose, Scan};
 use crate::epoch::transaction::{Draft, Transaction};
 use crate::interface::event::{
-    EventKind, KindReport, LargeEntity, Loss, MailboxView, Presence, Report, Routine,
+    AbortCause, EntityStatus, EventKind, KindReport, LargeEntity, MailboxView, Report, Routine,
 };
 use crate::interface::{Control, EntityId, Finished, Output, Shell, TurnId};
-use crate::ownership::history::{Evidence, Finding};
+use crate::ownership::history::{HistoryCheck, ObservedCommits};
 use crate::ownership::release::Release;
 use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
 use crate::records::largest::Largest;
@@ -52,10 +52,10 @@ use crate::stored_calls::suspects::{Failover, Suspects};
 use crate::stored_calls::view::{CallRole, CallView};
 use crate::turns::activation::Activation;
 use crate::turns::context::Context;
-use crate::turns::followers::Followers;
 use crate::turns::gate::{Abandoned, Held, Waiter};
 use crate::turns::kind::KindState;
 use crate::turns::read_gate::ReadGate;
+use crate::turns::subscribers::WaitingSubscribers;
 use crate::turns::waiting_requests::{Content, Mailboxes};
 
 /// How often [`ShardEpoch::keep_house`] runs.
@@ -74,7 +74,7 @@ pub(crate) struct ShardEpoch<S: Shell> {
     own: OwnRecord,
     /// The last commit of the shard that the store has confirmed to this epoch.
     last: CommitId,
-    evidence: Evidence,
+    observed: ObservedCommits,
     activations: Map<Key, Box<Activation<S::Value>>>,
     /// The work that can write the record of its entity, and so runs one piece at a time.
     mailboxes: Mailboxes<S>,
@@ -89,7 +89,7 @@ pub(crate) struct ShardEpoch<S: Shell> {
     running: Map<TurnId, Running<S>>,
     /// The finished turns that reply later.
     replying: Map<TurnId, (Key, Waiter<S>)>,
-    followers: Followers<S>,
+    subscribers: WaitingSubscribers<S>,
     /// The entities with mail that wait for the commit queue, or because of the release.
     blocked: Set<Key>,
     commits: CommitQueue<Held<S>>,
@@ -192,7 +192,7 @@ enum Purpose<S: Shell> {
 struct RunningCall<S: Shell> {
     waiter: Waiter<S>,
     routine: Routine,
-    id: CallId,
+    id: EntityCallId,
     idempotency_key: Option<IdempotencyKey>,
 }
 
@@ -220,7 +220,7 @@ impl<S: Shell> ShardEpoch<S> {
         id: EpochId,
         shard: Shard,
         opens_at: Time,
-        evidence: Evidence,
+        observed: ObservedCommits,
         failover: Failover,
         bounds: Bounds,
     ) -> Self {
@@ -230,7 +230,7 @@ impl<S: Shell> ShardEpoch<S> {
             phase: Phase::Waiting { until: opens_at },
             own: OwnRecord::Unread,
             last: CommitId::default(),
-            evidence,
+            observed,
             activations: Map::new(),
             mailboxes: Mailboxes::new(),
             row_work: Mailboxes::new(),
@@ -239,7 +239,7 @@ impl<S: Shell> ShardEpoch<S> {
             finishing: Map::new(),
             running: Map::new(),
             replying: Map::new(),
-            followers: Followers::new(),
+            subscribers: WaitingSubscribers::new(),
             blocked: Set::new(),
             commits: CommitQueue::new(bounds),
             reads: ReadGate::new(),
@@ -272,14 +272,19 @@ impl<S: Shell> ShardEpoch<S> {
     pub(crate) fn poll_store(&mut self, cx: &mut Context<'_, S>) {
         if matches!(self.phase, Phase::Waiting { until } if until <= cx.now) {
             self.phase = Phase::Opening { since: cx.now };
-            cx.store.open(cx.now, self.id, self.shard.clone(), self.evidence.leaps());
+            cx.store.open(cx.now, self.id, self.shard.clone(), self.observed.jumps());
         }
         if !self.is_open() {
             return;
         }
         if matches!(self.own, OwnRecord::Unread) {
             self.own = OwnRecord::Reading;
-            self.read(cx, &self.shard.own_key(), Selection::One(Blob::default()), Reader::Shard);
+            self.read(
+                cx,
+                &self.shard.own_key(),
+                Selection::One(Blob::default()),
+                ReadPurpose::Shard,
+            );
         }
         // No work may precede the check of the history (rule 12).
         if matches!(self.own, OwnRecord::Known(_)) && !self.is_halted() && cx.kind.config().has_code
@@ -313,7 +318,7 @@ impl<S: Shell> ShardEpoch<S> {
         if self.own.are_all_paused() {
             return;
         }
-        while self.due_timers.has_room()
+        while self.due_timers.has_capacity()
             && let Some(timer) = self.timers.pop_due(cx.wall)
         {
             if CallRole::of(&timer.row) == Some(CallRole::Timer) && !self.own.is_paused(&timer.key)
@@ -328,7 +333,7 @@ impl<S: Shell> ShardEpoch<S> {
             scan(Scan::Backlog(key), Some(query));
         }
         while let Some((key, rows)) = self.inboxes.poll_read(|key| self.own.is_paused(key)) {
-            self.read(cx, &key, rows, Reader::Inbox);
+            self.read(cx, &key, rows, ReadPurpose::Inbox);
         }
     }
 
@@ -347,7 +352,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    pub(crate) fn handle_trial_end(&mut self) {
+    pub(crate) fn handle_probation_end(&mut self) {
         if self.suspects.take_deferred() {
             self.rescan();
         }
@@ -360,9 +365,9 @@ impl<S: Shell> ShardEpoch<S> {
             if let Some((_, bytes)) = self.commits.unconfirmed(key, &selection).pop() {
                 self.pinned.set(key, row, bytes.as_ref());
             } else {
-                let ticket = cx.tickets.next();
-                self.pinned.begin_read(key, row, ticket);
-                self.read(cx, key, selection, Reader::Pinned(ticket));
+                let sequence_number = cx.sequencer.next();
+                self.pinned.begin_read(key, row, sequence_number);
+                self.read(cx, key, selection, ReadPurpose::Pinned(sequence_number));
             }
         }
         self.pinned.is_known(key, row)
@@ -411,27 +416,27 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     fn load(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        self.read(cx, key, Selection::One(Blob::default()), Reader::Activation);
+        self.read(cx, key, Selection::One(Blob::default()), ReadPurpose::Activation);
     }
 
     /// Reads rows as all staged turns have left them. If the last write of one row is among
     /// them, its reader continues before this returns.
-    fn read(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: Selection, reader: Reader) {
+    fn read(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: Selection, reader: ReadPurpose) {
         assert!(self.is_open(), "rule 1: a read follows the open");
         let unconfirmed = match reader {
-            Reader::Shard | Reader::Activation | Reader::Pinned(_) => Vec::new(),
-            Reader::Deletion(_)
-            | Reader::Turn { .. }
-            | Reader::Follower(_)
-            | Reader::Cleanup
-            | Reader::Inbox => self.commits.unconfirmed(key, &rows),
+            ReadPurpose::Shard | ReadPurpose::Activation | ReadPurpose::Pinned(_) => Vec::new(),
+            ReadPurpose::Deletion(_)
+            | ReadPurpose::Turn { .. }
+            | ReadPurpose::Follower(_)
+            | ReadPurpose::Cleanup
+            | ReadPurpose::Inbox => self.commits.unconfirmed(key, &rows),
         };
         let is_known = matches!(rows, Selection::One(_)) && !unconfirmed.is_empty();
         let read = Read { shard: self.shard.clone(), key: key.clone(), rows };
-        let query = Query { read, reader, unconfirmed, after: self.last };
+        let query = PendingRead { read, reader, unconfirmed, after: self.last };
         if is_known {
-            let ticket = cx.tickets.next();
-            self.handle_rows(cx, query, ticket, Vec::new());
+            let sequence_number = cx.sequencer.next();
+            self.handle_rows(cx, query, sequence_number, Vec::new());
         } else {
             cx.store.read(cx.now, self.id, query);
         }
@@ -445,24 +450,24 @@ impl<S: Shell> ShardEpoch<S> {
         rows: Selection,
     ) {
         if let Some(key) = self.running.get(&turn).map(|running| running.key.clone()) {
-            self.read(cx, &key, rows, Reader::Turn { turn, number });
+            self.read(cx, &key, rows, ReadPurpose::Turn { turn, number });
         }
     }
 
-    pub(crate) fn waits_for(&self, query: &Query) -> bool {
+    pub(crate) fn waits_for(&self, query: &PendingRead) -> bool {
         let key = &query.read.key;
         match query.reader {
-            Reader::Shard | Reader::Cleanup | Reader::Inbox => true,
-            Reader::Activation => {
+            ReadPurpose::Shard | ReadPurpose::Cleanup | ReadPurpose::Inbox => true,
+            ReadPurpose::Activation => {
                 self.activations.get(key).is_some_and(|entity| entity.is_loading())
             }
-            Reader::Pinned(ticket) => {
+            ReadPurpose::Pinned(sequence_number) => {
                 let Selection::One(row) = &query.read.rows else { return false };
-                self.pinned.awaits(key, row, ticket)
+                self.pinned.awaits(key, row, sequence_number)
             }
-            Reader::Deletion(ticket) => self.deletions.contains(key, ticket),
-            Reader::Turn { turn, .. } => self.is_running(turn),
-            Reader::Follower(turn) => self.followers.is_reading(turn),
+            ReadPurpose::Deletion(sequence_number) => self.deletions.contains(key, sequence_number),
+            ReadPurpose::Turn { turn, .. } => self.is_running(turn),
+            ReadPurpose::Follower(turn) => self.subscribers.is_reading(turn),
         }
     }
 
@@ -510,24 +515,24 @@ impl<S: Shell> ShardEpoch<S> {
             Completion::Read { query, page, .. } if page.last < query.after => {
                 self.phase = Phase::Fenced
             }
-            Completion::Read { query, ticket, page: Page { last, rows, .. } } => {
+            Completion::Read { query, sequence_number, page: Page { last, rows, .. } } => {
                 if last.epoch < self.epoch() && self.last < last {
                     self.last = last;
                     cx.outputs.push(Output::Confirmed(self.shard.clone(), last));
                 }
-                self.reads.prove(ticket, cx.outputs);
-                self.handle_rows(cx, query, ticket, rows);
+                self.reads.prove(sequence_number, cx.outputs);
+                self.handle_rows(cx, query, sequence_number, rows);
             }
-            Completion::Checked { ticket, is_accepted: true } => {
+            Completion::Checked { sequence_number, is_accepted: true } => {
                 self.reads.end_check();
-                self.reads.prove(ticket, cx.outputs);
+                self.reads.prove(sequence_number, cx.outputs);
             }
             Completion::Checked { is_accepted: false, .. } => self.phase = Phase::Fenced,
             Completion::Accepted(commit) => self.handle_accepted(cx, commit),
             Completion::Refused { is_in_doubt } => {
                 self.phase = Phase::Fenced;
                 let refused = self.commits.take_sent();
-                self.abandon(cx, refused, Loss::Fenced, is_in_doubt);
+                self.abandon(cx, refused, AbortCause::Fenced, is_in_doubt);
             }
             Completion::Due(scan, page) => self.handle_due(scan, page),
         }
@@ -554,40 +559,43 @@ impl<S: Shell> ShardEpoch<S> {
         self.watched.rescan(WallTime::default());
     }
 
-    /// Takes what the store has `found` for the read with `ticket`.
+    /// Takes what the store has `found` for the read with `sequence_number`.
     fn handle_rows(
         &mut self,
         cx: &mut Context<'_, S>,
-        query: Query,
-        ticket: u64,
+        query: PendingRead,
+        sequence_number: u64,
         found: Vec<(Blob, Blob)>,
     ) {
         if !self.waits_for(&query) {
             return;
         }
-        let Query { read: Read { key, rows: selection, .. }, reader, unconfirmed, .. } = query;
+        let PendingRead { read: Read { key, rows: selection, .. }, reader, unconfirmed, .. } =
+            query;
         let rows = Rows::from_page(&selection, found).after(&selection, unconfirmed);
         let only = |mut rows: Rows| rows.found.pop().map(|(_, bytes)| bytes);
         match reader {
-            Reader::Shard => self.handle_own_record(cx, only(rows)),
-            Reader::Activation => self.handle_record(cx, &key, ticket, only(rows)),
-            Reader::Pinned(_) => {
+            ReadPurpose::Shard => self.handle_own_record(cx, only(rows)),
+            ReadPurpose::Activation => self.handle_record(cx, &key, sequence_number, only(rows)),
+            ReadPurpose::Pinned(_) => {
                 let Selection::One(row) = selection else { panic!("a pinned row is one row") };
                 self.handle_pinned_row(cx, &key, &row, only(rows));
             }
-            Reader::Deletion(_) => self.handle_last_messages(cx, &key, rows),
-            Reader::Turn { turn, number } => cx.outputs.push(Output::Rows { turn, number, rows }),
-            Reader::Follower(turn) => {
-                let reply = self.followers.handle_rows(turn, rows.found);
+            ReadPurpose::Deletion(_) => self.handle_last_messages(cx, &key, rows),
+            ReadPurpose::Turn { turn, number } => {
+                cx.outputs.push(Output::Rows { turn, number, rows })
+            }
+            ReadPurpose::Follower(turn) => {
+                let reply = self.subscribers.handle_rows(turn, rows.found);
                 self.commits.hold(reply.expect("the follower waits"));
             }
-            Reader::Cleanup => {
+            ReadPurpose::Cleanup => {
                 let Selection::Range { range, .. } = selection else {
                     panic!("a cleanup reads a range");
                 };
                 self.enqueue(cx, &key, cx.now, Content::CleanupPage(Box::new((range, rows))));
             }
-            Reader::Inbox => {
+            ReadPurpose::Inbox => {
                 let Selection::Range { range, .. } = selection else {
                     panic!("an inbox reads a range")
                 };
@@ -645,10 +653,10 @@ impl<S: Shell> ShardEpoch<S> {
         let end = self.end_of_history();
         let OwnRecord::Known(own) = &mut self.own else { return };
         own.history_mut().begin(self.last, end.epoch, bounds);
-        match self.evidence.judge(own.history(), end) {
-            Finding::Complete => (),
-            Finding::Doubtful => self.phase = Phase::Fenced,
-            Finding::Lost => {
+        match self.observed.judge(own.history(), end) {
+            HistoryCheck::Complete => (),
+            HistoryCheck::Doubtful => self.phase = Phase::Fenced,
+            HistoryCheck::Lost => {
                 own.history_mut().halt();
                 self.write_own_record();
             }
@@ -666,9 +674,9 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Ends the epoch if it lacks `commit`. The next one finds out whether the store does too.
     pub(crate) fn handle_seen(&mut self, commit: CommitId) {
-        let OwnRecord::Known(own) = &self.own else { return self.evidence.add(commit) };
+        let OwnRecord::Known(own) = &self.own else { return self.observed.add(commit) };
         if !self.is_halted() && own.history().lacks(commit, self.end_of_history()) {
-            self.evidence.add(commit);
+            self.observed.add(commit);
             self.phase = Phase::Fenced;
         }
     }
@@ -677,8 +685,8 @@ impl<S: Shell> ShardEpoch<S> {
     pub(crate) fn control(&mut self, cx: &mut Context<'_, S>, control: Control, waiter: Waiter<S>) {
         let has_changed = match (&mut self.own, control) {
             (OwnRecord::Unread | OwnRecord::Reading, _) => {
-                let trouble = cx.store.trouble(cx.now);
-                let response = trouble.map_or(Response::NotOwner, Response::StoreUnavailable);
+                let last_error = cx.store.last_error(cx.now);
+                let response = last_error.map_or(Response::NotOwner, Response::StoreUnavailable);
                 return cx.outputs.respond(waiter.caller, response);
             }
             (OwnRecord::Known(own), Control::AcceptLoss) if own.history().is_halted() => {
@@ -706,9 +714,9 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     /// Returns the commits that the next epoch must find.
-    pub(crate) fn take_evidence(&mut self) -> Evidence {
-        self.evidence.add(self.last);
-        mem::take(&mut self.evidence)
+    pub(crate) fn take_observed(&mut self) -> ObservedCommits {
+        self.observed.add(self.last);
+        mem::take(&mut self.observed)
     }
 
     /// Returns the response to each request, if the epoch serves none.
@@ -731,10 +739,10 @@ impl<S: Shell> ShardEpoch<S> {
         &mut self,
         cx: &mut Context<'_, S>,
         key: &Key,
-        ticket: u64,
+        sequence_number: u64,
         bytes: Option<Blob>,
     ) {
-        if !self.activation(key).accepts_read(ticket) {
+        if !self.activation(key).accepts_read(sequence_number) {
             return;
         }
         let record = match (&self.own, &bytes) {
@@ -750,7 +758,7 @@ impl<S: Shell> ShardEpoch<S> {
             Ok(record) => self.largest.note(key, record.size()),
             Err(reason) => self.report(cx, Some(key), EventKind::RecordDamaged(reason.clone())),
         }
-        self.activation(key).load(ticket, record, bytes.map_or(0, |bytes| bytes.len()));
+        self.activation(key).load(sequence_number, record, bytes.map_or(0, |bytes| bytes.len()));
         self.advance(cx, key);
     }
 
@@ -823,7 +831,7 @@ impl<S: Shell> ShardEpoch<S> {
             // The trial of a timer or a message lasts as long as its turn.
             if CallRole::of(&row) == Some(CallRole::Job) || !self.is_busy(&key) {
                 let mut transaction = self.transaction(cx, &key);
-                transaction.end_long_trial(&row);
+                transaction.end_long_probation(&row);
                 transaction.stage();
             }
         }
@@ -832,15 +840,15 @@ impl<S: Shell> ShardEpoch<S> {
         {
             self.forget_failovers();
         }
-        for reply in self.followers.take_quiet(cx.now) {
+        for reply in self.subscribers.take_quiet(cx.now) {
             self.commits.hold(reply);
         }
-        for caller in self.followers.take_late(cx.now) {
-            let trouble = cx.store.trouble(cx.now);
+        for caller in self.subscribers.take_late(cx.now) {
+            let last_error = cx.store.last_error(cx.now);
             cx.outputs
-                .respond(caller, trouble.map_or(Response::TooLate, Response::StoreUnavailable));
+                .respond(caller, last_error.map_or(Response::TooLate, Response::StoreUnavailable));
         }
-        self.tell_store_trouble(cx);
+        self.tell_store_error(cx);
     }
 
     /// Returns whether an entity runs a turn, or waits for the commit that records its next one.
@@ -860,13 +868,13 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     /// Tells callers what is wrong with the store, shortly before they would give up.
-    fn tell_store_trouble(&mut self, cx: &mut Context<'_, S>) {
+    fn tell_store_error(&mut self, cx: &mut Context<'_, S>) {
         let are_reads_stuck = self.reads.waited(cx.now) >= Some(HOUSEKEEPING_PERIOD);
         let are_commits_stuck = self.commits.is_congested(cx.now);
         if !are_reads_stuck && !are_commits_stuck {
             return;
         }
-        let Some(failure) = cx.store.trouble(cx.now).map(Response::StoreUnavailable) else {
+        let Some(failure) = cx.store.last_error(cx.now).map(Response::StoreUnavailable) else {
             return;
         };
         let soon = cx.now + HOUSEKEEPING_PERIOD + HOUSEKEEPING_PERIOD / 4;
@@ -901,13 +909,13 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     /// Brings a release forward. Returns why the epoch must [end](Self::end) now.
-    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_, S>) -> Option<Loss> {
+    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_, S>) -> Option<AbortCause> {
         if matches!(self.phase, Phase::Fenced) {
-            return Some(Loss::Fenced);
+            return Some(AbortCause::Fenced);
         }
         let release = self.release.as_mut()?;
         if release.is_overdue(cx.now) {
-            return Some(Loss::Released);
+            return Some(AbortCause::Released);
         }
         if release.poll_close(cx.now, !self.running.is_empty()) && cx.kind.config().has_stop_hook {
             self.unstopped = self.activations.keys().cloned().collect();
@@ -917,7 +925,7 @@ impl<S: Shell> ShardEpoch<S> {
         {
             self.advance(cx, &key);
         }
-        (self.running.is_empty() && !self.waits_for_store(cx.now)).then_some(Loss::Released)
+        (self.running.is_empty() && !self.waits_for_store(cx.now)).then_some(AbortCause::Released)
     }
 
     fn waits_for_store(&self, now: Time) -> bool {
@@ -931,7 +939,7 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Drops all entities, and sends their callers to the next owner. Returns what still waits for
     /// the commit that is on its way.
-    pub(crate) fn end(mut self, cx: &mut Context<'_, S>, loss: Loss) -> Vec<Held<S>> {
+    pub(crate) fn end(mut self, cx: &mut Context<'_, S>, loss: AbortCause) -> Vec<Held<S>> {
         for (_, finishing) in mem::take(&mut self.finishing) {
             cx.outputs.drop_value(finishing.value);
             cx.outputs.drop_effects(finishing.finished.effects);
@@ -958,7 +966,7 @@ impl<S: Shell> ShardEpoch<S> {
         while let Some((_, queued)) = self.pop_request(cx, None) {
             cx.outputs.respond(queued.arrival.caller, Response::NotOwner);
         }
-        for caller in self.followers.take_callers() {
+        for caller in self.subscribers.take_callers() {
             cx.outputs.respond(caller, Response::Interrupted);
         }
         self.reads.fail(|_| true, &Response::Interrupted, cx.outputs);
@@ -969,15 +977,17 @@ impl<S: Shell> ShardEpoch<S> {
         self.inboxes.end(cx.inbox_bytes);
         cx.kind.timers().give_back(self.due_timers.firing());
         cx.kind.jobs().give_back(self.starting_jobs);
-        cx.outputs.trials().end(self.suspects.shares());
+        cx.outputs.probations().end(self.suspects.shares());
         let sent = self.commits.take_sent();
         let (unsettled, mut abandoned): (_, Vec<_>) =
             sent.into_iter().partition(Held::outlives_epoch);
         abandoned.extend(self.commits.withdraw(|_| true));
         self.abandon(cx, abandoned, loss, false);
         match loss {
-            Loss::Fenced => self.report(cx, None, EventKind::Fenced),
-            Loss::Released | Loss::Stopped => self.report_step(cx, None, EventKind::Released),
+            AbortCause::Fenced => self.report(cx, None, EventKind::Fenced),
+            AbortCause::Released | AbortCause::Stopped => {
+                self.report_step(cx, None, EventKind::Released)
+            }
         }
         unsettled
     }
@@ -986,7 +996,7 @@ impl<S: Shell> ShardEpoch<S> {
         &self,
         cx: &mut Context<'_, S>,
         outputs: Vec<Held<S>>,
-        loss: Loss,
+        loss: AbortCause,
         may_have_committed: bool,
     ) {
         let why = Abandoned { now: cx.now, shard: &self.shard, loss, may_have_committed };
@@ -1065,14 +1075,14 @@ impl<S: Shell> ShardEpoch<S> {
         sound.map(|(_, (_, message))| wall.since(message.created)).max().unwrap_or_default()
     }
 
-    pub(crate) fn presence(&self, now: Time, kind: &KindState, key: &Key) -> Presence {
+    pub(crate) fn presence(&self, now: Time, kind: &KindState, key: &Key) -> EntityStatus {
         let turn = self.running.values().find(|turn| turn.key == *key).map(|turn| {
             let routine = turn.purpose.routine();
             let method = kind.method_name(routine).map(|name| format!("the method {name:?}"));
             (method.unwrap_or_else(|| routine.to_string()), now.since(turn.began))
         });
         let mailbox = self.mailboxes.lengths().find(|(other, ..)| *other == key);
-        Presence {
+        EntityStatus {
             is_awake: turn.is_some() || self.activations.get(key).is_some_and(|own| own.is_awake()),
             turn,
             waiting: mailbox.map_or(0, |(_, length, _)| length),

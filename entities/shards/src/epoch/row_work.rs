@@ -7,7 +7,7 @@ use alloc::string::String;
 use ordu_core::wire::encode;
 use ordu_core::{Blob, WallTime};
 
-use crate::calls::dedup::{DedupTable, Recall};
+use crate::calls::dedup::{DedupResult, DedupTable};
 use crate::calls::error::NotRunCause;
 use crate::calls::idempotency::IdempotencyKey;
 use crate::calls::protocol::{Repair, Request, Response};
@@ -17,13 +17,13 @@ use crate::interface::Shell;
 use crate::records::entity_record::EntityRecord;
 use crate::records::shard_record::PAUSED_ENTITIES_MAX;
 use crate::rollback::RollbackCause;
-use crate::rows::{DEADLINES, Generation, SEND_IDS, decode_row, encode_row, with_tag};
+use crate::rows::{DEADLINES, EntityGeneration, SEND_IDS, decode_row, encode_row, with_tag};
 use crate::store::{Due, Key, Row};
-use crate::stored_calls::call::{Identity, StoredCall};
+use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job::{JobAttempt, JobReport, JobVerdict};
-use crate::stored_calls::message::{Envelope, Exchange};
+use crate::stored_calls::message::{Exchange, MessageHeader};
 use crate::stored_calls::queue::Queue;
-use crate::stored_calls::row::{CallRow, Role, Stage};
+use crate::stored_calls::row::{CallRow, RoleData, Stage};
 use crate::stored_calls::suspects::Crashes;
 use crate::stored_calls::view::CallRole;
 
@@ -35,24 +35,24 @@ impl<S: Shell> Transaction<'_, '_, S> {
     pub(super) fn store_message(
         &mut self,
         request: &Request,
-        call: StoredCall,
+        call: EncodedCall,
         key: Option<&IdempotencyKey>,
-        identity: Identity,
+        identity: CallIdentity,
     ) -> Result<Response, String> {
         let entity = &self.entity.key;
         let mut ids = self.send_ids()?.unwrap_or_else(|| DedupTable::new(self.own.low_watermark()));
-        match recall(&ids, self.pinned, entity, request, key)? {
-            Recall::New => (),
-            Recall::Handled(_) | Recall::HandledWithRow(_) => {
+        match lookup(&ids, self.pinned, entity, request, key)? {
+            DedupResult::New => (),
+            DedupResult::Handled(_) | DedupResult::HandledWithRow(_) => {
                 return Ok(Response::Reply(Blob::default()));
             }
-            Recall::BelowWatermark(min) => return Ok(Response::BelowWatermark(min)),
-            Recall::KeyReused => return Ok(Response::KeyReused),
+            DedupResult::BelowWatermark(min) => return Ok(Response::BelowWatermark(min)),
+            DedupResult::KeyReused => return Ok(Response::KeyReused),
         }
         if self.cx.store.is_full() {
             return Ok(Response::RolledBack(RollbackCause::StoreFull));
         }
-        let mut envelope = Envelope::default();
+        let mut envelope = MessageHeader::default();
         if let Some(attempt) = &request.attempt {
             let record =
                 self.pinned.get(entity, &Blob::default()).map(|bytes| EntityRecord::decode(bytes));
@@ -65,8 +65,14 @@ impl<S: Shell> Transaction<'_, '_, S> {
             // The outcome of a job follows what the job has sent, so both have one sender.
             envelope = self.envelope(Some(record.generation()));
         }
-        envelope.key_expiry = key.map(|key| self.keep_key(key, Generation::default(), None));
-        ids.insert(self.cx.wall, request.id, Generation::default(), None, &self.cx.config.bounds);
+        envelope.key_expiry = key.map(|key| self.keep_key(key, EntityGeneration::default(), None));
+        ids.insert(
+            self.cx.wall,
+            request.id,
+            EntityGeneration::default(),
+            None,
+            &self.cx.config.bounds,
+        );
         self.write(
             [SEND_IDS].into(),
             Some(Row { due: Some(expiry_of(&ids)), ..Row::plain(encode_row(&ids)) }),
@@ -109,7 +115,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
     pub(super) fn inspect(&mut self, row: &Blob) -> Result<Option<Due>, String> {
         let Some(mut call) = self.get(row)? else { return Ok(None) };
         self.stuck.update(&self.entity, row, &call);
-        let Role::Job(job) = &call.role else { return Ok(None) };
+        let RoleData::Job(job) = &call.role else { return Ok(None) };
         let deadline = job.policy.deadline.filter(|_| job.end.is_none());
         match call.run() {
             Some(run) if self.cx.outputs.attempts().is_gone(run.attempt.runner) => {
@@ -127,13 +133,13 @@ impl<S: Shell> Transaction<'_, '_, S> {
     }
 
     /// Ends the trial of a call that has outlasted it. A job is still running then, and is cleared.
-    pub(super) fn end_long_trial(&mut self, row: &Blob) {
+    pub(super) fn end_long_probation(&mut self, row: &Blob) {
         if CallRole::of(row) == Some(CallRole::Job)
             && let Ok(Some(call)) = self.get(row)
         {
             self.put(row, &CallRow { crashes: Crashes::default(), ..call });
         }
-        self.end_trial(row);
+        self.end_probation(row);
     }
 
     pub(super) fn handle_report(
@@ -167,30 +173,30 @@ impl<S: Shell> Transaction<'_, '_, S> {
             Err(reason) => return Err(reason),
         };
         match (repair, &mut call.role) {
-            (Repair::Discard, Role::Ask(receiver)) if call.stage != Stage::Paused => {
+            (Repair::Discard, RoleData::Ask(receiver)) if call.stage != Stage::Paused => {
                 return Ok(invalid(format!(
                     "its reply would still run; discard its message on {receiver} first"
                 )));
             }
             (Repair::Discard, _) => self.discard(row, call),
-            (Repair::Correct(message), Role::Ask(_)) if call.stage == Stage::Paused => {
+            (Repair::Correct(message), RoleData::Ask(_)) if call.stage == Stage::Paused => {
                 // The operator supplies the reply that the receiver will never send.
-                let envelope = self.envelope(Some(Generation::split(row).0));
+                let envelope = self.envelope(Some(EntityGeneration::split(row).0));
                 self.post(
                     self.entity.clone(),
                     call.identity,
-                    StoredCall { message, ..call.call },
+                    EncodedCall { message, ..call.call },
                     envelope,
                 );
                 self.write(row.clone(), None);
             }
-            (_, Role::Ask(receiver)) => {
+            (_, RoleData::Ask(receiver)) => {
                 return Ok(invalid(format!(
                     "an ask does not run; repair its message on {receiver}, or if that was \
                  discarded, correct the ask with a reply"
                 )));
             }
-            (_, Role::Job(job)) if job.end.is_some() => {
+            (_, RoleData::Job(job)) if job.end.is_some() => {
                 return Ok(invalid(
                     "the job is cancelled or too late, and does not run again".into(),
                 ));
@@ -199,7 +205,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
             (Repair::Correct(message), role) => {
                 call.call.message = message;
                 // The new arguments of a reply include its value.
-                if let Role::Message(envelope) = role {
+                if let RoleData::Message(envelope) = role {
                     envelope.argument = None;
                 }
                 self.restart(row, call);
@@ -210,7 +216,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
 
     fn restart(&mut self, row: &Blob, mut call: CallRow) {
         call.restart(self.cx.wall);
-        if let Role::Job(_) = call.role {
+        if let RoleData::Job(_) = call.role {
             self.settle_job(row, call, None)
         } else {
             self.put(row, &call)
@@ -219,29 +225,29 @@ impl<S: Shell> Transaction<'_, '_, S> {
 
     fn discard(&mut self, row: &Blob, mut call: CallRow) {
         match &mut call.role {
-            Role::Job(_) => {
+            RoleData::Job(_) => {
                 if let Some(successor) = call.cancel_job() {
-                    self.post_cancellation(Generation::split(row).0, successor);
+                    self.post_cancellation(EntityGeneration::split(row).0, successor);
                 }
                 self.settle_job(row, call, None);
             }
             // The record must still learn of the idempotency key, so the inbox drops this message.
-            Role::Message(envelope)
+            RoleData::Message(envelope)
                 if envelope.key_expiry.is_some() && self.cx.kind.config().has_code =>
             {
-                envelope.generation = Some(Generation::NEVER);
+                envelope.generation = Some(EntityGeneration::NEVER);
                 call.crashes = Crashes::default();
                 self.restart(row, call);
             }
-            Role::Message(_) => self.remove_message(row.clone(), call, None),
-            Role::Timer { .. } | Role::Ask(_) => self.write(row.clone(), None),
+            RoleData::Message(_) => self.remove_message(row.clone(), call, None),
+            RoleData::Timer { .. } | RoleData::Ask(_) => self.write(row.clone(), None),
         }
     }
 
     /// Takes the `notice` that the question of an `ask` was discarded. The `ask` is paused, so that
     /// health shows it until an operator supplies a reply or gives it up.
     pub(super) fn pause_ask(&mut self, notice: &CallRow) {
-        let Envelope { sender: Some(receiver), exchange: Exchange::NoReply { ask }, .. } =
+        let MessageHeader { sender: Some(receiver), exchange: Exchange::NoReply { ask }, .. } =
             notice.envelope()
         else {
             return;
@@ -250,7 +256,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
             notice.created,
             notice.identity,
             notice.call.clone(),
-            Role::Ask(receiver.clone()),
+            RoleData::Ask(receiver.clone()),
         );
         call.pause("its message was discarded; correct it with a reply, or discard it too".into());
         self.put(ask, &call);
@@ -277,21 +283,21 @@ impl<S: Shell> Transaction<'_, '_, S> {
 }
 
 /// Returns what the dedup table `ids` and the row of the idempotency `key` know about a request.
-pub(super) fn recall(
+pub(super) fn lookup(
     ids: &DedupTable,
     pinned: &PinnedRows,
     entity: &Key,
     request: &Request,
     key: Option<&IdempotencyKey>,
-) -> Result<Recall, String> {
-    let recall = ids.recall(request.id);
+) -> Result<DedupResult, String> {
+    let lookup = ids.lookup(request.id);
     // The row of a key can have a reply that the table has dropped.
-    if let (Recall::New | Recall::Handled(None), Some(key)) = (&recall, key)
+    if let (DedupResult::New | DedupResult::Handled(None), Some(key)) = (&lookup, key)
         && let Some(bytes) = pinned.get(entity, key.row())
     {
-        return key.recall(bytes);
+        return key.lookup(bytes);
     }
-    Ok(recall)
+    Ok(lookup)
 }
 
 /// Returns whether `attempt` may call the entity with this `record`.
@@ -304,7 +310,7 @@ pub(super) fn is_current(
     let job = pinned
         .get(entity, &attempt.job)
         .and_then(|bytes| CallRow::decode(&attempt.job, bytes).ok());
-    Generation::split(&attempt.job).0 == record.generation()
+    EntityGeneration::split(&attempt.job).0 == record.generation()
         && job.is_some_and(|job| job.verdict(attempt.id) != JobVerdict::Superseded)
 }
 

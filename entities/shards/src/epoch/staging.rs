@@ -10,27 +10,28 @@ use ordu_core::internal::counted_bytes;
 use ordu_core::{Blob, WallTime};
 
 use crate::bounds::Bounds;
-use crate::calls::protocol::{CallId, REPLY_BYTES_MAX, Response};
-use crate::commits::store_client::Reader;
+use crate::calls::protocol::{EntityCallId, REPLY_BYTES_MAX, Response};
+use crate::commits::store_client::ReadPurpose;
+use crate::epoch::commands::{self, Plan, Planner};
 use crate::epoch::growth::adds_data;
-use crate::epoch::orders::{self, Plan, Planner};
 use crate::epoch::transaction::Draft;
 use crate::epoch::{Finishing, Purpose, Running, RunningCall, ShardEpoch};
 use crate::interface::event::{EventKind, Routine};
 use crate::interface::{
-    Arrival, Change, Feed, Finished, Order, Outcome, Output, Reply, Shell, TurnId,
+    CallCommand, Feed, Finished, IncomingRequest, Output, Reply, Shell, StateChange, TurnId,
+    TurnOutcome,
 };
 use crate::records::cleanup::Clocks;
 use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
 use crate::rollback::RollbackCause;
 use crate::rows::{RowChanges, Rows, TURN_BYTES_MAX};
 use crate::store::{Key, Row, RowRange};
-use crate::stored_calls::call::Identity;
+use crate::stored_calls::call::CallIdentity;
 use crate::stored_calls::message::Exchange;
-use crate::stored_calls::row::Role;
+use crate::stored_calls::row::RoleData;
 use crate::turns::context::Context;
-use crate::turns::followers::Follower;
 use crate::turns::gate::{Held, Waiter};
+use crate::turns::subscribers::WaitingSubscriber;
 use crate::turns::waiting_requests::Content;
 
 /// An outbox holds as many effects as a mailbox holds requests. Hooks may fill it to this multiple,
@@ -55,21 +56,24 @@ impl<S: Shell> ShardEpoch<S> {
         cx: &mut Context<'_, S>,
         turn: TurnId,
         value: Option<S::Value>,
-        outcome: Outcome<S>,
+        outcome: TurnOutcome<S>,
     ) {
-        let Outcome::Finished(finished) = outcome else {
+        let TurnOutcome::Finished(finished) = outcome else {
             return self.end_turn(cx, turn, value, outcome);
         };
         let running = &self.running[&turn];
         let routine = running.purpose.routine();
         let record = self.activations[&running.key].record();
         let rows = Vec::from_iter(
-            finished.orders.iter().filter_map(|order| orders::row_to_read(order, record, routine)),
+            finished
+                .commands
+                .iter()
+                .filter_map(|command| commands::row_to_read(command, record, routine)),
         );
         if rows.is_empty()
             || check_size(record, &running.key, &finished, &cx.config.bounds).is_err()
         {
-            return self.end_turn(cx, turn, value, Outcome::Finished(finished));
+            return self.end_turn(cx, turn, value, TurnOutcome::Finished(finished));
         }
         let key = running.key.clone();
         self.pin(cx, &key, &rows);
@@ -88,7 +92,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
         let Finishing { turn, value, finished, rows, .. } =
             self.finishing.remove(key).expect("it waits");
-        self.end_turn(cx, turn, value, Outcome::Finished(finished));
+        self.end_turn(cx, turn, value, TurnOutcome::Finished(finished));
         self.unpin(key, &rows);
     }
 
@@ -97,7 +101,7 @@ impl<S: Shell> ShardEpoch<S> {
         cx: &mut Context<'_, S>,
         turn: TurnId,
         value: Option<S::Value>,
-        outcome: Outcome<S>,
+        outcome: TurnOutcome<S>,
     ) {
         let mut running = self.running.remove(&turn).expect("the turn runs");
         let key = running.key.clone();
@@ -114,13 +118,13 @@ impl<S: Shell> ShardEpoch<S> {
         let entity = self.activation(&key);
         entity.end_turn(value);
         entity.charge(is_message, took, has_delayed);
-        if !matches!(outcome, Outcome::Refused(_) | Outcome::TooLate) {
+        if !matches!(outcome, TurnOutcome::Refused(_) | TurnOutcome::TooLate) {
             entity.service_times_mut().record(routine, running.began, cx.now);
             cx.kind.service_times().record(routine, running.began, cx.now);
         }
         match outcome {
-            Outcome::Finished(finished) => self.finish(cx, turn, running, finished),
-            Outcome::Erred { reply, only_reads, .. } if self.is_answered_by_error(&running) => {
+            TurnOutcome::Finished(finished) => self.finish(cx, turn, running, finished),
+            TurnOutcome::Erred { reply, only_reads, .. } if self.is_answered_by_error(&running) => {
                 if !only_reads {
                     cx.outputs.drop_value(self.activation(&key).take_value());
                     // A duplicate of the call must not succeed later (rule 4).
@@ -128,15 +132,15 @@ impl<S: Shell> ShardEpoch<S> {
                 }
                 self.finish(cx, turn, running, Finished::replying(reply));
             }
-            Outcome::Erred { error, .. } => {
+            TurnOutcome::Erred { error, .. } => {
                 self.roll_back(cx, running, RollbackCause::Returned { error })
             }
-            Outcome::Failed(cause) => self.roll_back(cx, running, cause),
-            Outcome::TimedOut => {
-                let limit = cx.kind.config().turn_timeout;
-                self.roll_back(cx, running, RollbackCause::TimedOut { limit });
+            TurnOutcome::Failed(cause) => self.roll_back(cx, running, cause),
+            TurnOutcome::TimedOut => {
+                let timeout = cx.kind.config().turn_timeout;
+                self.roll_back(cx, running, RollbackCause::TimedOut { timeout });
             }
-            Outcome::Refused(failure) => match running.purpose {
+            TurnOutcome::Refused(failure) => match running.purpose {
                 Purpose::Call(call) => {
                     self.answer(cx, &key, call.waiter, Response::Refused(failure))
                 }
@@ -145,7 +149,7 @@ impl<S: Shell> ShardEpoch<S> {
                     self.roll_back(cx, running, RollbackCause::Undecodable { reason });
                 }
             },
-            Outcome::TooLate => {
+            TurnOutcome::TooLate => {
                 let waiter = running.purpose.into_waiter().expect("only a call can be too late");
                 cx.outputs.respond(waiter.caller, Response::TooLate);
             }
@@ -175,7 +179,7 @@ impl<S: Shell> ShardEpoch<S> {
         running: Running<S>,
         mut finished: Finished<S>,
     ) {
-        if finished.change == Change::Delete {
+        if finished.change == StateChange::Delete {
             finished.rows = RowChanges::default();
         }
         let plan = match self.prepare_commit(cx, &running, &mut finished) {
@@ -203,8 +207,8 @@ impl<S: Shell> ShardEpoch<S> {
         for effect in finished.effects {
             self.commits.hold(Held::Effect(key.clone(), effect));
         }
-        let is_edited = purpose.routine() == Routine::Edit && finished.change != Change::None;
-        if is_edited || finished.change == Change::Delete || matches!(purpose, Purpose::Stop) {
+        let is_edited = purpose.routine() == Routine::Edit && finished.change != StateChange::None;
+        if is_edited || finished.change == StateChange::Delete || matches!(purpose, Purpose::Stop) {
             cx.outputs.drop_value(self.activation(&key).take_value());
         }
         match purpose {
@@ -234,7 +238,7 @@ impl<S: Shell> ShardEpoch<S> {
         if grows && cx.store.is_full() {
             return Err(RollbackCause::StoreFull);
         }
-        Ok(Plan { grows, ..self.plan(cx, running, mem::take(&mut finished.orders))? })
+        Ok(Plan { grows, ..self.plan(cx, running, mem::take(&mut finished.commands))? })
     }
 
     /// Fails if a turn cannot commit.
@@ -253,7 +257,7 @@ impl<S: Shell> ShardEpoch<S> {
         let entity = &self.activations[&running.key];
         if let Purpose::Start { .. } = running.purpose {
             assert!(entity.is_awake(), "a start returns the value");
-            if finished.change == Change::Delete {
+            if finished.change == StateChange::Delete {
                 let reason = "its start hook cannot delete it".into();
                 return Err(RollbackCause::StartFailed { reason });
             }
@@ -265,24 +269,24 @@ impl<S: Shell> ShardEpoch<S> {
         &self,
         cx: &mut Context<'_, S>,
         running: &Running<S>,
-        orders: Vec<Order>,
+        commands: Vec<CallCommand>,
     ) -> Result<Plan, RollbackCause> {
         let key = &running.key;
         let record = self.activations[key].record();
         let mut next_due = None;
         let identity = match &running.purpose {
             Purpose::Timer(timer, fired_at) => {
-                let Role::Timer { due, repeat } = &timer.role else {
+                let RoleData::Timer { due, repeat } = &timer.role else {
                     unreachable!("the row is a timer")
                 };
                 next_due = repeat.next(*due, *fired_at, S::next_moment);
                 // Each period of a timer is a call of its own.
                 timer.identity.derive(next_due.map(|_| *due))
             }
-            _ if orders.is_empty() => return Ok(Plan { used: record.used(), ..Plan::default() }),
+            _ if commands.is_empty() => return Ok(Plan { used: record.used(), ..Plan::default() }),
             Purpose::Message => self.inboxes.first(key).expect("its message stays").1.identity,
             Purpose::Call(_) | Purpose::Start { .. } | Purpose::Stop => {
-                Identity::draw(cx.random, self.epoch())
+                CallIdentity::draw(cx.random, self.epoch())
             }
         };
         let entity = self.name_of(key);
@@ -302,7 +306,7 @@ impl<S: Shell> ShardEpoch<S> {
         {
             planner.mark_as_loop();
         }
-        planner.finish(orders)
+        planner.finish(commands)
     }
 
     /// Stages all that a turn has done, and returns the sequence of its commit; `None` if the turn
@@ -315,7 +319,7 @@ impl<S: Shell> ShardEpoch<S> {
         plan: Plan,
     ) -> Option<u64> {
         let key = &running.key;
-        let deletes = finished.change == Change::Delete;
+        let deletes = finished.change == StateChange::Delete;
         let reply =
             if let Reply::Now(reply) = &finished.reply { Some(reply.clone()) } else { None };
         let record = self.activation(key).record_mut();
@@ -323,12 +327,12 @@ impl<S: Shell> ShardEpoch<S> {
         let existed = record.exists();
         let has_changed = update_record(cx, record, running, finished, &plan);
         let must_run_once = has_changed
-            || finished.change != Change::None
+            || finished.change != StateChange::None
             || !finished.effects.is_empty()
             || running.must_run_once;
         let call = if let Purpose::Call(call) = &running.purpose { Some(call) } else { None };
         let call = call.filter(|call| {
-            call.id != CallId::FOLLOWER && (must_run_once || call.idempotency_key.is_some())
+            call.id != EntityCallId::SUBSCRIBER && (must_run_once || call.idempotency_key.is_some())
         });
         let is_message = matches!(running.purpose, Purpose::Message);
         if !has_changed && call.is_none() && !is_message {
@@ -348,7 +352,7 @@ impl<S: Shell> ShardEpoch<S> {
         // A follower cannot know the generation of an entity that does not exist yet.
         let wakes_all = deletes || existed != record.exists();
         let RowChanges { writes, garbage } = mem::take(&mut finished.rows);
-        let woken = self.followers.handle_change(key, |rows| {
+        let woken = self.subscribers.handle_change(key, |rows| {
             wakes_all
                 || garbage.iter().any(|garbage| garbage.overlaps(rows))
                 || writes.iter().any(|(row, _)| rows.contains(row))
@@ -403,7 +407,7 @@ impl<S: Shell> ShardEpoch<S> {
             Purpose::Call(_) | Purpose::Timer(..) | Purpose::Message => 1,
             Purpose::Start { .. } | Purpose::Stop => BACKLOG_FOR_HOOKS,
         };
-        let unsent = cx.outputs.outboxes().unsent(&self.entity_id(&running.key));
+        let unsent = cx.outputs.effect_queues().unsent(&self.entity_id(&running.key));
         if cx.config.mailbox_capacity.saturating_mul(multiple) <= unsent {
             return Err(RollbackCause::Backlog { unsent });
         }
@@ -430,8 +434,8 @@ impl<S: Shell> ShardEpoch<S> {
                 match self.mailboxes.remove(cx.budget, key, mail) {
                     Some(Content::Request(queued)) => {
                         self.unpin(key, &queued.rows);
-                        let Arrival { caller, deadline, .. } = queued.arrival;
-                        let waiter = Waiter { caller, deadline, ticket: mail };
+                        let IncomingRequest { caller, deadline, .. } = queued.arrival;
+                        let waiter = Waiter { caller, deadline, sequence_number: mail };
                         self.answer(cx, key, waiter, Response::RolledBack(cause));
                     }
                     Some(Content::Timer) => {
@@ -460,15 +464,15 @@ impl<S: Shell> ShardEpoch<S> {
                 self.replying.insert(turn, (key.clone(), waiter));
                 self.commits.hold(Held::LaterReply(turn));
             }
-            Reply::Feed(..) if self.followers.is_full(&cx.config.bounds) => {
+            Reply::Feed(..) if self.subscribers.is_full(&cx.config.bounds) => {
                 cx.outputs.respond(waiter.caller, Response::MailboxFull);
             }
             Reply::Feed(head, Feed::Watch(rows)) => {
-                self.followers.wait_for_write(key, rows, Follower { waiter, head });
+                self.subscribers.wait_for_write(key, rows, WaitingSubscriber { waiter, head });
             }
             Reply::Feed(head, Feed::Read(rows)) => {
-                self.followers.wait_for_rows(turn, Follower { waiter, head });
-                self.read(cx, key, rows, Reader::Follower(turn));
+                self.subscribers.wait_for_rows(turn, WaitingSubscriber { waiter, head });
+                self.read(cx, key, rows, ReadPurpose::Follower(turn));
             }
         }
     }
@@ -609,7 +613,7 @@ impl<S: Shell> ShardEpoch<S> {
         let first_kept = record.cleanup().first_kept();
         record.calls_mut().forget_replies(first_kept);
         match rows {
-            Some(rows) => self.read(cx, key, rows, Reader::Cleanup),
+            Some(rows) => self.read(cx, key, rows, ReadPurpose::Cleanup),
             None => self.end_cleanup(cx, key, Draft::default()),
         }
     }
@@ -680,16 +684,16 @@ fn update_record<S: Shell>(
     let is_hook = matches!(running.purpose, Purpose::Start { .. } | Purpose::Stop);
     let old_state = record.state().or(is_hook.then_some(initial_state));
     let has_new_state =
-        matches!(&finished.change, Change::State(state) if Some(state) != old_state);
+        matches!(&finished.change, StateChange::State(state) if Some(state) != old_state);
     let has_rows = !plan.is_empty() || !finished.rows.is_empty();
     record.set_used(plan.used);
     record.apply_rows(cx.wall, &finished.rows);
     let needs_entity = plan.needs_entity || !finished.rows.writes.is_empty();
     match &finished.change {
-        Change::Delete => return record.delete(cx.wall) || has_rows,
-        Change::State(state) if has_new_state => record.set_state(state.clone()),
+        StateChange::Delete => return record.delete(cx.wall) || has_rows,
+        StateChange::State(state) if has_new_state => record.set_state(state.clone()),
         _ if needs_entity && !record.exists() => record.set_state(initial_state.clone()),
-        Change::State(_) | Change::None => (),
+        StateChange::State(_) | StateChange::None => (),
     }
     has_new_state || has_rows
 }
@@ -698,10 +702,10 @@ fn update_record<S: Shell>(
 fn check_size<S: Shell>(
     record: &EntityRecord,
     key: &Key,
-    Finished { change, rows, orders, .. }: &Finished<S>,
+    Finished { change, rows, commands, .. }: &Finished<S>,
     bounds: &Bounds,
 ) -> Result<(), RollbackCause> {
-    if let Change::State(state) = change
+    if let StateChange::State(state) = change
         && ENTITY_BYTES_MAX < counted_bytes(state)
     {
         return Err(RollbackCause::StateTooLarge {
@@ -714,7 +718,8 @@ fn check_size<S: Shell>(
         return Err(RollbackCause::CleanupBehind { ranges });
     }
     let written = if rows.is_empty() { 0 } else { rows.check(record.generation())? };
-    let bytes = written + orders.iter().map(|order| orders::bytes_of(order, key)).sum::<usize>();
+    let bytes =
+        written + commands.iter().map(|command| commands::bytes_of(command, key)).sum::<usize>();
     if TURN_BYTES_MAX < bytes {
         return Err(RollbackCause::WritesTooLarge { bytes, limit: TURN_BYTES_MAX });
     }

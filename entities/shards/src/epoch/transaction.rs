@@ -10,20 +10,22 @@ use alloc::vec::Vec;
 use ordu_core::{Blob, WallTime};
 
 use crate::calls::idempotency::IdempotencyKey;
-use crate::commits::commit_queue::{Changes, CommitQueue};
+use crate::commits::commit_queue::{CommitQueue, WriteSet};
 use crate::commits::pinned_rows::PinnedRows;
 use crate::commits::store_client::EpochId;
-use crate::epoch::orders::Plan;
+use crate::epoch::commands::Plan;
 use crate::interface::{JobStep, Shell};
 use crate::records::shard_record::LiveShardRecord;
-use crate::rows::{ASKS, DEADLINES, Generation, with_tag};
+use crate::rows::{ASKS, DEADLINES, EntityGeneration, with_tag};
 use crate::store::{Row, RowId, Shard};
-use crate::stored_calls::call::{Identity, StoredCall};
+use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job::{AttemptId, JobAttempt, JobRun, NewJob};
 use crate::stored_calls::job_outcome::{JobEnd, UnfinishedJob};
-use crate::stored_calls::message::{Argument, EntityName, Envelope, Exchange, Message, Stamp};
+use crate::stored_calls::message::{
+    Argument, EntityName, Exchange, Message, MessageHeader, MessageStamp,
+};
 use crate::stored_calls::queue::Queue;
-use crate::stored_calls::row::{CallRow, Role, Run, Stage};
+use crate::stored_calls::row::{CallRow, RoleData, Run, Stage};
 use crate::stored_calls::stuck::StuckCalls;
 use crate::stored_calls::suspects::{FAILOVERS_BEFORE_RECORDING, Failover, Suspects};
 use crate::stored_calls::view::CallView;
@@ -46,13 +48,13 @@ pub(super) struct Transaction<'a, 'c, S: Shell> {
 
 /// The writes of a transaction, and the outputs that wait for their commit.
 pub(super) struct Draft<S: Shell> {
-    changes: Changes,
+    changes: WriteSet,
     held: Vec<Held<S>>,
 }
 
 impl<S: Shell> Default for Draft<S> {
     fn default() -> Self {
-        Self { changes: Changes::default(), held: Vec::new() }
+        Self { changes: WriteSet::default(), held: Vec::new() }
     }
 }
 
@@ -122,13 +124,13 @@ impl<S: Shell> Transaction<'_, '_, S> {
 
     fn end_attempt(&mut self, row: &Blob) {
         self.pinned.uncache(&self.entity.key, row);
-        self.end_trial(row);
+        self.end_probation(row);
     }
 
-    pub(super) fn end_trial(&mut self, row: &Blob) {
+    pub(super) fn end_probation(&mut self, row: &Blob) {
         let shares = self.suspects.dismiss(&self.entity.key, row);
         if 0 < shares {
-            self.hold(Held::TrialEnd(shares));
+            self.hold(Held::ProbationEnd(shares));
         }
     }
 
@@ -136,7 +138,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
     pub(super) fn keep_key(
         &mut self,
         key: &IdempotencyKey,
-        generation: Generation,
+        generation: EntityGeneration,
         reply: Option<Blob>,
     ) -> WallTime {
         let retention = self.cx.kind.config().idempotency_retention;
@@ -150,13 +152,15 @@ impl<S: Shell> Transaction<'_, '_, S> {
 
     /// Carries out the orders of a turn of this `generation`. A turn that `deletes` its entity
     /// still sends to others, and starts its jobs.
-    pub(super) fn apply(&mut self, plan: Plan, generation: Generation, deletes: bool) {
+    pub(super) fn apply(&mut self, plan: Plan, generation: EntityGeneration, deletes: bool) {
         for (message, identity) in plan.messages {
             self.send(message, identity, generation, deletes);
         }
         for (row, call) in plan.rows {
             match call {
-                Some(job @ CallRow { role: Role::Job(_), .. }) => self.settle_job(&row, job, None),
+                Some(job @ CallRow { role: RoleData::Job(_), .. }) => {
+                    self.settle_job(&row, job, None)
+                }
                 Some(timer) if !deletes => self.put(&row, &timer),
                 Some(_) | None => self.write(row, None),
             }
@@ -169,8 +173,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
     fn send(
         &mut self,
         message: Message,
-        identity: Identity,
-        generation: Generation,
+        identity: CallIdentity,
+        generation: EntityGeneration,
         deletes: bool,
     ) {
         let Message { to, call, reply_to } = message;
@@ -180,10 +184,10 @@ impl<S: Shell> Transaction<'_, '_, S> {
             if !deletes {
                 // The question carries the arguments, and brings them back with the reply.
                 let awaited =
-                    StoredCall { method: reply_to.method.clone(), ..StoredCall::default() };
+                    EncodedCall { method: reply_to.method.clone(), ..EncodedCall::default() };
                 self.put(
                     &ask,
-                    &CallRow::new(self.cx.wall, identity, awaited, Role::Ask(to.clone())),
+                    &CallRow::new(self.cx.wall, identity, awaited, RoleData::Ask(to.clone())),
                 );
             }
             envelope.exchange = Exchange::Question { ask, reply_to };
@@ -192,20 +196,20 @@ impl<S: Shell> Transaction<'_, '_, S> {
     }
 
     /// Returns the envelope of a one-way message from this entity.
-    pub(super) fn envelope(&self, generation: Option<Generation>) -> Envelope {
-        Envelope { sender: Some(self.entity.clone()), generation, ..Envelope::default() }
+    pub(super) fn envelope(&self, generation: Option<EntityGeneration>) -> MessageHeader {
+        MessageHeader { sender: Some(self.entity.clone()), generation, ..MessageHeader::default() }
     }
 
     /// Inserts the row of a message (rule 6).
     pub(super) fn post(
         &mut self,
         to: EntityName,
-        identity: Identity,
-        call: StoredCall,
-        envelope: Envelope,
+        identity: CallIdentity,
+        call: EncodedCall,
+        envelope: MessageHeader,
     ) {
         let row = envelope.row(self.stamp(&to));
-        let message = CallRow::new(self.cx.wall, identity, call, Role::Message(envelope));
+        let message = CallRow::new(self.cx.wall, identity, call, RoleData::Message(envelope));
         self.draft
             .changes
             .messages
@@ -214,7 +218,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
     }
 
     /// Returns the next stamp of the shard, for a message to the kind of `to` (rule 10).
-    fn stamp(&mut self, to: &EntityName) -> Stamp {
+    fn stamp(&mut self, to: &EntityName) -> MessageStamp {
         let (stamp, record) = self.own.stamp(self.cx.now, &to.kind);
         if let Some(record) = record {
             self.write_own(record);
@@ -225,13 +229,14 @@ impl<S: Shell> Transaction<'_, '_, S> {
     /// Removes a message (rule 6), and continues its `ask`. `reply` is `None` if no turn has run.
     pub(super) fn remove_message(&mut self, row: Blob, message: CallRow, reply: Option<Blob>) {
         self.write(row, None);
-        let Role::Message(Envelope { sender: Some(sender), exchange, .. }) = message.role else {
+        let RoleData::Message(MessageHeader { sender: Some(sender), exchange, .. }) = message.role
+        else {
             return;
         };
         match exchange {
             Exchange::OneWay => (),
             Exchange::Question { ask, reply_to } => {
-                let mut envelope = self.envelope(Some(Generation::split(&ask).0));
+                let mut envelope = self.envelope(Some(EntityGeneration::split(&ask).0));
                 envelope.exchange = if reply.is_some() {
                     Exchange::Reply { ask }
                 } else {
@@ -278,7 +283,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         };
         let reply_to = job.reply_to.clone();
         let successor = job.successor.take();
-        self.post_outcome(Generation::split(row).0, call.identity, reply_to, outcome);
+        self.post_outcome(EntityGeneration::split(row).0, call.identity, reply_to, outcome);
         match successor {
             Some((next, identity)) => {
                 self.settle_job(row, CallRow::new_job(self.cx.wall, identity, next), None)
@@ -292,15 +297,15 @@ impl<S: Shell> Transaction<'_, '_, S> {
             && self.cx.kind.config().has_code
             && !self.own.pauses().contains(&self.entity.key)
             && self.cx.outputs.attempts().may_begin()
-            && self.cx.kind.jobs().has_room()
+            && self.cx.kind.jobs().has_capacity()
             && (call.crashes.count() == 0
-                || self.suspects.has_room(self.cx.outputs.trials(), call.crashes))
+                || self.suspects.has_capacity(self.cx.outputs.probations(), call.crashes))
     }
 
     fn begin_job(&mut self, row: &Blob, call: &mut CallRow) {
         let cx = &mut *self.cx;
         cx.kind.jobs().take();
-        let id = cx.outputs.attempts_mut().claim(cx.tickets.next(), cx.kind_index, self.epoch);
+        let id = cx.outputs.attempts_mut().claim(cx.sequencer.next(), cx.kind_index, self.epoch);
         call.begin(self.run(id));
         if 0 < call.crashes.count() {
             self.admit(row, call);
@@ -308,7 +313,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         let policy = call.job_mut().policy;
         let run = JobRun {
             id: call.identity.job_id(),
-            name: String::from_utf8_lossy(Generation::split(row).1).into(),
+            name: String::from_utf8_lossy(EntityGeneration::split(row).1).into(),
             call: call.call.clone(),
             attempt: call.attempts,
             timeout: policy.attempt_timeout,
@@ -323,8 +328,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
     /// Posts the outcome of a job that has never had a row.
     pub(super) fn post_cancellation(
         &mut self,
-        generation: Generation,
-        (job, identity): (NewJob, Identity),
+        generation: EntityGeneration,
+        (job, identity): (NewJob, CallIdentity),
     ) {
         let end =
             UnfinishedJob { id: identity.job_id(), has_begun: false, cause: JobEnd::Cancelled };
@@ -333,12 +338,12 @@ impl<S: Shell> Transaction<'_, '_, S> {
 
     fn post_outcome(
         &mut self,
-        generation: Generation,
-        job: Identity,
-        reply_to: StoredCall,
+        generation: EntityGeneration,
+        job: CallIdentity,
+        reply_to: EncodedCall,
         outcome: Argument,
     ) {
-        let envelope = Envelope { argument: Some(outcome), ..self.envelope(Some(generation)) };
+        let envelope = MessageHeader { argument: Some(outcome), ..self.envelope(Some(generation)) };
         self.post(self.entity.clone(), job.derive("reply"), reply_to, envelope);
     }
 
@@ -367,7 +372,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
             };
         }
         if call.stage == Stage::Paused
-            || !self.suspects.has_room(self.cx.outputs.trials(), call.crashes)
+            || !self.suspects.has_capacity(self.cx.outputs.probations(), call.crashes)
         {
             if earlier_run.is_some() {
                 self.put(row, call);
@@ -375,8 +380,10 @@ impl<S: Shell> Transaction<'_, '_, S> {
             self.stage();
             return Screening::Skip;
         }
-        let attempt =
-            AttemptId { runner: self.cx.outputs.attempts().own(), number: self.cx.tickets.next() };
+        let attempt = AttemptId {
+            runner: self.cx.outputs.attempts().own(),
+            number: self.cx.sequencer.next(),
+        };
         call.begin(self.run(attempt));
         self.admit(row, call);
         self.put(row, call);
@@ -403,6 +410,6 @@ impl<S: Shell> Transaction<'_, '_, S> {
 
     fn admit(&mut self, row: &Blob, call: &CallRow) {
         let id = (self.entity.key.clone(), row.clone());
-        self.suspects.admit(self.cx.outputs.trials(), self.cx.now, id, call.crashes);
+        self.suspects.admit(self.cx.outputs.probations(), self.cx.now, id, call.crashes);
     }
 }

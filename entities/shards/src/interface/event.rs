@@ -9,7 +9,7 @@ use core::time::Duration;
 use ordu_core::{Blob, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::calls::protocol::CallId;
+use crate::calls::protocol::EntityCallId;
 use crate::rollback::RollbackCause;
 use crate::store::Shard;
 use crate::stored_calls::view::CallView;
@@ -63,7 +63,7 @@ pub enum EventKind {
     /// A step: a caller's deletion of the entity waits for a commit.
     DeletionStaged {
         /// The call.
-        call: CallId,
+        call: EntityCallId,
         /// The epoch of the commit.
         epoch: u64,
         /// The sequence of the commit.
@@ -83,11 +83,11 @@ pub enum EventKind {
     /// A turn has failed.
     TurnRolledBack(RollbackCause),
     /// A turn was running, or its commit was not confirmed. It may run again on the next owner.
-    TurnLost(Loss),
+    TurnLost(AbortCause),
     /// The work on a later reply was dropped.
-    ReplyLost(Loss),
+    ReplyLost(AbortCause),
     /// An effect never leaves, although its turn may have committed.
-    EffectLost(Loss),
+    EffectLost(AbortCause),
     /// The record cannot be decoded, for this reason.
     RecordDamaged(String),
     /// The store has lost commits of the shard, so it serves nothing.
@@ -98,7 +98,7 @@ pub enum EventKind {
 
 /// Why work in a shard has ended early.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
-pub enum Loss {
+pub enum AbortCause {
     /// Another owner has opened the shard, or the store has gone back.
     #[error("another node has taken its shard")]
     Fenced,
@@ -117,7 +117,7 @@ pub enum Routine {
     Start,
     /// The stop hook.
     Stop,
-    /// The method with this [number](crate::Arrival::method), for a caller.
+    /// The method with this [number](crate::IncomingRequest::method), for a caller.
     Method(u16),
     /// Any method, for a timer.
     Timer,
@@ -209,13 +209,13 @@ pub struct Report {
     /// The attempts of jobs on this node.
     pub running_jobs: usize,
     /// What has happened since the start of the node.
-    pub totals: Totals,
+    pub totals: MessageTotals,
 }
 
 /// Counts the messages of a node. A node that loses a shard can miscount its last commits.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
-pub struct Totals {
+pub struct MessageTotals {
     /// The messages that were stored, with the replies and the outcomes of jobs.
     pub sent_messages: u64,
     /// The messages that have left the store.
@@ -269,7 +269,7 @@ pub struct KindReport {
 /// What a shard has of one entity in memory, from [`Shards::presence`](crate::Shards::presence).
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Presence {
+pub struct EntityStatus {
     /// Whether its value is in memory.
     pub is_awake: bool,
     /// What its turn runs, and for how long it has done so.

@@ -13,12 +13,13 @@ use ordu_core::{Blob, CallFailure, Time, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::bounds::Bounds;
-use crate::calls::protocol::{CallId, Request, Response};
+use crate::calls::protocol::{EntityCallId, Request, Response};
 use crate::interface::event::Event;
 use crate::rollback::RollbackCause;
-use crate::rows::{Generation, RowChanges, Rows};
+use crate::rows::{EntityGeneration, RowChanges, Rows};
 use crate::store::{
-    Answer, Attempt, CommitId, DEFAULT_CONCURRENCY, Failure, Key, RowId, RowRange, Selection, Shard,
+    Attempt, CommitId, DEFAULT_CONCURRENCY, Failure, Key, OperationResult, RowId, RowRange,
+    Selection, Shard,
 };
 use crate::stored_calls::job::{AttemptId, JobRun, NewJob};
 use crate::stored_calls::message::{Delivery, Message};
@@ -105,7 +106,7 @@ pub struct KindConfig {
     pub name: String,
     /// The encoded state of a new entity. A hook that leaves this state does not create the entity.
     pub initial_state: Blob,
-    /// The names of the [methods](Arrival::method), for events. Default: none.
+    /// The names of the [methods](IncomingRequest::method), for events. Default: none.
     pub methods: Vec<Arc<str>>,
     /// Whether [`Work::Stop`] precedes each sleep and each release. Default: `false`.
     pub has_stop_hook: bool,
@@ -188,7 +189,7 @@ pub enum Input<S: Shell> {
         grace: Duration,
     },
     /// A request has reached a shard. It gets exactly one [`Output::Respond`].
-    Request(ShardId, Arrival<S>),
+    Request(ShardId, IncomingRequest<S>),
     /// An [`Output::Hint`] of any node has reached a shard.
     Hint(ShardId, Vec<Key>),
     /// An [`Output::Confirmed`] of any node has reached a shard. A shard that lacks the commit
@@ -252,7 +253,7 @@ pub enum Input<S: Shell> {
         /// The value after the turn; `None` if the turn had none, or has destroyed it.
         value: Option<S::Value>,
         /// What the turn has done.
-        outcome: Outcome<S>,
+        outcome: TurnOutcome<S>,
     },
     /// Answers [`Output::AwaitReply`].
     Replied {
@@ -268,7 +269,7 @@ pub enum Input<S: Shell> {
         /// The id of the [`Attempt`].
         attempt: u64,
         /// What the store has said.
-        result: Result<Answer, Failure>,
+        result: Result<OperationResult, Failure>,
     },
     /// No further input is ready. The requests to the store since the last flush share operations.
     Flush,
@@ -288,7 +289,7 @@ pub enum Control {
 }
 
 /// A [`Request`] as it reaches its shard.
-pub struct Arrival<S: Shell> {
+pub struct IncomingRequest<S: Shell> {
     /// What the caller has sent.
     pub request: Request,
     /// Tells the methods of a kind apart, so that the machine learns how long each takes.
@@ -384,12 +385,12 @@ pub struct Turn<S: Shell> {
     /// tells new entries of a log from lost ones.
     pub epoch: u64,
     /// Has the collections of the entity.
-    pub generation: Generation,
+    pub generation: EntityGeneration,
     /// A random number, from which the shell derives the ids of new collections.
     pub seed: u64,
     /// That of the request for which the turn runs.
     pub context: Option<S::Context>,
-    /// When the shell must drop the turn, and report [`Outcome::TimedOut`].
+    /// When the shell must drop the turn, and report [`TurnOutcome::TimedOut`].
     pub deadline: Time,
 }
 
@@ -401,10 +402,10 @@ pub enum Work {
     /// Run a method for a caller.
     Call {
         /// The call.
-        id: CallId,
+        id: EntityCallId,
         /// The method and its arguments.
         message: Blob,
-        /// A shell that is too busy to begin before this time reports [`Outcome::TooLate`].
+        /// A shell that is too busy to begin before this time reports [`TurnOutcome::TooLate`].
         latest_start: Time,
     },
     /// Run a method for a timer, which fires at this time. If the turn fails, the timer stays.
@@ -419,7 +420,7 @@ pub enum Work {
 }
 
 /// How a [`Turn`] has ended.
-pub enum Outcome<S: Shell> {
+pub enum TurnOutcome<S: Shell> {
     /// The code has returned.
     Finished(Finished<S>),
     /// The method has returned an `Err`, so the turn is rolled back. If a caller or an `ask` waits
@@ -446,11 +447,11 @@ pub enum Outcome<S: Shell> {
 /// What a turn wants to commit.
 pub struct Finished<S: Shell> {
     /// What becomes of the state.
-    pub change: Change,
+    pub change: StateChange,
     /// What becomes of the collections. A deletion drops them all.
     pub rows: RowChanges,
     /// What becomes of the stored calls, in this order.
-    pub orders: Vec<Order>,
+    pub commands: Vec<CallCommand>,
     /// Counts for a call, for an edit, and for a message that wants a reply. That one must
     /// get [`Reply::Now`].
     pub reply: Reply,
@@ -464,9 +465,9 @@ impl<S: Shell> Finished<S> {
     /// Returns a turn that only replies.
     pub fn replying(reply: Blob) -> Self {
         Self {
-            change: Change::None,
+            change: StateChange::None,
             rows: RowChanges::default(),
-            orders: Vec::new(),
+            commands: Vec::new(),
             reply: Reply::Now(reply),
             effects: Vec::new(),
             sleeps: false,
@@ -479,7 +480,7 @@ impl<S: Shell> Finished<S> {
 /// An order that depends on an earlier call of the same name delays the end of the turn by one read
 /// of the store. That applies to jobs, to repeating timers, and to the timers of hooks.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Order {
+pub enum CallCommand {
     /// Sends a message, which takes effect once. Each receiver gets them in their order.
     Send(Message),
     /// Sets or replaces a timer. If it already repeats in the same way, it keeps its due time.
@@ -495,7 +496,7 @@ pub enum Order {
 
 /// What a turn does to the state of its entity.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Change {
+pub enum StateChange {
     /// The turn has only read. A call that does nothing else writes nothing, and can run again.
     None,
     /// The turn leaves this encoded state, which may equal the old one. A method creates its

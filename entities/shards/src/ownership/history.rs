@@ -12,11 +12,11 @@ use crate::store::CommitId;
 const STEP_MAX: u64 = 1 << 24;
 
 /// Passes the epochs of at least 256 lost opens.
-const LEAP: u64 = 1 << 32;
+const EPOCH_JUMP: u64 = 1 << 32;
 
 /// Returns the step of an open.
-pub(crate) fn step(random: u64, leaps: bool) -> u64 {
-    (random % STEP_MAX).saturating_add(if leaps { LEAP } else { 1 })
+pub(crate) fn step(random: u64, jumps: bool) -> u64 {
+    (random % STEP_MAX).saturating_add(if jumps { EPOCH_JUMP } else { 1 })
 }
 
 /// What the record of a shard says about its commits.
@@ -68,22 +68,22 @@ impl History {
 
 /// Commits that the store has confirmed to some node. They pass from one epoch to the next.
 #[derive(Default)]
-pub(crate) struct Evidence {
+pub(crate) struct ObservedCommits {
     /// The highest sequence in each of the highest epochs.
     sequences: Map<u64, u64>,
     /// Whether an earlier epoch has missed one of them, so that the open leaps.
-    leaps: bool,
+    jumps: bool,
 }
 
-/// What follows from the [`Evidence`] for an epoch that has read its history.
-pub(crate) enum Finding {
+/// What follows from the [`ObservedCommits`] for an epoch that has read its history.
+pub(crate) enum HistoryCheck {
     Complete,
     /// A commit is missing, but it may belong to a later owner. Another open decides that.
     Doubtful,
     Lost,
 }
 
-impl Evidence {
+impl ObservedCommits {
     pub(crate) fn add(&mut self, commit: CommitId) {
         let sequence = self.sequences.get_or_default(commit.epoch);
         *sequence = commit.sequence.max(*sequence);
@@ -93,23 +93,23 @@ impl Evidence {
         }
     }
 
-    pub(crate) fn leaps(&self) -> bool {
-        self.leaps
+    pub(crate) fn jumps(&self) -> bool {
+        self.jumps
     }
 
     /// Compares the commits with the history that ends with `end`. Keeps only the missing ones.
-    pub(crate) fn judge(&mut self, history: &History, end: CommitId) -> Finding {
+    pub(crate) fn judge(&mut self, history: &History, end: CommitId) -> HistoryCheck {
         let id = |epoch, sequence| CommitId { epoch, sequence };
         self.sequences.retain(|epoch, sequence| history.lacks(id(*epoch, *sequence), end));
-        let has_passed_all = self.leaps && self.sequences.keys().all(|epoch| *epoch < end.epoch);
-        self.leaps = false;
+        let has_passed_all = self.jumps && self.sequences.keys().all(|epoch| *epoch < end.epoch);
+        self.jumps = false;
         if self.sequences.is_empty() {
-            Finding::Complete
+            HistoryCheck::Complete
         } else if has_passed_all || history.is_halted {
-            Finding::Lost
+            HistoryCheck::Lost
         } else {
-            self.leaps = true;
-            Finding::Doubtful
+            self.jumps = true;
+            HistoryCheck::Doubtful
         }
     }
 }

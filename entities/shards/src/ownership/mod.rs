@@ -2,7 +2,7 @@
 //!
 //! The life of one owned shard is in `owned_shard` and `epoch`, which use all other modules.
 
+pub(crate) mod arbiter;
 pub(crate) mod history;
 pub(crate) mod release;
-pub(crate) mod sides;
 pub(crate) mod store_watch;

@@ -16,8 +16,8 @@ use ordu_core::internal::{Map, Set};
 use ordu_core::placement::Fitness;
 use ordu_core::{Blob, NodeId, Time};
 
-use crate::ownership::sides::{Progress, Sides};
-use crate::store::Heartbeat;
+use crate::ownership::arbiter::{Arbiter, Progress};
+use crate::store::HeartbeatUpdate;
 
 /// A slower answer does not count, because a call can need three of them.
 const LATENCY_MAX: Duration = Duration::from_millis(1_500);
@@ -41,7 +41,7 @@ const SHORT_AFTER_TICKS: u64 = 3;
 /// of each node.
 #[derive(Debug)]
 pub struct StoreWatch {
-    sides: Sides,
+    arbiter: Arbiter,
     last_tick: Option<Time>,
     silent_ticks: u32,
     recovery_ticks: u32,
@@ -58,17 +58,17 @@ pub struct StoreWatch {
 
 /// A heartbeat that the shell must send to the store.
 #[derive(Debug)]
-pub struct Probe {
+pub struct StoreProbe {
     number: u64,
     own: u64,
     up: Set<u64>,
-    heartbeat: Heartbeat,
+    heartbeat: HeartbeatUpdate,
     timeout: Duration,
 }
 
 /// Why a node cannot serve entities.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-pub enum Obstacle {
+pub enum UnavailableReason {
     /// No probe has an answer yet, or the store has notes of nodes that may still run.
     #[error("this node still checks whether other nodes use it")]
     Unchecked,
@@ -81,7 +81,7 @@ pub enum Obstacle {
          network path to the store, for example the MTU"
     )]
     FailsAlone,
-    /// A side of the [rivals](StoreWatch::rivals) keeps the shards.
+    /// A side of the [rivals](StoreWatch::partitioned_peers) keeps the shards.
     #[error("nodes that this one cannot reach use it too, and keep the shards")]
     Outvoted,
 }
@@ -93,7 +93,7 @@ impl StoreWatch {
     /// Creates the watch of `node`.
     pub fn new(node: NodeId) -> Self {
         Self {
-            sides: Sides::new(node),
+            arbiter: Arbiter::new(node),
             last_tick: None,
             silent_ticks: 0,
             recovery_ticks: 0,
@@ -113,7 +113,7 @@ impl StoreWatch {
         if now.since(last) < Self::PERIOD.saturating_mul(2) {
             self.silent_ticks = self.silent_ticks.saturating_add(1);
             for (server, operations) in self.operations.iter_mut() {
-                operations.tick(&self.sides, *server);
+                operations.tick(&self.arbiter, *server);
             }
         }
         self.recovery_ticks = self.recovery_ticks.saturating_sub(1);
@@ -125,7 +125,7 @@ impl StoreWatch {
     /// Begins a probe, unless earlier ones hold it back. `own` and `up` identify the members
     /// as in [`Input::Members`](crate::Input::Members). Without `is_able`, the node adds nothing to
     /// its side, for example because it runs no children.
-    pub fn poll_probe(&mut self, own: u64, up: &[u64], is_able: bool) -> Option<Probe> {
+    pub fn poll_probe(&mut self, own: u64, up: &[u64], is_able: bool) -> Option<StoreProbe> {
         let (place, timeout) = match (self.long_probe, self.short_probe) {
             (None, _) => (&mut self.long_probe, LONG_TIMEOUT),
             (Some(long), None) if long.saturating_add(SHORT_AFTER_TICKS) <= self.ticks => {
@@ -137,20 +137,20 @@ impl StoreWatch {
         let up = up.iter().copied().collect();
         let is_able = is_able && !self.is_out_of_reach();
         let progress = self.operations.iter().map(|(server, own)| (*server, own.progress()));
-        let heartbeat = self.sides.heartbeat(number, own, &up, is_able, progress.collect());
-        Some(Probe { number, own, up, heartbeat, timeout })
+        let heartbeat = self.arbiter.heartbeat(number, own, &up, is_able, progress.collect());
+        Some(StoreProbe { number, own, up, heartbeat, timeout })
     }
 
     /// Ends `probe` with the notes that the store has returned, or with `None` after a failure.
-    pub fn handle_probe(&mut self, probe: Probe, notes: Option<Vec<(u64, Blob)>>) {
+    pub fn handle_probe(&mut self, probe: StoreProbe, records: Option<Vec<(u64, Blob)>>) {
         self.long_probe.take_if(|number| *number == probe.number);
         self.short_probe.take_if(|number| *number == probe.number);
         if probe.number < self.answered {
             return;
         }
-        if let Some(notes) = notes {
+        if let Some(records) = records {
             self.answered = probe.number;
-            self.sides.handle_notes(probe.own, &probe.up, notes);
+            self.arbiter.handle_records(probe.own, &probe.up, records);
         }
     }
 
@@ -184,29 +184,33 @@ impl StoreWatch {
 
     /// Returns whether the node may open shards. If not, it must release them at once.
     pub fn may_own(&self) -> bool {
-        self.sides.wins() == Some(true)
+        self.arbiter.wins() == Some(true)
     }
 
     /// Returns why the node is not ready.
-    pub fn obstacle(&self) -> Option<Obstacle> {
+    pub fn unavailable_reason(&self) -> Option<UnavailableReason> {
         if self.is_out_of_reach() {
-            Some(Obstacle::OutOfReach)
+            Some(UnavailableReason::OutOfReach)
         } else if self.fails_alone() {
-            Some(Obstacle::FailsAlone)
+            Some(UnavailableReason::FailsAlone)
         } else if self.may_own() {
             None
-        } else if self.rivals().is_empty() {
-            Some(Obstacle::Unchecked)
+        } else if self.partitioned_peers().is_empty() {
+            Some(UnavailableReason::Unchecked)
         } else {
-            Some(Obstacle::Outvoted)
+            Some(UnavailableReason::Outvoted)
         }
     }
 
     /// Returns how well the node can run shards.
     pub fn fitness(&self) -> Fitness {
         if matches!(
-            self.obstacle(),
-            Some(Obstacle::OutOfReach | Obstacle::FailsAlone | Obstacle::Outvoted)
+            self.unavailable_reason(),
+            Some(
+                UnavailableReason::OutOfReach
+                    | UnavailableReason::FailsAlone
+                    | UnavailableReason::Outvoted
+            )
         ) {
             Fitness::Unfit
         } else if 0 < self.recovery_ticks {
@@ -217,8 +221,8 @@ impl StoreWatch {
     }
 
     /// Returns the sorted nodes that use the store, but are not connected with this one.
-    pub fn rivals(&self) -> &[NodeId] {
-        self.sides.rivals()
+    pub fn partitioned_peers(&self) -> &[NodeId] {
+        self.arbiter.partitioned_peers()
     }
 
     fn fails_alone(&self) -> bool {
@@ -252,16 +256,16 @@ struct Operations {
 }
 
 impl Operations {
-    fn tick(&mut self, sides: &Sides, server: u32) {
+    fn tick(&mut self, arbiter: &Arbiter, server: u32) {
         self.fails_alone &= 0 < self.overdue;
         self.failing_ticks =
             if 1 < self.overdue { self.failing_ticks.saturating_add(1) } else { 0 };
         if self.failing_ticks == 1 {
             self.earlier_commits =
-                sides.peers(server).map(|(member, peer)| (member, peer.commits)).collect();
+                arbiter.peers(server).map(|(member, peer)| (member, peer.commits)).collect();
         } else if DOUBTFUL_TICKS <= self.failing_ticks {
-            let stuck = sides.peers(server).filter(|(_, peer)| peer.is_stuck);
-            let succeeding = sides.peers(server).filter(|(member, peer)| {
+            let stuck = arbiter.peers(server).filter(|(_, peer)| peer.is_stuck);
+            let succeeding = arbiter.peers(server).filter(|(member, peer)| {
                 !peer.is_stuck
                     && self.earlier_commits.get(member).copied().unwrap_or(0) != peer.commits
             });
@@ -274,9 +278,9 @@ impl Operations {
     }
 }
 
-impl Probe {
+impl StoreProbe {
     /// Returns what the store must do.
-    pub fn heartbeat(&self) -> &Heartbeat {
+    pub fn heartbeat(&self) -> &HeartbeatUpdate {
         &self.heartbeat
     }
 

@@ -13,7 +13,7 @@ use ordu_core::{Blob, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::calls::idempotency::KeyedCall;
-use crate::rows::{Generation, Rows, idempotency_rows};
+use crate::rows::{EntityGeneration, Rows, idempotency_rows};
 use crate::store::{Row, RowRange, Selection};
 
 /// How long the replies of a deleted entity stay, for the calls that are being repeated.
@@ -27,7 +27,7 @@ pub(crate) struct Clocks {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Cleanup {
+pub(crate) struct RowCleanup {
     /// When the next step is due by the wall clock. It only tells the owner when to look.
     due: Option<WallTime>,
     /// Rows of collections that no turn can reach. The first range goes first.
@@ -37,9 +37,9 @@ pub(crate) struct Cleanup {
     /// `None` if the entity has no row of an idempotency key.
     keys: Option<KeptKeys>,
     /// The replies of earlier generations go, or are gone.
-    first_kept: Generation,
+    first_kept: EntityGeneration,
     /// When that mark rises, and to which generation.
-    next_mark: Option<(WallTime, Generation)>,
+    next_mark: Option<(WallTime, EntityGeneration)>,
 }
 
 /// The keys have no index by time. A scan visits all of them twice in each retention.
@@ -58,7 +58,7 @@ struct Scan {
     rest: RowRange,
 }
 
-impl Cleanup {
+impl RowCleanup {
     pub(crate) fn due(&self) -> Option<WallTime> {
         self.due
     }
@@ -71,7 +71,7 @@ impl Cleanup {
         self.garbage.len()
     }
 
-    pub(crate) fn first_kept(&self) -> Generation {
+    pub(crate) fn first_kept(&self) -> EntityGeneration {
         self.first_kept
     }
 
@@ -93,7 +93,7 @@ impl Cleanup {
     }
 
     /// Records that the generations before `current` are deleted.
-    pub(crate) fn add_deletion(&mut self, wall: WallTime, current: Generation) {
+    pub(crate) fn add_deletion(&mut self, wall: WallTime, current: EntityGeneration) {
         let at = wall.saturating_add(REPLY_GRACE);
         self.next_mark.get_or_insert((at, current));
         self.be_due_by(at);
@@ -103,7 +103,7 @@ impl Cleanup {
     pub(crate) fn begin_step(
         &mut self,
         now: Clocks,
-        current: Generation,
+        current: EntityGeneration,
         retention: Duration,
         limit: usize,
     ) -> Option<Selection> {

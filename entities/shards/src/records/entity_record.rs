@@ -7,8 +7,8 @@ use ordu_core::{Blob, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::calls::dedup::DedupTable;
-use crate::records::cleanup::Cleanup;
-use crate::rows::{ASKS, Generation, RowChanges, TIMERS, decode_row, encode_row};
+use crate::records::cleanup::RowCleanup;
+use crate::rows::{ASKS, EntityGeneration, RowChanges, TIMERS, decode_row, encode_row};
 use crate::store::{Due, Row};
 use crate::stored_calls::queue::Queue;
 
@@ -26,9 +26,9 @@ pub const ENTITY_BYTES_MAX: usize = 2 << 20;
 pub struct EntityRecord {
     state: Option<Blob>,
     calls: DedupTable,
-    generation: Generation,
+    generation: EntityGeneration,
     used: UsedRows,
-    cleanup: Cleanup,
+    cleanup: RowCleanup,
 }
 
 /// Which sorts of rows this generation has ever had. The others need no read and no cleanup.
@@ -42,13 +42,13 @@ pub(crate) struct UsedRows {
 
 impl EntityRecord {
     /// Returns a record without a state, which refuses all calls below `low_watermark`.
-    pub fn empty(low_watermark: u64, generation: Generation) -> Self {
+    pub fn empty(low_watermark: u64, generation: EntityGeneration) -> Self {
         Self {
             state: None,
             calls: DedupTable::new(low_watermark),
             generation,
             used: UsedRows::default(),
-            cleanup: Cleanup::default(),
+            cleanup: RowCleanup::default(),
         }
     }
 
@@ -72,7 +72,7 @@ impl EntityRecord {
     }
 
     /// Returns the generation that has the collections of the state.
-    pub fn generation(&self) -> Generation {
+    pub fn generation(&self) -> EntityGeneration {
         self.generation
     }
 
@@ -100,11 +100,11 @@ impl EntityRecord {
         &mut self.calls
     }
 
-    pub(crate) fn cleanup(&self) -> &Cleanup {
+    pub(crate) fn cleanup(&self) -> &RowCleanup {
         &self.cleanup
     }
 
-    pub(crate) fn cleanup_mut(&mut self) -> &mut Cleanup {
+    pub(crate) fn cleanup_mut(&mut self) -> &mut RowCleanup {
         &mut self.cleanup
     }
 

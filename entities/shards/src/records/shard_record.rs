@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ownership::history::History;
 use crate::records::entity_record::EntityRecord;
-use crate::rows::{Generation, decode_row, encode_row};
+use crate::rows::{EntityGeneration, decode_row, encode_row};
 use crate::store::{Key, Row};
-use crate::stored_calls::message::Stamp;
+use crate::stored_calls::message::MessageStamp;
 
 /// The range of the time between two saves of a running clock.
 const SAVE_PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -35,13 +35,13 @@ pub struct ShardRecord {
     clock: WallTime,
     /// No idempotency key of the shard expires later, by its clock.
     keys_until: WallTime,
-    /// That of the last [`Stamp`]. Unlike an epoch, it survives a copy into another store.
+    /// That of the last [`MessageStamp`]. Unlike an epoch, it survives a copy into another store.
     era: u64,
     /// The kinds to which its entities have sent messages, in their order.
     receivers: Vec<Arc<str>>,
     history: History,
     /// That of each entity without a record. No removed record has used it.
-    generation: Generation,
+    generation: EntityGeneration,
     /// How often an operator has accepted the loss of commits.
     losses: u32,
     /// How many owners in a row may have been killed by a stored call.
@@ -196,7 +196,7 @@ impl LiveShardRecord {
 
     /// Returns the next stamp, for a message to the kind `receiver`. A returned row must commit no
     /// later than that stamp.
-    pub(crate) fn stamp(&mut self, now: Time, receiver: &Arc<str>) -> (Stamp, Option<Row>) {
+    pub(crate) fn stamp(&mut self, now: Time, receiver: &Arc<str>) -> (MessageStamp, Option<Row>) {
         let mut has_changed = !core::mem::replace(&mut self.has_own_era, true);
         if has_changed {
             self.saved.era = self.saved.era.saturating_add(1);
@@ -206,7 +206,7 @@ impl LiveShardRecord {
             has_changed = true;
         }
         self.stamp_number = self.stamp_number.saturating_add(1);
-        let stamp = Stamp { era: self.saved.era, number: self.stamp_number };
+        let stamp = MessageStamp { era: self.saved.era, number: self.stamp_number };
         (stamp, has_changed.then(|| self.save(now)))
     }
 

@@ -12,7 +12,7 @@ use crate::stored_calls::job_outcome::JobId;
 
 /// A method with its arguments, as the store keeps it.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub struct StoredCall {
+pub struct EncodedCall {
     /// The name of the method, for operators.
     pub method: String,
     /// The method and its arguments, which only the shell reads.
@@ -29,9 +29,9 @@ pub struct StoredCall {
 /// derives them from the identity of that call. So if a renewal timer fires a second time after a
 /// restore, its job has the same id, and the payment service recognises the charge.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub(crate) struct Identity(u64, u64);
+pub(crate) struct CallIdentity(u64, u64);
 
-impl Identity {
+impl CallIdentity {
     /// Two runs of a node can have the same seed, but never the same `epoch`.
     pub(crate) fn draw(random: &mut Random, epoch: u64) -> Self {
         Self(random.draw() ^ hash64(&epoch.to_be_bytes()), random.draw())

@@ -16,7 +16,7 @@ use crate::store::{DueQuery, DueRow, Key, Shard};
 use crate::stored_calls::queue::Queue;
 
 pub(crate) struct DueTimers {
-    backlogs: Map<Key, Backlog>,
+    backlogs: Map<Key, TimerBacklog>,
     /// The entities that wait for a permit to fire their first timer.
     ready: VecDeque<Key>,
     /// The entities that must read a page of what they have skipped.
@@ -27,7 +27,7 @@ pub(crate) struct DueTimers {
 }
 
 #[derive(Default)]
-struct Backlog {
+struct TimerBacklog {
     timers: VecDeque<DueRow>,
     /// For how many of the first timers the shard has pinned the row.
     pinned: usize,
@@ -42,7 +42,7 @@ struct Skipped {
     last: WallTime,
 }
 
-impl Backlog {
+impl TimerBacklog {
     fn skip(&mut self, first: DueRow, last: WallTime) {
         self.skipped = Some(match self.skipped.take() {
             Some(old) => Skipped { first: old.first.min(first), last: old.last.max(last) },
@@ -62,7 +62,7 @@ impl DueTimers {
         }
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.backlogs.len() - self.firing < self.page_rows
     }
 
@@ -171,7 +171,7 @@ impl DueTimers {
         self.backlogs.values().filter_map(|backlog| backlog.timers.front())
     }
 
-    fn backlog(&mut self, key: &Key) -> &mut Backlog {
+    fn backlog(&mut self, key: &Key) -> &mut TimerBacklog {
         self.backlogs.get_mut(key).expect("the entity has due timers")
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! The rows of one sender appear in the order of their keys, but those of several senders do not.
 //! So the inbox reads in **sweeps**, each from its first row to its last. A sweep takes at most one
-//! page from each [lane](Lane), so no sender starves another. A page ends before the next read
-//! begins, so that read knows all rows that were handled.
+//! page from each [lane](SenderQueue), so no sender starves another. A page ends before the next
+//! read begins, so that read knows all rows that were handled.
 
 use alloc::collections::VecDeque;
 use core::mem;
@@ -16,7 +16,7 @@ use ordu_core::{Blob, Time, WallTime};
 use crate::bounds::Bounds;
 use crate::rows::Rows;
 use crate::store::{RowRange, Selection};
-use crate::stored_calls::message::{Lane, inbox_rows};
+use crate::stored_calls::message::{SenderQueue, inbox_rows};
 use crate::stored_calls::row::{CallRow, Stage};
 
 /// The number of rows in a read. It adapts, so that its turns take about [`PAGE_TIME`].
@@ -70,7 +70,7 @@ impl Inbox {
         self.has_more = true;
     }
 
-    pub(crate) fn has_ended_sweep(&self) -> bool {
+    pub(crate) fn has_ended_scan(&self) -> bool {
         inbox_rows().end <= self.position
     }
 
@@ -86,7 +86,7 @@ impl Inbox {
     pub(crate) fn begin_read(&mut self) -> Selection {
         assert!(self.page.is_empty(), "rule 9: a read knows all rows that were handled");
         let all = inbox_rows();
-        if self.has_ended_sweep() {
+        if self.has_ended_scan() {
             self.position = all.start.clone();
         }
         if self.position == all.start {
@@ -94,7 +94,7 @@ impl Inbox {
         }
         let start = self.cursors.get(&self.position).unwrap_or(&self.position).clone();
         let mut later = self.cursors.range((Excluded(self.position.clone()), Unbounded));
-        let end = later.next().map_or(all.end, |(lane, _)| lane.clone());
+        let end = later.next().map_or(all.end, |(sender_queue, _)| sender_queue.clone());
         Selection::Range { range: RowRange { start, end }, is_reversed: false, limit: self.limit }
     }
 
@@ -113,11 +113,11 @@ impl Inbox {
             self.cursors.remove(&self.position);
         }
         let mut rest = rows.rest.as_ref().map(|rest| &rest.start);
-        let mut last_lane = None;
-        let mut held_lane = None;
+        let mut last_sender_queue = None;
+        let mut held_sender_queue = None;
         for (row, bytes) in &rows.found {
-            let lane = Lane::of(row);
-            if held_lane == Some(lane) {
+            let sender_queue = SenderQueue::of(row);
+            if held_sender_queue == Some(sender_queue) {
                 continue;
             }
             let size = MESSAGE_BYTES + row.len() + bytes.len();
@@ -125,7 +125,7 @@ impl Inbox {
                 rest = Some(row);
                 break;
             }
-            last_lane = Some(lane);
+            last_sender_queue = Some(sender_queue);
             let message = CallRow::decode(row, bytes).ok();
             inspect(row, bytes, message.as_ref());
             // A message with crashes may have to wait for a trial.
@@ -133,7 +133,7 @@ impl Inbox {
                 .as_ref()
                 .is_some_and(|message| message.is_ready(wall) && message.crashes.count() == 0)
             {
-                held_lane = Some(lane);
+                held_sender_queue = Some(sender_queue);
             }
             // A deletion also ends the wait of a message for one life, and only the record tells
             // that.
@@ -147,17 +147,17 @@ impl Inbox {
         }
         self.page_length = self.page.len();
         self.page_began = now;
-        self.position = match (rest, last_lane) {
+        self.position = match (rest, last_sender_queue) {
             (None, _) => range.end.clone(),
-            (Some(rest), Some(lane)) if *rest < lane.end() => {
-                if held_lane != Some(lane) {
-                    self.come_back_to(lane);
+            (Some(rest), Some(sender_queue)) if *rest < sender_queue.end() => {
+                if held_sender_queue != Some(sender_queue) {
+                    self.come_back_to(sender_queue);
                 }
-                lane.end()
+                sender_queue.end()
             }
             (Some(rest), Some(_) | None) => rest.clone(),
         };
-        last_lane.is_some()
+        last_sender_queue.is_some()
     }
 
     /// Forgets what it has read, except for the first `kept` messages, and begins a new sweep.
@@ -170,12 +170,13 @@ impl Inbox {
         &mut self.page.front_mut().expect("the inbox has a message").1
     }
 
-    /// Leaves the rest of `lane` to the next sweep.
-    fn come_back_to(&mut self, lane: Lane<'_>) {
+    /// Leaves the rest of `sender_queue` to the next sweep.
+    fn come_back_to(&mut self, sender_queue: SenderQueue<'_>) {
         self.has_more = true;
-        let fills_page = self.page.front().is_some_and(|(row, _)| Lane::of(row) == lane);
+        let fills_page =
+            self.page.front().is_some_and(|(row, _)| SenderQueue::of(row) == sender_queue);
         if fills_page && self.cursors.len() < self.cursors_max {
-            self.cursors.get_or_insert_with(lane.start(), || lane.start());
+            self.cursors.get_or_insert_with(sender_queue.start(), || sender_queue.start());
         }
     }
 
@@ -198,7 +199,7 @@ impl Inbox {
         // The read may have left out the messages behind this one.
         self.has_more |= message.stage != Stage::Waiting || 0 < message.crashes.count();
         if !self.cursors.is_empty()
-            && let Some(cursor) = self.cursors.get_mut(&Lane::of(&row).start())
+            && let Some(cursor) = self.cursors.get_mut(&SenderQueue::of(&row).start())
         {
             *cursor = [&row, &[0][..]].concat().into();
         }
@@ -208,7 +209,7 @@ impl Inbox {
     /// Takes the first message, which stays in the store. The later ones of its lane must wait.
     pub(crate) fn pop_failed(&mut self) -> (Blob, CallRow) {
         let (row, message) = self.page.pop_front().expect("a message has failed");
-        self.page.retain(|(other, _)| Lane::of(other) != Lane::of(&row));
+        self.page.retain(|(other, _)| SenderQueue::of(other) != SenderQueue::of(&row));
         (row, message)
     }
 

@@ -86,8 +86,8 @@ impl Inboxes {
     }
 
     pub(crate) fn hint(&mut self, key: &Key) {
-        let has_room = self.open.len() - self.polled < self.bounds.hinted_inboxes;
-        if has_room || self.open.contains_key(key) {
+        let has_capacity = self.open.len() - self.polled < self.bounds.hinted_inboxes;
+        if has_capacity || self.open.contains_key(key) {
             self.open_inbox(key, false).inbox.hint();
         } else {
             self.rescan();
@@ -237,7 +237,7 @@ impl Inboxes {
         *free_bytes += open.inbox.end_page();
         self.active -= usize::from(open.stage == Stage::Active);
         // In a crowd, each inbox makes room after one sweep. The poll comes back to it.
-        let goes_on = !open.inbox.has_ended_sweep() || open.inbox.has_more() && !is_crowded;
+        let goes_on = !open.inbox.has_ended_scan() || open.inbox.has_more() && !is_crowded;
         if goes_on {
             open.stage = Stage::Queued;
             return self.queued.push_back(key.clone());

@@ -14,7 +14,7 @@ use core::time::Duration;
 use ordu_core::{Backoff, Blob, WallTime};
 use serde::{Deserialize, Serialize};
 
-use crate::stored_calls::call::{Identity, StoredCall};
+use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job_outcome::{JobEnd, JobId};
 
 /// The backoff of every stored call that fails, unless a job has its own.
@@ -73,9 +73,9 @@ pub struct NewJob {
     /// The name within the entity, of up to [1,000 bytes](crate::ENTRY_KEY_BYTES_MAX).
     pub name: String,
     /// The code of the job.
-    pub call: StoredCall,
+    pub call: EncodedCall,
     /// What the entity runs with the outcome as its [last argument](crate::Delivery::argument).
-    pub reply_to: StoredCall,
+    pub reply_to: EncodedCall,
     /// How often the job runs, and for how long.
     pub policy: JobPolicy,
 }
@@ -119,7 +119,7 @@ pub struct JobRun {
     /// The name within the entity.
     pub name: String,
     /// The code of the job.
-    pub call: StoredCall,
+    pub call: EncodedCall,
     /// Counts the attempts, from 1.
     pub attempt: u32,
     /// After this time without progress, the shell drops the attempt, and reports a failure.
@@ -131,7 +131,7 @@ pub struct JobRun {
 /// The part of a row that only a job has.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Job {
-    pub(crate) reply_to: StoredCall,
+    pub(crate) reply_to: EncodedCall,
     pub(crate) policy: JobPolicy,
     /// Whether an attempt has ended that may have run code.
     pub(crate) has_begun: bool,
@@ -142,5 +142,5 @@ pub(crate) struct Job {
     /// Why no further attempt begins.
     pub(crate) end: Option<JobEnd>,
     /// The job that has taken the name while this one ends. The two never overlap.
-    pub(crate) successor: Option<(NewJob, Identity)>,
+    pub(crate) successor: Option<(NewJob, CallIdentity)>,
 }

@@ -9,12 +9,12 @@ use ordu_core::internal::hash64;
 use ordu_core::{Blob, WallTime};
 use serde::{Deserialize, Serialize};
 
-use crate::rows::{Generation, MESSAGES};
+use crate::rows::{EntityGeneration, MESSAGES};
 use crate::store::{Key, RowRange};
-use crate::stored_calls::call::StoredCall;
+use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::job_outcome::UnfinishedJob;
 
-/// The length of a [`Stamp`] at the end of the key of a row.
+/// The length of a [`MessageStamp`] at the end of the key of a row.
 const STAMP_BYTES: usize = 16;
 
 /// What a turn sends to an entity.
@@ -23,9 +23,9 @@ pub struct Message {
     /// The receiver.
     pub to: EntityName,
     /// What the receiver runs.
-    pub call: StoredCall,
+    pub call: EncodedCall,
     /// What the sender runs with the reply as its [last argument](Delivery::argument).
-    pub reply_to: Option<StoredCall>,
+    pub reply_to: Option<EncodedCall>,
 }
 
 /// Identifies an entity with any number of shards.
@@ -50,7 +50,7 @@ pub struct Delivery {
     /// The key of its row, which no other message to this entity ever has.
     pub id: Blob,
     /// What the entity runs.
-    pub call: StoredCall,
+    pub call: EncodedCall,
     /// The last argument of the call, if that is a reply or the outcome of a job.
     pub argument: Option<Argument>,
     /// Whether the sender gets the reply of the turn.
@@ -69,13 +69,13 @@ pub enum Argument {
 /// Orders the messages of a sender. A shard never commits one stamp twice, and a later one is
 /// higher, also in another store and with another number of shards.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Stamp {
+pub(crate) struct MessageStamp {
     /// Rises with each epoch that uses a stamp.
     pub(crate) era: u64,
     pub(crate) number: u64,
 }
 
-impl Stamp {
+impl MessageStamp {
     pub(crate) fn to_bytes(self) -> [u8; STAMP_BYTES] {
         (u128::from(self.era) << 64 | u128::from(self.number)).to_be_bytes()
     }
@@ -83,12 +83,12 @@ impl Stamp {
 
 /// What sets a message apart from other stored calls.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Envelope {
+pub(crate) struct MessageHeader {
     /// `None` stands for all code outside entities.
     pub(crate) sender: Option<EntityName>,
     /// Set if the message is meant for one life of its receiver, and goes with a deletion: a reply,
     /// the outcome of a job, or a message of an entity to itself.
-    pub(crate) generation: Option<Generation>,
+    pub(crate) generation: Option<EntityGeneration>,
     pub(crate) exchange: Exchange,
     /// The last argument of a reply or an outcome.
     pub(crate) argument: Option<Argument>,
@@ -104,7 +104,7 @@ pub(crate) enum Exchange {
     OneWay,
     Question {
         ask: Blob,
-        reply_to: StoredCall,
+        reply_to: EncodedCall,
     },
     Reply {
         ask: Blob,
@@ -115,9 +115,9 @@ pub(crate) enum Exchange {
     },
 }
 
-impl Envelope {
+impl MessageHeader {
     /// Returns the key of the row of this message.
-    pub(crate) fn row(&self, stamp: Stamp) -> Blob {
+    pub(crate) fn row(&self, stamp: MessageStamp) -> Blob {
         let mut row = vec![MESSAGES];
         // A kind and a key can be too long together. Only programs choose kinds.
         let kind = self.sender.as_ref().map_or(0, |sender| hash64(sender.kind.as_bytes()));
@@ -130,7 +130,7 @@ impl Envelope {
     }
 
     /// Returns whether the message was meant for an earlier life of its receiver.
-    pub(crate) fn is_stale(&self, current: Generation) -> bool {
+    pub(crate) fn is_stale(&self, current: EntityGeneration) -> bool {
         self.generation.is_some_and(|generation| generation != current)
     }
 }
@@ -147,9 +147,9 @@ pub(crate) fn inbox_rows() -> RowRange {
 /// The messages from one sender to one receiver. Their rows begin with these bytes, and no lane
 /// begins with another one.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) struct Lane<'a>(&'a [u8]);
+pub(crate) struct SenderQueue<'a>(&'a [u8]);
 
-impl<'a> Lane<'a> {
+impl<'a> SenderQueue<'a> {
     pub(crate) fn of(row: &'a [u8]) -> Self {
         Self(&row[..row.len().saturating_sub(STAMP_BYTES).max(1)])
     }

@@ -21,18 +21,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::rows::{ASKS, JOBS, MESSAGES, TIMERS, decode_row, encode_row};
 use crate::store::{Due, Row};
-use crate::stored_calls::call::{Identity, StoredCall};
+use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job::{AttemptId, BACKOFF, Job, JobReport, JobVerdict, NewJob};
 use crate::stored_calls::job_outcome::JobEnd;
-use crate::stored_calls::message::{Delivery, EntityName, Envelope, Exchange};
+use crate::stored_calls::message::{Delivery, EntityName, Exchange, MessageHeader};
 use crate::stored_calls::queue::Queue;
 use crate::stored_calls::suspects::Crashes;
 use crate::stored_calls::timer::Repeat;
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CallRow {
-    pub(crate) call: StoredCall,
-    pub(crate) identity: Identity,
+    pub(crate) call: EncodedCall,
+    pub(crate) identity: CallIdentity,
     pub(crate) created: WallTime,
     /// When the next attempt may begin.
     pub(crate) ready_at: WallTime,
@@ -43,7 +43,7 @@ pub(crate) struct CallRow {
     pub(crate) failures: u32,
     pub(crate) crashes: Crashes,
     pub(crate) last_error: Option<String>,
-    pub(crate) role: Role,
+    pub(crate) role: RoleData,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -65,8 +65,8 @@ pub(crate) struct Run {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Role {
-    Message(Envelope),
+pub(crate) enum RoleData {
+    Message(MessageHeader),
     Timer {
         due: WallTime,
         repeat: Repeat,
@@ -77,12 +77,17 @@ pub(crate) enum Role {
 }
 
 impl CallRow {
-    pub(crate) fn new(now: WallTime, identity: Identity, call: StoredCall, role: Role) -> Self {
+    pub(crate) fn new(
+        now: WallTime,
+        identity: CallIdentity,
+        call: EncodedCall,
+        role: RoleData,
+    ) -> Self {
         Self {
             call,
             identity,
             created: now,
-            ready_at: if let Role::Timer { due, .. } = role { due } else { now },
+            ready_at: if let RoleData::Timer { due, .. } = role { due } else { now },
             stage: Stage::Waiting,
             attempts: 0,
             failures: 0,
@@ -92,7 +97,7 @@ impl CallRow {
         }
     }
 
-    pub(crate) fn new_job(now: WallTime, identity: Identity, job: NewJob) -> Self {
+    pub(crate) fn new_job(now: WallTime, identity: CallIdentity, job: NewJob) -> Self {
         let NewJob { call, reply_to, policy, .. } = job;
         let job = Job {
             reply_to,
@@ -103,17 +108,17 @@ impl CallRow {
             end: None,
             successor: None,
         };
-        Self::new(now, identity, call, Role::Job(Box::new(job)))
+        Self::new(now, identity, call, RoleData::Job(Box::new(job)))
     }
 
     /// Reads the `bytes` of the row with the key `row`.
     pub(crate) fn decode(row: &[u8], bytes: &[u8]) -> Result<Self, String> {
         let call: Self = decode_row(bytes)?;
         let tag = match call.role {
-            Role::Message(_) => MESSAGES,
-            Role::Timer { .. } => TIMERS,
-            Role::Job(_) => JOBS,
-            Role::Ask(_) => ASKS,
+            RoleData::Message(_) => MESSAGES,
+            RoleData::Timer { .. } => TIMERS,
+            RoleData::Job(_) => JOBS,
+            RoleData::Ask(_) => ASKS,
         };
         if row.first() == Some(&tag) { Ok(call) } else { Err("it does not fit its key".into()) }
     }
@@ -125,26 +130,28 @@ impl CallRow {
     /// Returns the place of the row in the due index.
     pub(crate) fn due(&self) -> Option<Due> {
         Some(match (&self.role, self.stage) {
-            (Role::Message(_), _) => Queue::Messages.at(WallTime::default()),
-            (_, Stage::Paused) | (Role::Job(_), Stage::Running(_)) => {
+            (RoleData::Message(_), _) => Queue::Messages.at(WallTime::default()),
+            (_, Stage::Paused) | (RoleData::Job(_), Stage::Running(_)) => {
                 Queue::Watched.at(WallTime::default())
             }
-            (Role::Timer { .. }, _) => Queue::Timers.at(self.ready_at),
-            (Role::Job(_), _) => Queue::Jobs.at(self.ready_at),
-            (Role::Ask(_), _) => return None,
+            (RoleData::Timer { .. }, _) => Queue::Timers.at(self.ready_at),
+            (RoleData::Job(_), _) => Queue::Jobs.at(self.ready_at),
+            (RoleData::Ask(_), _) => return None,
         })
     }
 
     /// Returns whether an attempt may begin.
     pub(crate) fn is_ready(&self, now: WallTime) -> bool {
         match (&self.role, self.stage) {
-            (Role::Ask(_), _) | (_, Stage::Paused) | (Role::Job(_), Stage::Running(_)) => false,
+            (RoleData::Ask(_), _) | (_, Stage::Paused) | (RoleData::Job(_), Stage::Running(_)) => {
+                false
+            }
             // A message holds back others, so a backoff that only a wrong clock can set has ended.
-            (Role::Message(_), Stage::BackingOff) => {
+            (RoleData::Message(_), Stage::BackingOff) => {
                 self.ready_at <= now || BACKOFF.max < self.ready_at.since(now)
             }
-            (Role::Message(_), _) => true,
-            (Role::Timer { .. } | Role::Job(_), _) => self.ready_at <= now,
+            (RoleData::Message(_), _) => true,
+            (RoleData::Timer { .. } | RoleData::Job(_), _) => self.ready_at <= now,
         }
     }
 
@@ -171,18 +178,19 @@ impl CallRow {
     }
 
     fn back_off(&mut self, now: WallTime, random: &mut Random, error: String) {
-        let backoff = if let Role::Job(job) = &self.role { job.policy.backoff } else { BACKOFF };
+        let backoff =
+            if let RoleData::Job(job) = &self.role { job.policy.backoff } else { BACKOFF };
         self.failures = self.failures.saturating_add(1);
         self.stage = Stage::BackingOff;
         self.ready_at =
-            now.max(self.earliest()).saturating_add(backoff.pause(self.failures, random));
+            now.max(self.earliest()).saturating_add(backoff.delay(self.failures, random));
         self.last_error = Some(error);
     }
 
     /// Gives up a recorded attempt whose end nobody will report.
     pub(crate) fn abandon(&mut self) {
         self.stage = Stage::Waiting;
-        if let Role::Job(job) = &mut self.role {
+        if let RoleData::Job(job) = &mut self.role {
             job.has_begun = true;
             job.is_restarting = false;
         }
@@ -194,7 +202,7 @@ impl CallRow {
         self.abandon();
         self.crashes.add(now.since(run.since));
         self.last_error = Some("its node has died".into());
-        if let Role::Job(job) = &mut self.role {
+        if let RoleData::Job(job) = &mut self.role {
             job.lost = Some(run.attempt);
         }
         if self.crashes.is_proof() {
@@ -219,36 +227,40 @@ impl CallRow {
         self.last_error = None;
         self.ready_at = now.max(self.earliest());
         match (&mut self.role, self.stage) {
-            (Role::Job(job), Stage::Running(_)) => job.is_restarting = true,
+            (RoleData::Job(job), Stage::Running(_)) => job.is_restarting = true,
             _ => self.stage = Stage::Waiting,
         }
     }
 
     /// No timer fires before its due time.
     fn earliest(&self) -> WallTime {
-        if let Role::Timer { due, .. } = self.role { due } else { WallTime::default() }
+        if let RoleData::Timer { due, .. } = self.role { due } else { WallTime::default() }
     }
 
-    pub(crate) fn envelope(&self) -> &Envelope {
-        let Role::Message(envelope) = &self.role else { panic!("the row is a message") };
+    pub(crate) fn envelope(&self) -> &MessageHeader {
+        let RoleData::Message(envelope) = &self.role else { panic!("the row is a message") };
         envelope
     }
 
     pub(crate) fn delivery(&self, id: Blob) -> Delivery {
-        let Envelope { argument, exchange, .. } = self.envelope();
+        let MessageHeader { argument, exchange, .. } = self.envelope();
         let wants_reply = matches!(exchange, Exchange::Question { .. });
         Delivery { id, call: self.call.clone(), argument: argument.clone(), wants_reply }
     }
 
     pub(crate) fn job_mut(&mut self) -> &mut Job {
-        let Role::Job(job) = &mut self.role else { panic!("the row is a job") };
+        let RoleData::Job(job) = &mut self.role else { panic!("the row is a job") };
         job
     }
 
     pub(crate) fn verdict(&self, attempt: AttemptId) -> JobVerdict {
         match (&self.role, self.run()) {
-            (Role::Job(job), Some(run)) if run.attempt == attempt && !job.is_restarting => {
-                if job.end.is_some() { JobVerdict::Stop } else { JobVerdict::Continue }
+            (RoleData::Job(job), Some(run)) if run.attempt == attempt && !job.is_restarting => {
+                if job.end.is_some() {
+                    JobVerdict::Stop
+                } else {
+                    JobVerdict::Continue
+                }
             }
             _ => JobVerdict::Superseded,
         }
@@ -308,7 +320,7 @@ impl CallRow {
     }
 
     /// Cancels a job. Returns its cancelled successor, which needs an outcome too.
-    pub(crate) fn cancel_job(&mut self) -> Option<(NewJob, Identity)> {
+    pub(crate) fn cancel_job(&mut self) -> Option<(NewJob, CallIdentity)> {
         let job = self.job_mut();
         job.end.get_or_insert(JobEnd::Cancelled);
         job.successor.take()

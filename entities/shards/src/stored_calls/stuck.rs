@@ -8,8 +8,8 @@ use ordu_core::{Blob, WallTime};
 
 use crate::store::Key;
 use crate::stored_calls::job::BACKOFF;
-use crate::stored_calls::message::{EntityName, Lane};
-use crate::stored_calls::row::{CallRow, Role, Stage};
+use crate::stored_calls::message::{EntityName, SenderQueue};
+use crate::stored_calls::row::{CallRow, RoleData, Stage};
 use crate::stored_calls::view::{CallState, CallView};
 
 /// How many stuck calls a shard describes.
@@ -33,7 +33,8 @@ impl StuckCalls {
     /// Follows a read or a write of a row.
     pub(crate) fn update(&mut self, entity: &EntityName, row: &Blob, call: &CallRow) {
         let is_young = call.ready_at.since(call.created) < BACKOFF.max;
-        let failures = if matches!(call.role, Role::Job(_)) && is_young { JOB_FAILURES } else { 1 };
+        let failures =
+            if matches!(call.role, RoleData::Job(_)) && is_young { JOB_FAILURES } else { 1 };
         if call.stage == Stage::Paused || failures <= call.failures || call.crashes.is_suspect() {
             self.insert(CallView::new(entity.clone(), row.clone(), call));
         } else {
@@ -91,7 +92,9 @@ impl StuckCalls {
 
     /// Returns the stuck message that `message` waits behind, which can be that message itself.
     pub(crate) fn blocker_of(&self, key: &Key, message: &Blob) -> Option<&CallView> {
-        self.iter().find(|view| view.entity.key == *key && Lane::of(&view.id) == Lane::of(message))
+        self.iter().find(|view| {
+            view.entity.key == *key && SenderQueue::of(&view.id) == SenderQueue::of(message)
+        })
     }
 }
 
@@ -100,22 +103,22 @@ mod tests {
     use ordu_core::internal::Random;
 
     use super::*;
-    use crate::rows::{Generation, JOBS, TIMERS};
-    use crate::stored_calls::call::{Identity, StoredCall};
+    use crate::rows::{EntityGeneration, JOBS, TIMERS};
+    use crate::stored_calls::call::{CallIdentity, EncodedCall};
     use crate::stored_calls::job::{JobPolicy, NewJob};
 
     #[test]
     fn old_job_is_stuck_after_one_failure() {
         let entity = EntityName { kind: "k".into(), key: Key::new("7") };
-        let row = Generation::default().row(JOBS, "j");
+        let row = EntityGeneration::default().row(JOBS, "j");
         let job = NewJob {
             name: "j".into(),
-            call: StoredCall::default(),
-            reply_to: StoredCall::default(),
+            call: EncodedCall::default(),
+            reply_to: EncodedCall::default(),
             policy: JobPolicy::default(),
         };
         let new =
-            CallRow::new_job(WallTime::default(), Identity::draw(&mut Random::new(0), 1), job);
+            CallRow::new_job(WallTime::default(), CallIdentity::draw(&mut Random::new(0), 1), job);
         for (age_ms, is_stuck) in [(2_000, false), (301_000, true)] {
             let failed =
                 CallRow { failures: 1, ready_at: WallTime::from_millis(age_ms), ..new.clone() };
@@ -131,7 +134,7 @@ mod tests {
         let timer = |name: u8| {
             CallView::unread(
                 entity.clone(),
-                Generation::default().row(TIMERS, [name]),
+                EntityGeneration::default().row(TIMERS, [name]),
                 WallTime::default(),
             )
         };

@@ -35,13 +35,13 @@ const DEADLY_CRASHES: u32 = 6;
 /// A node's room for trials works like a reader-writer lock. A suspect that runs alone takes all
 /// shares. Any other recorded call takes at least one, because it may be deadly too, and its crash
 /// must not count against that suspect.
-const TRIAL_SHARES: usize = 64 * FIRST_TRIAL_SHARES;
-const FIRST_TRIAL_SHARES: usize = 1 << 20;
+const PROBATION_SHARES: usize = 64 * FIRST_PROBATION_SHARES;
+const FIRST_PROBATION_SHARES: usize = 1 << 20;
 
 /// The shortest trial of a job that does not end. An attempt that has lasted for the longest time
 /// has not killed its node, so its earlier crashes are forgotten.
-const TRIAL_MIN: Duration = Duration::from_secs(10);
-const TRIAL_MAX: Duration = Duration::from_secs(900);
+const PROBATION_MIN: Duration = Duration::from_secs(10);
+const PROBATION_MAX: Duration = Duration::from_secs(900);
 
 /// The consecutive attempts of one call that have lost their nodes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ pub(crate) struct Crashes {
 
 impl Crashes {
     pub(crate) fn add(&mut self, lasted: Duration) {
-        if self.count == 0 || TRIAL_MAX < lasted {
+        if self.count == 0 || PROBATION_MAX < lasted {
             *self = Self { count: 0, shortest: lasted };
         }
         self.count = self.count.saturating_add(1);
@@ -76,20 +76,20 @@ impl Crashes {
     fn shares(self) -> usize {
         match self.count {
             ..SUSPECT_CRASHES => 1,
-            SUSPECT_CRASHES => FIRST_TRIAL_SHARES,
-            _ => TRIAL_SHARES,
+            SUSPECT_CRASHES => FIRST_PROBATION_SHARES,
+            _ => PROBATION_SHARES,
         }
     }
 }
 
 /// The room for trials on one node.
 #[derive(Default)]
-pub(crate) struct Trials {
+pub(crate) struct Probations {
     used: usize,
     has_ended_one: bool,
 }
 
-impl Trials {
+impl Probations {
     pub(crate) fn end(&mut self, shares: usize) {
         self.used -= shares;
         // A single share only makes room if it was the last one.
@@ -108,7 +108,7 @@ pub(crate) struct Suspects {
     opened_at: WallTime,
     failover: Failover,
     /// The recorded attempts of timers and messages, and the jobs that are on trial.
-    admitted: Map<(Key, Blob), Trial>,
+    admitted: Map<(Key, Blob), Probation>,
     /// Whether the shard has skipped a suspect, because the node had no room for its trial.
     has_deferred: bool,
 }
@@ -122,7 +122,7 @@ pub(crate) enum Failover {
     Counted(u64),
 }
 
-struct Trial {
+struct Probation {
     shares: usize,
     until: Time,
 }
@@ -149,23 +149,23 @@ impl Suspects {
     }
 
     /// Returns whether the node has room for the next attempt of a call with these `crashes`.
-    pub(crate) fn has_room(&mut self, trials: &Trials, crashes: Crashes) -> bool {
-        let has_room = trials.used + crashes.shares() <= TRIAL_SHARES;
-        self.has_deferred |= !has_room;
-        has_room
+    pub(crate) fn has_capacity(&mut self, probations: &Probations, crashes: Crashes) -> bool {
+        let has_capacity = probations.used + crashes.shares() <= PROBATION_SHARES;
+        self.has_deferred |= !has_capacity;
+        has_capacity
     }
 
     pub(crate) fn admit(
         &mut self,
-        trials: &mut Trials,
+        probations: &mut Probations,
         now: Time,
         id: (Key, Blob),
         crashes: Crashes,
     ) {
         let shares = crashes.shares();
-        trials.used += shares;
-        let until = now + crashes.shortest.saturating_mul(2).clamp(TRIAL_MIN, TRIAL_MAX);
-        let earlier = self.admitted.insert(id, Trial { shares, until });
+        probations.used += shares;
+        let until = now + crashes.shortest.saturating_mul(2).clamp(PROBATION_MIN, PROBATION_MAX);
+        let earlier = self.admitted.insert(id, Probation { shares, until });
         assert!(earlier.is_none(), "a call has one trial at a time");
     }
 
@@ -174,14 +174,14 @@ impl Suspects {
         if self.admitted.is_empty() {
             return 0;
         }
-        self.admitted.remove(&(key.clone(), row.clone())).map_or(0, |trial| trial.shares)
+        self.admitted.remove(&(key.clone(), row.clone())).map_or(0, |probation| probation.shares)
     }
 
     /// Returns the calls that have outlasted their trials.
     pub(crate) fn survivors(&self, now: Time) -> Vec<(Key, Blob)> {
         self.admitted
             .iter()
-            .filter(|(_, trial)| trial.until <= now)
+            .filter(|(_, probation)| probation.until <= now)
             .map(|(id, _)| id.clone())
             .collect()
     }
@@ -191,6 +191,6 @@ impl Suspects {
     }
 
     pub(crate) fn shares(&self) -> usize {
-        self.admitted.values().map(|trial| trial.shares).sum()
+        self.admitted.values().map(|probation| probation.shares).sum()
     }
 }

@@ -8,7 +8,7 @@ use ordu_core::WallTime;
 use ordu_core::internal::millis;
 use serde::{Deserialize, Serialize};
 
-use crate::stored_calls::call::StoredCall;
+use crate::stored_calls::call::EncodedCall;
 
 /// A named timer of an entity.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -16,7 +16,7 @@ pub struct Timer {
     /// The name within the entity, of up to [1,000 bytes](crate::ENTRY_KEY_BYTES_MAX).
     pub name: String,
     /// What the entity runs.
-    pub call: StoredCall,
+    pub call: EncodedCall,
     /// When the timer falls due next.
     pub due: WallTime,
     /// When it falls due after that.

@@ -7,12 +7,12 @@ use core::fmt;
 
 use ordu_core::{Blob, WallTime};
 
-use crate::rows::{ASKS, Generation, JOBS, MESSAGES, TIMERS};
+use crate::rows::{ASKS, EntityGeneration, JOBS, MESSAGES, TIMERS};
 use crate::store::RowRange;
-use crate::stored_calls::call::StoredCall;
+use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::job_outcome::JobId;
 use crate::stored_calls::message::{Argument, EntityName};
-use crate::stored_calls::row::{CallRow, Role, Stage};
+use crate::stored_calls::row::{CallRow, RoleData, Stage};
 use crate::stored_calls::timer::Repeat;
 
 /// A timer, a message, a job or an open `ask`.
@@ -28,11 +28,11 @@ pub struct CallView {
     /// The name of a timer or a job; empty otherwise.
     pub name: String,
     /// The life of the entity that it belongs to; `None` for a message from another sender.
-    pub generation: Option<Generation>,
+    pub generation: Option<EntityGeneration>,
     /// The sender of a message, or the receiver of an `ask`.
     pub peer: Option<EntityName>,
     /// What it runs; empty if its row is damaged or was not read. Reports omit the arguments.
-    pub call: StoredCall,
+    pub call: EncodedCall,
     /// The last argument of a reply or an outcome.
     pub argument: Option<Argument>,
     /// When it was stored; `None` if its row is damaged or was not read.
@@ -137,7 +137,7 @@ impl CallView {
     /// Returns what the due index tells about a call.
     pub(crate) fn unread(entity: EntityName, id: Blob, due: WallTime) -> Self {
         let role = CallRole::of(&id).expect("the row is a stored call");
-        let (generation, name) = Generation::split(&id);
+        let (generation, name) = EntityGeneration::split(&id);
         let name = if matches!(role, CallRole::Timer | CallRole::Job) { name } else { &[] };
         Self {
             entity,
@@ -146,7 +146,7 @@ impl CallView {
             generation: (role != CallRole::Message).then_some(generation),
             id,
             peer: None,
-            call: StoredCall::default(),
+            call: EncodedCall::default(),
             argument: None,
             created: None,
             due,
@@ -174,20 +174,20 @@ impl CallView {
             ..Self::unread(entity, id, row.created)
         };
         match &row.role {
-            Role::Message(envelope) => {
+            RoleData::Message(envelope) => {
                 view.peer.clone_from(&envelope.sender);
                 view.generation = envelope.generation;
                 view.argument.clone_from(&envelope.argument);
             }
-            Role::Timer { due, repeat } => {
+            RoleData::Timer { due, repeat } => {
                 view.due = *due;
                 view.repeat.clone_from(repeat);
             }
-            Role::Job(job) => {
+            RoleData::Job(job) => {
                 view.job_id = Some(row.identity.job_id());
                 view.is_ending = job.end.is_some();
             }
-            Role::Ask(receiver) => view.peer = Some(receiver.clone()),
+            RoleData::Ask(receiver) => view.peer = Some(receiver.clone()),
         }
         view
     }

@@ -57,10 +57,10 @@ fn senders_take_turns() {
         world.pass(700);
         assert_eq!(world.tokens(0).last(), Some(&sender));
     }
-    for lane in [b'1', b'2', b'3'] {
+    for sender_queue in [b'1', b'2', b'3'] {
         // The key of a row ends with the key of its sender, and a stamp.
         let ids = world.deliveries.iter().map(|(_, _, delivery)| &delivery.id);
-        let count = ids.filter(|id| id[id.len() - 17] == lane).count();
+        let count = ids.filter(|id| id[id.len() - 17] == sender_queue).count();
         assert!((170..250).contains(&count), "{count}");
     }
     world.settle();
@@ -97,7 +97,7 @@ fn messages_save_up_no_time_that_they_have_not_used() {
 }
 
 #[test]
-fn long_lane_is_read_from_its_cursor() {
+fn long_sender_queue_is_read_from_its_cursor() {
     let mut world = World::simple();
     world.call(1, &backlog(2_000, 10));
     world.settle();
@@ -108,7 +108,7 @@ fn long_lane_is_read_from_its_cursor() {
 }
 
 #[test]
-fn lane_that_has_ended_costs_no_further_reads() {
+fn sender_queue_that_has_ended_costs_no_further_reads() {
     let mut world = World::simple();
     world.call(1, &backlog(1_000, 10));
     for sender in 2..10 {
@@ -124,7 +124,7 @@ fn lane_that_has_ended_costs_no_further_reads() {
 }
 
 #[test]
-fn more_long_lanes_than_cursors_keep_their_order() {
+fn more_long_sender_queues_than_cursors_keep_their_order() {
     let mut world = World::simple();
     world.begin(0, &read().taking(10));
     for sender in 1..=300 {

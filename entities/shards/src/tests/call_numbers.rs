@@ -4,11 +4,11 @@ use ordu_core::WallTime;
 
 use crate::tests::model::{Do, code};
 use crate::tests::world::{World, action};
-use crate::{Action, CallId, NotRunCause, Response};
+use crate::{Action, EntityCallId, NotRunCause, Response};
 
 /// The highest number that a shard accepts, and two that it refuses.
 fn numbers() -> [u64; 3] {
-    [CallId::ceiling(WallTime::default()), 1 << 62, u64::MAX - 1]
+    [EntityCallId::ceiling(WallTime::default()), 1 << 62, u64::MAX - 1]
 }
 
 #[track_caller]
@@ -30,7 +30,7 @@ fn after_one_request(number: u64) -> World {
     let mut world = World::simple();
     assert_works(&mut world, 1, 0);
     let call = world.prepare(9, Action::Delete, 0);
-    world.calls[call].request.id = CallId { origin: 666, number, oldest: 0 };
+    world.calls[call].request.id = EntityCallId { origin: 666, number, oldest: 0 };
     let is_refused = matches!(world.repeat(call), Response::NotRun(NotRunCause::Invalid { .. }));
     assert_eq!(is_refused, number != numbers()[0]);
     world.pass(900_000);

@@ -9,7 +9,9 @@ use crate::rollback::RollbackCause;
 use crate::store::Key;
 use crate::tests::model::{failure, refusal};
 use crate::tests::world::ms;
-use crate::{CallId, CallIds, Correction, EntityError, Next, Response, Retries, UnknownCause};
+use crate::{
+    CallIds, Correction, EntityCallId, EntityError, Next, Response, Retries, UnknownCause,
+};
 
 const DEADLINE: Time = Time::from_millis(5_000);
 
@@ -34,7 +36,7 @@ fn numbers_rise_and_name_the_oldest_open_call_to_their_entity() {
     };
     assert_eq!(open(&cart, 0), [4_097, 4_096]);
     assert_eq!(open(&other, 5_000), [5_000, 5_000]);
-    assert_eq!(open(&cart, u64::MAX), [CallId::ceiling(WallTime::default()), 4_097]);
+    assert_eq!(open(&cart, u64::MAX), [EntityCallId::ceiling(WallTime::default()), 4_097]);
 }
 
 #[test]
@@ -52,7 +54,7 @@ fn error_is_safe_to_retry_only_if_no_attempt_may_have_taken_effect() {
         for (first, is_safe) in [(Response::NotOwner, true), (Response::Interrupted, false)] {
             let mut retries = retries(0);
             let next = retries.handle(Time::ZERO, Ok(first));
-            assert!(matches!(next, Next::Repeat { correction: None, .. }));
+            assert!(matches!(next, Next::Retry { correction: None, .. }));
             let error = error_of(retries.handle(DEADLINE, last.clone()));
             assert_eq!(error.is_safe_to_retry(), is_safe, "{error}");
             assert!(error.to_string().contains(text), "{error}");
@@ -70,7 +72,7 @@ fn call_gets_a_new_number_only_while_no_attempt_is_in_doubt() {
         (Response::Interrupted, None),
     ] {
         let next = retries.handle(Time::ZERO, Ok(response));
-        assert!(matches!(next, Next::Repeat { correction, .. } if correction == expected));
+        assert!(matches!(next, Next::Retry { correction, .. } if correction == expected));
     }
     let error = error_of(retries.handle(Time::ZERO, Ok(Response::BelowWatermark(9))));
     assert!(matches!(error, EntityError::Unknown(UnknownCause::ReplyLost { .. })));
@@ -92,7 +94,7 @@ fn call_tries_a_full_mailbox_a_few_times_in_the_first_half_of_its_time() {
         for seed in 0..100 {
             let mut retries = retries(seed);
             let mut now = Time::ZERO;
-            while let Next::Repeat { at, .. } = retries.handle(now, Ok(full.clone())) {
+            while let Next::Retry { at, .. } = retries.handle(now, Ok(full.clone())) {
                 assert!(at < Time::from_millis(2_500));
                 attempts.push(at);
                 now = at;

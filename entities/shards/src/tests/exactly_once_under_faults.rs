@@ -43,7 +43,7 @@ const DELIVERED: u64 = 1 << 35;
 
 /// Both are so small that they often run out.
 const INBOX_BYTES: usize = 4_000;
-const PLACES: usize = 2;
+const PERMITS: usize = 2;
 /// The names of the timers that turns reset and cancel. The other timers are named after calls.
 const SHARED_TIMERS: Range<u64> = 1_000..1_003;
 const SLEEP_MS: u64 = 10_000;
@@ -126,7 +126,7 @@ enum Method {
     },
     /// Sends, and starts or cancels jobs. No other call has its idempotency key.
     Store {
-        orders: Vec<Do>,
+        commands: Vec<Do>,
         has_key: bool,
     },
     Other(Action),
@@ -200,7 +200,7 @@ fn step() -> impl Strategy<Value = Step> {
     ];
     let edit = Action::Edit(encode(&code([])).into());
     let others = [Action::Delete, Action::Exists, edit, Action::Delete];
-    let orders = (prop::collection::vec(order(1), 1..5), any::<bool>());
+    let commands = (prop::collection::vec(order(1), 1..5), any::<bool>());
     let method = prop_oneof![
         6 => Just(Method::Read),
         3 => Just(Method::Follow),
@@ -211,7 +211,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => Just(Method::Write(vec![Do::ReadRows, Do::Count])),
         1 => Just(Method::DeleteItself),
         6 => any::<bool>().prop_map(|has_key| Method::SendFromOutside { has_key }),
-        10 => orders.prop_map(|(orders, has_key)| Method::Store { orders, has_key }),
+        10 => commands.prop_map(|(commands, has_key)| Method::Store { commands, has_key }),
         1 => any::<bool>().prop_map(|is_paused| Method::Other(Action::SetPaused(is_paused))),
         2 => prop::sample::select(others.to_vec()).prop_map(Method::Other),
     ];
@@ -262,7 +262,7 @@ fn set_faults(world: &mut World, faults: u64) {
             0 => Fate::Answer(delay, 0),
             1 => Fate::Answer(0, delay),
             2 => Fate::Refuse(0),
-            3 => Fate::LoseAnswer(delay),
+            3 => Fate::LoseReply(delay),
             _ => Fate::Repeat(delay),
         }
     });
@@ -311,12 +311,12 @@ fn begin_call(world: &mut World, key: u64, method: &Method, takes_ms: u64) {
             let action = world.sending(&push(token), has_key.then_some(&name));
             return world.begin_with_retries(key, action);
         }
-        Method::Store { orders, has_key: true } => {
-            let code = code(orders.clone()).taking(takes_ms);
+        Method::Store { commands, has_key: true } => {
+            let code = code(commands.clone()).taking(takes_ms);
             return world.begin_with_retries(key, keyed(&code, KEYED + token));
         }
-        Method::Store { orders, has_key: false } => {
-            code([&[Do::Push(token)], &orders[..]].concat())
+        Method::Store { commands, has_key: false } => {
+            code([&[Do::Push(token)], &commands[..]].concat())
         }
         Method::Other(action) => return world.begin_with_retries(key, action.clone()),
     };
@@ -392,12 +392,12 @@ fn recover(world: &mut World, leaving: &[usize]) {
 fn check_budgets(world: &mut World, node: usize) {
     world.move_to(node, &world.shard());
     let job = JobCode { takes_ms: 1_000, ..JobCode::default() };
-    let mut steps = Vec::from_iter((0..=PLACES as u64).map(|name| Do::Start(name, job.clone())));
+    let mut steps = Vec::from_iter((0..=PERMITS as u64).map(|name| Do::Start(name, job.clone())));
     // It leaves less room than the smallest message needs.
     steps.push(tell(0, code([carry(INBOX_BYTES - 700)])));
     world.pass(100);
     assert!(matches!(world.call(0, &code(steps)), Response::Reply(_)));
-    assert_eq!(world.running_jobs(), PLACES);
+    assert_eq!(world.running_jobs(), PERMITS);
     world.settle();
 }
 
@@ -500,7 +500,7 @@ proptest! {
         config.kinds[0].turn_timeout = ms(2_000);
         config.kinds[0].sleep_after = ms(SLEEP_MS);
         config.kinds[0].max_concurrent_timers = 2;
-        config.kinds[0].max_concurrent_jobs = PLACES;
+        config.kinds[0].max_concurrent_jobs = PERMITS;
         config.max_inbox_bytes = INBOX_BYTES;
         let mut world = World::new(&config, NODES, SHARDS);
         world.random = Random::new(seed);

@@ -14,11 +14,12 @@ use crate::calls::dedup::DedupTable;
 use crate::calls::idempotency::KeyedCall;
 use crate::rows::{ASKS, DEADLINES, JOBS, SEND_IDS, TIMERS, decode_row, encode_row, reply_row};
 use crate::store::Key;
-use crate::stored_calls::call::Identity;
-use crate::stored_calls::message::{Envelope, Stamp};
+use crate::stored_calls::call::CallIdentity;
+use crate::stored_calls::message::{MessageHeader, MessageStamp};
 use crate::stored_calls::row::CallRow;
 use crate::{
-    ClockReading, EntityName, EntityRecord, FeedReply, Generation, JobId, JobVerdict, ShardRecord,
+    ClockReading, EntityGeneration, EntityName, EntityRecord, FeedReply, JobId, JobVerdict,
+    ShardRecord,
 };
 
 /// Returns `bytes`. Checks that `decode` accepts them, and refuses them in the next format.
@@ -55,12 +56,12 @@ fn golden_rows_keep_their_bytes_and_refuse_a_later_format() {
 #[test]
 fn golden_messages_and_jobs_keep_their_keys_and_due_times() {
     let mut samples = Samples::default();
-    let stamp = Stamp { era: 1, number: 2 };
+    let stamp = MessageStamp { era: 1, number: 2 };
     let entity = EntityName { kind: "jar".into(), key: Key::new("7") };
     for (name, sender) in [("message of an entity", Some(entity)), ("other message", None)] {
-        samples.add(name, &Envelope { sender, ..Envelope::default() }.row(stamp));
+        samples.add(name, &MessageHeader { sender, ..MessageHeader::default() }.row(stamp));
     }
-    let generation = Generation::default().next();
+    let generation = EntityGeneration::default().next();
     for (name, tag) in [("timer", TIMERS), ("job", JOBS), ("deadline", DEADLINES)] {
         samples.add(name, &generation.row(tag, "pay"));
     }
@@ -84,7 +85,7 @@ fn golden_messages_and_jobs_keep_their_keys_and_due_times() {
     for (name, due) in places {
         samples.add(&name, &encode(&due));
     }
-    let identity: Identity = decode_row(&[1, 2, 3]).unwrap();
+    let identity: CallIdentity = decode_row(&[1, 2, 3]).unwrap();
     samples.add("derived identity", &encode(&identity.derive("reply")));
     samples.assert_golden("row-keys-1.txt");
 }

@@ -12,7 +12,8 @@ use crate::tests::model::{Code, Do, JobCode, code, push, read};
 use crate::tests::stored_calls::Ending;
 use crate::tests::world::{Fate, World, action, config, reply};
 use crate::{
-    Action, CallRole, CallState, Generation, Input, JobEnd, JobPolicy, JobReport, Repair, Response,
+    Action, CallRole, CallState, EntityGeneration, Input, JobEnd, JobPolicy, JobReport, Repair,
+    Response,
 };
 
 const CANCELLED: JobEnd = JobEnd::Cancelled;
@@ -42,8 +43,8 @@ fn cancel() -> Code {
     code([Do::Cancel(0)])
 }
 
-fn with_places(places: usize) -> World {
-    World::with(|config| config.kinds[0].max_concurrent_jobs = places)
+fn with_permits(permits: usize) -> World {
+    World::with(|config| config.kinds[0].max_concurrent_jobs = permits)
 }
 
 fn two_nodes() -> World {
@@ -96,8 +97,8 @@ fn name_is_taken_until_its_job_ends_or_is_cancelled() {
 }
 
 #[test]
-fn jobs_beyond_the_places_wait_in_their_order_and_write_nothing() {
-    let mut world = with_places(2);
+fn jobs_beyond_the_permits_wait_in_their_order_and_write_nothing() {
+    let mut world = with_permits(2);
     for key in 0..300 {
         world.call(key, &start(job(if key < 2 { 200_000 } else { 10 })));
         world.pass(1);
@@ -117,7 +118,7 @@ fn jobs_beyond_the_places_wait_in_their_order_and_write_nothing() {
 }
 
 #[test]
-fn shards_take_turns_at_the_places() {
+fn shards_take_turns_at_the_permits() {
     let mut config = config(1);
     config.kinds[0].max_concurrent_jobs = 1;
     let mut world = World::new(&config, 1, 2);
@@ -194,14 +195,14 @@ fn refusal_counts_as_no_attempt() {
 #[test]
 fn cancellation_and_deadline_tell_how_far_the_job_has_come() {
     for cause in [CANCELLED, JobEnd::Deadline] {
-        for (places, job, ending, ended_at) in [
+        for (permits, job, ending, ended_at) in [
             (0, job(0), Ending::NeverBegan(cause.clone()), 400),
             (1, failing(1), Ending::InDoubt(cause.clone()), 400),
             (1, job(10_399), Ending::Done, 10_399),
             (1, job(10_401), Ending::InDoubt(cause.clone()), 10_400),
             (1, job(399), Ending::Done, 399),
         ] {
-            let mut world = with_places(places);
+            let mut world = with_permits(permits);
             let deadline = if cause == CANCELLED { 99_000 } else { 400 };
             world.call(0, &start(with_deadline(deadline, job)));
             world.pass(400);
@@ -209,7 +210,7 @@ fn cancellation_and_deadline_tell_how_far_the_job_has_come() {
                 world.call(0, &cancel());
             }
             assert_eq!(endings(&mut world), [ending]);
-            assert_eq!((world.deliveries[0].0, world.attempts.len()), (ended_at, places));
+            assert_eq!((world.deliveries[0].0, world.attempts.len()), (ended_at, permits));
         }
     }
 }
@@ -242,13 +243,13 @@ fn cancellation_reaches_an_attempt_whose_commit_is_on_its_way() {
 
 #[test]
 fn operator_and_report_wait_for_no_turn() {
-    let mut world = with_places(1);
+    let mut world = with_permits(1);
     world.call(0, &code([Do::Start(0, job(100)), Do::Start(1, job(60_000))]));
     world.begin(0, &read().taking(5_000));
     world.pass(200);
     assert_eq!(starts(&world), [(0, 0), (100, 0)]);
     for (name, exists) in [("0", false), ("1", true)] {
-        let cancel = Action::Repair(Generation::default().row(JOBS, name), Repair::Discard);
+        let cancel = Action::Repair(EntityGeneration::default().row(JOBS, name), Repair::Discard);
         assert_eq!(world.ask(0, cancel), Response::Exists(exists));
     }
     assert_eq!(world.attempts[1].told_to_stop_at, Some(200));
@@ -272,11 +273,11 @@ fn job_that_keeps_killing_its_node_is_paused_until_it_is_cancelled() {
 }
 
 #[test]
-fn attempt_that_outlasts_its_trial_ends_a_row_of_crashes() {
-    for (trial_ms, running) in [(9_000, 0), (11_000, 1)] {
+fn attempt_that_outlasts_its_probation_ends_a_row_of_crashes() {
+    for (probation_ms, running) in [(9_000, 0), (11_000, 1)] {
         let mut world = World::simple();
         world.call(0, &start(job(60_000)));
-        for lasts in [0, 0, 0, 0, 0, trial_ms] {
+        for lasts in [0, 0, 0, 0, 0, probation_ms] {
             world.pass(lasts);
             world.restart();
         }
@@ -351,7 +352,7 @@ fn attempt_that_was_only_cut_off_stops_and_counts_as_no_crash() {
 fn claim_in_doubt_is_withdrawn_and_counts_as_no_attempt() {
     let mut world = two_nodes();
     world.call(0, &read());
-    world.set_fate(Fate::LoseAnswer(0));
+    world.set_fate(Fate::LoseReply(0));
     world.begin(0, &start(with_attempts(1, job(0))));
     world.pass(1);
     world.set_fate(Fate::Answer(0, 0));
@@ -439,11 +440,11 @@ fn job_of_a_deleted_entity_runs_on_and_reaches_no_later_life() {
 fn damaged_jobs_rest_and_hold_no_place() {
     // One job waits, and the other one has lost its node.
     for key in [0, 1] {
-        let mut world = with_places(1);
+        let mut world = with_permits(1);
         for key in 0..3 {
             world.call(key, &start(job(100)));
         }
-        let damaged = (world.entity(key), Generation::default().row(JOBS, "0"));
+        let damaged = (world.entity(key), EntityGeneration::default().row(JOBS, "0"));
         let sound = world.store.rows.insert(damaged.clone(), "noise".into()).unwrap();
         world.restart();
         world.pass(10_000);

@@ -83,7 +83,7 @@ fn message_stays_until_its_turn_has_committed() {
 fn repeated_commit_inserts_no_message_again() {
     let (mut world, near, far) = apart();
     let shard = world.shard();
-    let mut first = Some(Fate::LoseAnswer(0));
+    let mut first = Some(Fate::LoseReply(0));
     world.fate = Box::new(move |operation| {
         if matches!(operation, Operation::Commit(commits) if commits[0].shard == shard) {
             return first.take().unwrap_or(Fate::Refuse(0));
@@ -180,7 +180,7 @@ fn turn_that_sends_too_much_is_discarded() {
 }
 
 #[test]
-fn failed_message_holds_back_only_its_own_lane() {
+fn failed_message_holds_back_only_its_own_sender_queue() {
     let mut world = broken();
     world.call(0, &code([tell(9, push(1)), tell(9, breaking(2))]));
     world.call(0, &code([tell(9, push(3)), tell(8, push(4))]));
@@ -281,7 +281,7 @@ fn operator_retries_or_discards_a_failed_message() {
 }
 
 #[test]
-fn undecodable_row_holds_its_lane_until_it_is_discarded() {
+fn undecodable_row_holds_its_sender_queue_until_it_is_discarded() {
     let (mut world, near, far) = apart();
     world.hint_delays = Box::new(Vec::new);
     world.call(near, &code([tell(far, push(1)), tell(far, push(2))]));

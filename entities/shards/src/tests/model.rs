@@ -14,15 +14,15 @@ use serde::{Deserialize, Serialize};
 use crate::rollback::RollbackCause;
 use crate::rows::{DEADLINES, JOBS, MESSAGES, SEND_IDS, TIMERS, idempotency_rows, reply_row};
 use crate::store::{
-    Answer, Commit, Due, DueQuery, DueRow, Fence, Key, Operation, Page, Read, Row, RowId, RowRange,
-    Selection, Shard,
+    Commit, Due, DueQuery, DueRow, Fence, Key, Operation, OperationResult, Page, Read, Row, RowId,
+    RowRange, Selection, Shard,
 };
 use crate::stored_calls::message::inbox_rows;
 use crate::tests::stored_calls::{StoredCalls, Traffic, entity_of};
 use crate::{
-    CallRole, CallView, Change, Collection, EntityId, EntityName, EntityRecord, Feed, Finished,
-    Generation, JobPolicy, Message, NewJob, Order, Outcome, Repeat, Reply, Shell, StoredCall,
-    Timer,
+    CallCommand, CallRole, CallView, Collection, EncodedCall, EntityGeneration, EntityId,
+    EntityName, EntityRecord, Feed, Finished, JobPolicy, Message, NewJob, Repeat, Reply, Shell,
+    StateChange, Timer, TurnOutcome,
 };
 
 pub(super) type Tokens = Vec<u64>;
@@ -59,12 +59,12 @@ pub(super) fn unpack(state: Option<&Blob>) -> Tokens {
 }
 
 /// Has a row for each token that [`Do::Push`] has added, under its index.
-pub(super) fn mirror(generation: Generation) -> Collection {
+pub(super) fn mirror(generation: EntityGeneration) -> Collection {
     generation.collection(0)
 }
 
 /// Returns the collection of a [`Do::Fill`].
-pub(super) fn filled(generation: Generation, id: u64) -> Collection {
+pub(super) fn filled(generation: EntityGeneration, id: u64) -> Collection {
     generation.collection(id.saturating_add(1))
 }
 
@@ -171,9 +171,9 @@ pub(super) fn carry(bytes: usize) -> Do {
 }
 
 /// The world [numbers](super::stored_calls) it later.
-pub(super) fn stored(code: &Code) -> StoredCall {
+pub(super) fn stored(code: &Code) -> EncodedCall {
     let ignores_error = code.steps.iter().any(|step| matches!(step, Do::IgnoreError));
-    StoredCall { message: encode(code).into(), ignores_error, ..StoredCall::default() }
+    EncodedCall { message: encode(code).into(), ignores_error, ..EncodedCall::default() }
 }
 
 pub(super) fn code(steps: impl Into<Vec<Do>>) -> Code {
@@ -207,16 +207,16 @@ impl Code {
 
     pub(super) fn run(
         &self,
-        generation: Generation,
+        generation: EntityGeneration,
         wall: WallTime,
         tokens: &mut Tokens,
         is_broken: bool,
-    ) -> Outcome<Model> {
+    ) -> TurnOutcome<Model> {
         let before = pack(tokens, 0);
         let mut turn = Finished::replying(before.clone());
         let timer = |name: u64, delay, repeat, code| {
             let due = wall.saturating_add(Duration::from_millis(delay));
-            Order::SetTimer(Timer { name: name.to_string(), call: stored(code), due, repeat })
+            CallCommand::SetTimer(Timer { name: name.to_string(), call: stored(code), due, repeat })
         };
         for step in &self.steps {
             match step {
@@ -225,16 +225,16 @@ impl Code {
                     let (index, count) = next_count(tokens);
                     set_token(&mut turn, generation, tokens, index, count);
                 }
-                Do::Pad(bytes) => turn.change = Change::State(pack(tokens, *bytes)),
+                Do::Pad(bytes) => turn.change = StateChange::State(pack(tokens, *bytes)),
                 Do::PadReply(bytes) => turn.reply = Reply::Now(vec![0; *bytes].into()),
                 Do::ReplyAtLength => turn.reply = Reply::Now(pack(tokens, 5_000)),
                 Do::Arm(name, delay, code) => {
-                    turn.orders.push(timer(*name, *delay, Repeat::Never, code));
+                    turn.commands.push(timer(*name, *delay, Repeat::Never, code));
                 }
                 Do::ArmRepeating(name, delay, repeat, code) => {
-                    turn.orders.push(timer(*name, *delay, repeat.clone(), code));
+                    turn.commands.push(timer(*name, *delay, repeat.clone(), code));
                 }
-                Do::Disarm(name) => turn.orders.push(Order::CancelTimer(name.to_string())),
+                Do::Disarm(name) => turn.commands.push(CallCommand::CancelTimer(name.to_string())),
                 Do::Send => turn.effects.push(tokens.clone()),
                 Do::Fill { id, rows, bytes } => {
                     let row = |index: u32| filled(generation, *id).row(&index.to_be_bytes());
@@ -258,46 +258,52 @@ impl Code {
                     };
                     turn.reply = Reply::Feed(pack(tokens, 0), feed);
                 }
-                Do::Tell { kind, key, code, on_reply } => turn.orders.push(Order::Send(Message {
-                    to: EntityName {
-                        kind: format!("k{kind}").into(),
-                        key: Key::new(key.to_string()),
-                    },
-                    call: stored(code),
-                    reply_to: on_reply.as_ref().map(stored),
-                })),
-                Do::Start(name, job) => turn.orders.push(Order::StartJob(NewJob {
+                Do::Tell { kind, key, code, on_reply } => {
+                    turn.commands.push(CallCommand::Send(Message {
+                        to: EntityName {
+                            kind: format!("k{kind}").into(),
+                            key: Key::new(key.to_string()),
+                        },
+                        call: stored(code),
+                        reply_to: on_reply.as_ref().map(stored),
+                    }))
+                }
+                Do::Start(name, job) => turn.commands.push(CallCommand::StartJob(NewJob {
                     name: name.to_string(),
-                    call: StoredCall { message: encode(job).into(), ..StoredCall::default() },
+                    call: EncodedCall { message: encode(job).into(), ..EncodedCall::default() },
                     reply_to: stored(&job.on_outcome),
                     policy: job.policy,
                 })),
-                Do::Cancel(name) => turn.orders.push(Order::CancelJob(name.to_string())),
+                Do::Cancel(name) => turn.commands.push(CallCommand::CancelJob(name.to_string())),
                 Do::Call | Do::ReadRows | Do::Carry(_) | Do::IgnoreError | Do::Kill => (),
                 Do::Break | Do::ErrIfBroken if !is_broken => (),
                 Do::Err | Do::ErrIfBroken => {
-                    let only_reads = turn.change == Change::None;
-                    return Outcome::Erred { reply: before, error: "declined".into(), only_reads };
+                    let only_reads = turn.change == StateChange::None;
+                    return TurnOutcome::Erred {
+                        reply: before,
+                        error: "declined".into(),
+                        only_reads,
+                    };
                 }
                 Do::ReplyLater => turn.reply = Reply::Later,
                 Do::Sleep => turn.sleeps = true,
                 Do::Delete => {
                     tokens.clear();
-                    turn.change = Change::Delete;
+                    turn.change = StateChange::Delete;
                 }
-                Do::Fail | Do::Break => return Outcome::Failed(failure()),
-                Do::Refuse => return Outcome::Refused(refusal()),
-                Do::BeLate => return Outcome::TooLate,
+                Do::Fail | Do::Break => return TurnOutcome::Failed(failure()),
+                Do::Refuse => return TurnOutcome::Refused(refusal()),
+                Do::BeLate => return TurnOutcome::TooLate,
             }
         }
-        Outcome::Finished(turn)
+        TurnOutcome::Finished(turn)
     }
 }
 
 /// Replaces or appends a token, both in the state and in its row.
 fn set_token(
     turn: &mut Finished<Model>,
-    generation: Generation,
+    generation: EntityGeneration,
     tokens: &mut Tokens,
     index: usize,
     token: u64,
@@ -308,7 +314,7 @@ fn set_token(
         Some(old) => *old = token,
         None => tokens.push(token),
     }
-    turn.change = Change::State(pack(tokens, 0));
+    turn.change = StateChange::State(pack(tokens, 0));
     turn.reply = Reply::Now(pack(tokens, 0));
 }
 
@@ -355,21 +361,21 @@ pub(super) struct ModelStore {
 }
 
 impl ModelStore {
-    pub(super) fn apply(&mut self, operation: &Operation) -> Answer {
+    pub(super) fn apply(&mut self, operation: &Operation) -> OperationResult {
         match operation {
             Operation::Open(shards, step) => {
                 let open =
                     |shard: &Shard| self.shards.entry(shard.clone()).or_default().open(*step);
-                Answer::Open(shards.iter().map(open).collect())
+                OperationResult::Open(shards.iter().map(open).collect())
             }
             Operation::Read(reads) => {
-                Answer::Read(reads.iter().map(|read| self.read(read)).collect())
+                OperationResult::Read(reads.iter().map(|read| self.read(read)).collect())
             }
             Operation::Commit(commits) => {
-                Answer::Commit(commits.iter().map(|commit| self.commit(commit)).collect())
+                OperationResult::Commit(commits.iter().map(|commit| self.commit(commit)).collect())
             }
             Operation::Due(queries) => {
-                Answer::Due(queries.iter().map(|query| self.due(query)).collect())
+                OperationResult::Due(queries.iter().map(|query| self.due(query)).collect())
             }
         }
     }

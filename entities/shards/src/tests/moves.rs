@@ -6,7 +6,7 @@ use crate::store::Operation;
 use crate::tests::model::{Do, code, push, read};
 use crate::tests::turns::runs_of;
 use crate::tests::world::{Fate, World, action, reply};
-use crate::{EventKind, Input, Loss, Response, Routine};
+use crate::{AbortCause, EventKind, Input, Response, Routine};
 
 fn release(world: &mut World, grace: u64) {
     world.pass(0);
@@ -61,8 +61,8 @@ fn end_of_the_shortest_grace_cuts_off_what_remains_and_reports_it() {
         [world.wait(stuck), world.wait(later)],
         [Response::Interrupted, Response::Interrupted]
     );
-    assert_eq!(world.times_of(&EventKind::TurnLost(Loss::Released)), [1_234]);
-    assert_eq!(world.times_of(&EventKind::ReplyLost(Loss::Released)), [1_234]);
+    assert_eq!(world.times_of(&EventKind::TurnLost(AbortCause::Released)), [1_234]);
+    assert_eq!(world.times_of(&EventKind::ReplyLost(AbortCause::Released)), [1_234]);
     world.pass(60_000);
     assert_eq!(world.tokens(0), []);
 }
@@ -101,7 +101,7 @@ fn send_leaves_if_its_commit_outlasts_the_shard_or_else_is_reported() {
     for (fate, stops, sent, lost_sends, lost) in [
         (Fate::Answer(0, 100), false, 1, 0, 0),
         (Fate::Answer(100, 0), false, 0, 0, 1),
-        (Fate::LoseAnswer(0), false, 0, 1, 1),
+        (Fate::LoseReply(0), false, 0, 1, 1),
         (Fate::Answer(0, 100), true, 0, 1, 1),
     ] {
         let mut world = World::simple();
@@ -133,7 +133,7 @@ fn idle_owner_learns_that_it_is_fenced() {
 }
 
 #[test]
-fn fenced_owner_waits_ever_longer_while_it_has_a_rival() {
+fn fenced_owner_waits_ever_longer_while_another_node_competes() {
     let mut world = World::simple();
     for (peace, backoff) in
         [(0, 56), (0, 112), (0, 224), (0, 448), (0, 896), (0, 900), (10_000, 56)]
@@ -202,7 +202,7 @@ fn release_waits_five_seconds_for_the_store_and_reports_a_hook_that_only_sends()
 }
 
 #[test]
-fn release_keeps_the_pause_of_a_failed_timer_and_takes_no_room_for_further_ones() {
+fn release_keeps_the_pause_of_a_failed_timer_and_takes_no_capacity_for_further_ones() {
     let mut world = World::simple();
     world.call(0, &code([Do::Arm(1, 0, code([Do::Fail]).taking(50))]));
     world.call(1, &code([Do::Arm(1, 10, read())]));

@@ -8,21 +8,21 @@ use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::{Blob, Name, Time, WallTime};
 
 use crate::bounds::Bounds;
-use crate::calls::dedup::{DedupTable, Recall};
+use crate::calls::dedup::{DedupResult, DedupTable};
 use crate::calls::idempotency::IdempotencyKey;
 use crate::records::shard_record::LiveShardRecord;
 use crate::rollback::RollbackCause;
 use crate::store::CommitId;
 use crate::tests::model::{Do, code, read};
 use crate::tests::world::{World, reply};
-use crate::{CallId, ENTITY_BYTES_MAX, FeedReply, Generation, Response, ShardRecord};
+use crate::{ENTITY_BYTES_MAX, EntityCallId, EntityGeneration, FeedReply, Response, ShardRecord};
 
 fn at(millis: u64) -> WallTime {
     WallTime::from_millis(millis)
 }
 
-fn id(number: u64) -> CallId {
-    CallId { origin: 1, number, oldest: number }
+fn id(number: u64) -> EntityCallId {
+    EntityCallId { origin: 1, number, oldest: number }
 }
 
 #[test]
@@ -43,18 +43,18 @@ fn table_keeps_the_last_replies_that_fit_into_a_message() {
     let mut calls = DedupTable::new(0);
     let reply = Some(Blob::from(vec![7; PAYLOAD_BYTES_MAX]));
     let (row, kept) = calls
-        .insert(at(0), id(1), Generation::default(), reply.clone(), &Bounds::default())
+        .insert(at(0), id(1), EntityGeneration::default(), reply.clone(), &Bounds::default())
         .unwrap();
     assert!(Some(kept) == reply);
-    assert_eq!(calls.recall(id(1)), Recall::HandledWithRow(row));
+    assert_eq!(calls.lookup(id(1)), DedupResult::HandledWithRow(row));
     calls.insert(
         at(0),
-        CallId { oldest: 1, ..id(2) },
-        Generation::default(),
+        EntityCallId { oldest: 1, ..id(2) },
+        EntityGeneration::default(),
         Some("x".into()),
         &Bounds::default(),
     );
-    assert!(calls.recall(id(1)) == Recall::Handled(None));
+    assert!(calls.lookup(id(1)) == DedupResult::Handled(None));
 }
 
 /// Each limit in turn makes the entity forget: callers, calls, time, acknowledgements.
@@ -63,7 +63,7 @@ fn forgotten_call_is_never_new_again() {
     for (origins, pause_ms, lag, remembered) in
         [(9_999, 0, 9_999, 32), (1, 0, 9_999, 1_024), (3, 300_000, 9_999, 2), (1, 0, 3, 4)]
     {
-        let id = |number: u64| CallId {
+        let id = |number: u64| EntityCallId {
             origin: number % origins,
             number,
             oldest: number.saturating_sub(lag),
@@ -74,7 +74,7 @@ fn forgotten_call_is_never_new_again() {
             calls.insert(
                 at(number * pause_ms),
                 id(number),
-                Generation::default(),
+                EntityGeneration::default(),
                 None,
                 &Bounds::default(),
             );
@@ -82,17 +82,17 @@ fn forgotten_call_is_never_new_again() {
         let replacement = DedupTable::new(calls.high_watermark());
         for number in numbers.clone() {
             let expected = if number < 9 { "BelowWatermark" } else { "Handled" };
-            let found = alloc::format!("{:?}", calls.recall(id(number)));
+            let found = alloc::format!("{:?}", calls.lookup(id(number)));
             assert!(found.starts_with(expected), "{remembered}: call {number} is {found}");
-            assert_eq!(replacement.recall(id(number)), Recall::BelowWatermark(numbers.end));
+            assert_eq!(replacement.lookup(id(number)), DedupResult::BelowWatermark(numbers.end));
         }
-        assert_eq!(replacement.recall(id(numbers.end)), Recall::New);
+        assert_eq!(replacement.lookup(id(numbers.end)), DedupResult::New);
     }
 }
 
 #[test]
 fn rows_beside_a_record_keep_their_golden_bytes() {
-    let generation = Generation::default().next();
+    let generation = EntityGeneration::default().next();
     assert_eq!(*generation.collection(7).row(b"k"), [2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 7, b'k']);
 
     let key = IdempotencyKey::new(&Name::new("k").unwrap(), b"ordu", Some(9));

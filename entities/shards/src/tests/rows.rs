@@ -13,8 +13,8 @@ use crate::store::{Operation, RowRange, Selection};
 use crate::tests::model::{COUNTER, Do, Tokens, code, push, read, tokens_in, unpack};
 use crate::tests::world::{Fate, World, action, config, reply};
 use crate::{
-    CallId, ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, EventKind, FeedReply, Generation, Response, Rows,
-    TURN_BYTES_MAX,
+    ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, EntityCallId, EntityGeneration, EventKind, FeedReply,
+    Response, Rows, TURN_BYTES_MAX,
 };
 
 fn slow_commits(millis: u64) -> Box<dyn FnMut(&Operation) -> Fate> {
@@ -25,7 +25,7 @@ fn slow_commits(millis: u64) -> Box<dyn FnMut(&Operation) -> Fate> {
 
 fn follow(world: &mut World, from: usize) -> usize {
     let call = world.prepare(0, action(&code([Do::Follow(from)])), 0);
-    world.calls[call].request.id = CallId::FOLLOWER;
+    world.calls[call].request.id = EntityCallId::SUBSCRIBER;
     world.attempt(0, call);
     call
 }
@@ -101,65 +101,65 @@ fn writes_of_a_turn_have_their_limits_and_share_one_commit() {
 }
 
 #[test]
-fn follower_gets_rows_only_after_their_commit_and_blocks_no_turn() {
+fn subscriber_gets_rows_only_after_their_commit_and_blocks_no_turn() {
     let mut world = World::simple();
     world.call(0, &push(1));
     world.fate = slow_commits(100);
     world.begin(0, &push(2));
-    let follower = follow(&mut world, 1);
+    let subscriber = follow(&mut world, 1);
     world.begin(0, &push(3));
-    assert_eq!(fed(world.wait(follower)), ([1, 2].into(), [2].into()));
+    assert_eq!(fed(world.wait(subscriber)), ([1, 2].into(), [2].into()));
     assert_eq!(world.tokens(0), [1, 2, 3]);
     assert_eq!(world.millis(), 200);
 }
 
 #[test]
-fn follower_waits_for_a_change_of_its_rows_while_its_entity_sleeps() {
+fn subscriber_waits_for_a_change_of_its_rows_while_its_entity_sleeps() {
     for change in [push(2), code([Do::Delete]), code([Do::Truncate(9)])] {
         let mut world = World::simple();
         world.timeout = 60_000;
         world.call(0, &push(1));
-        let follower = follow(&mut world, 1);
+        let subscriber = follow(&mut world, 1);
         let other = Do::Fill { id: 0, rows: 1, bytes: 0 };
         world.call(0, &code([Do::Pad(9), other, Do::Drop { id: 1 }, Do::Sleep]));
         world.call(1, &code([Do::Push(1), Do::Sleep]));
         world.pass(10_000);
-        assert_eq!((world.calls[follower].waits_on, world.report().awake), (Some(0), 0));
+        assert_eq!((world.calls[subscriber].waits_on, world.report().awake), (Some(0), 0));
 
         world.fate = slow_commits(100);
         world.begin(0, &change);
-        assert_eq!(fed(world.wait(follower)), ([1].into(), [].into()));
+        assert_eq!(fed(world.wait(subscriber)), ([1].into(), [].into()));
         assert_eq!(world.millis(), 10_101);
     }
 }
 
 #[test]
-fn follower_is_answered_before_its_deadline_and_at_a_release() {
+fn subscriber_is_answered_before_its_deadline_and_at_a_release() {
     let mut world = World::simple();
-    let follower = follow(&mut world, 0);
-    assert_eq!(fed(world.wait(follower)), ([].into(), [].into()));
+    let subscriber = follow(&mut world, 0);
+    assert_eq!(fed(world.wait(subscriber)), ([].into(), [].into()));
     assert_eq!(world.millis(), 3_000);
 
-    let follower = follow(&mut world, 0);
+    let subscriber = follow(&mut world, 0);
     world.pass(1);
     world.release(0, &world.shard(), 1_000);
-    assert_eq!(world.wait(follower), Response::Interrupted);
+    assert_eq!(world.wait(subscriber), Response::Interrupted);
     assert_eq!(world.millis(), 3_001);
 }
 
 #[test]
-fn follower_learns_that_the_store_does_not_return_its_rows() {
+fn subscriber_learns_that_the_store_does_not_return_its_rows() {
     let mut world = World::simple();
     world.call(0, &push(1));
     world.fate = Box::new(|operation| {
         if matches!(operation, Operation::Read(_)) { Fate::Refuse(0) } else { Fate::Answer(0, 0) }
     });
-    let follower = follow(&mut world, 0);
-    assert_eq!(world.wait(follower), Response::StoreUnavailable("refused".into()));
+    let subscriber = follow(&mut world, 0);
+    assert_eq!(world.wait(subscriber), Response::StoreUnavailable("refused".into()));
 }
 
 #[test]
-fn shard_refuses_the_follower_beyond_its_limit() {
+fn shard_refuses_the_subscriber_beyond_its_limit() {
     let mut world = World::simple();
     for _ in 0..2 {
         for _ in 0..4_096 {
@@ -174,10 +174,10 @@ fn shard_refuses_the_follower_beyond_its_limit() {
 }
 
 #[test]
-fn entity_does_not_remember_a_follower_that_writes() {
+fn entity_does_not_remember_a_subscriber_that_writes() {
     let mut world = World::simple();
     let call = world.prepare(0, action(&push(1)), 0);
-    world.calls[call].request.id = CallId::FOLLOWER;
+    world.calls[call].request.id = EntityCallId::SUBSCRIBER;
     assert_eq!([world.repeat(call), world.repeat(call)], [reply(&[1]), reply(&[1, 1])]);
 }
 
@@ -202,7 +202,8 @@ fn report_names_the_largest_entity_near_the_limit() {
 
 #[test]
 fn collections_and_generations_do_not_overlap() {
-    let generations = core::iter::successors(Some(Generation::default()), |last| Some(last.next()));
+    let generations =
+        core::iter::successors(Some(EntityGeneration::default()), |last| Some(last.next()));
     let mut end = Blob::default();
     for generation in generations.take(300) {
         let all = generation.rows();

@@ -10,11 +10,11 @@ use crate::store::CommitId;
 use crate::tests::model::{Caller, JobCode};
 use crate::tests::world::{STORE_ID, Step, World, ms};
 use crate::{
-    Action, Arrival, AttemptId, EntityId, Input, JobAttempt, JobReport, JobRun, JobStep,
+    Action, AttemptId, EntityId, IncomingRequest, Input, JobAttempt, JobReport, JobRun, JobStep,
     JobVerdict, Request, Response,
 };
 
-const REPORT_PAUSE_MS: u64 = 100;
+const REPORT_BACKOFF_MS: u64 = 100;
 
 /// Times are in milliseconds.
 pub(super) struct RunnerAttempt {
@@ -148,7 +148,7 @@ impl World {
         call_ids.close(&entity.key, id);
         let key = Name::new(Blob::clone(entity.key.bytes())).unwrap();
         let action = Action::Report(attempt, report);
-        let arrival = Arrival {
+        let arrival = IncomingRequest {
             fingerprint: None,
             request: Request {
                 store_id: Some(STORE_ID),
@@ -180,7 +180,7 @@ impl World {
         match verdict.filter(|_| !is_lost).map(|verdict| decode_state(verdict).unwrap()) {
             None if is_last => {
                 let step = Step::Report(index, attempt.report.clone());
-                self.schedule(REPORT_PAUSE_MS, step);
+                self.schedule(REPORT_BACKOFF_MS, step);
             }
             Some(_) if is_last => {
                 attempt.is_over = true;

@@ -10,11 +10,11 @@ use ordu_core::{Blob, WallTime};
 
 use crate::store::{Key, RowId, Shard};
 use crate::stored_calls::message::Exchange;
-use crate::stored_calls::row::{CallRow, Role};
+use crate::stored_calls::row::{CallRow, RoleData};
 use crate::tests::model::Model;
 use crate::{
-    Argument, AttemptId, CallRole, Delivery, EntityId, Generation, JobEnd, JobId, JobRun, Message,
-    Order, Repair, Repeat, Shell, StoredCall, Timer,
+    Argument, AttemptId, CallCommand, CallRole, Delivery, EncodedCall, EntityGeneration, EntityId,
+    JobEnd, JobId, JobRun, Message, Repair, Repeat, Shell, Timer,
 };
 
 /// The sender, if it is an entity, and the receiver.
@@ -29,7 +29,7 @@ pub(super) struct Traffic {
     pub(super) fired: Option<(Timer, WallTime)>,
     /// The time of a start hook.
     pub(super) woken_at: Option<WallTime>,
-    pub(super) orders: Vec<Order>,
+    pub(super) commands: Vec<CallCommand>,
     pub(super) has_erred: bool,
     pub(super) deletes: bool,
     /// The messages that were stored before a deletion from outside began.
@@ -67,8 +67,8 @@ struct Job {
 
 #[derive(Clone, Default)]
 pub(super) struct StoredCalls {
-    lanes: BTreeMap<Lane, VecDeque<Letter>>,
-    lane_of: BTreeMap<u64, Lane>,
+    sender_queues: BTreeMap<Lane, VecDeque<Letter>>,
+    sender_queue_of: BTreeMap<u64, Lane>,
     /// How often each entity was deleted.
     lives: BTreeMap<EntityId, u64>,
     /// The number of the message in each row that the store has ever had.
@@ -93,12 +93,12 @@ pub(super) struct StoredCalls {
     pub(super) endings: Vec<Ending>,
 }
 
-pub(super) fn number_of(call: &StoredCall) -> u64 {
+pub(super) fn number_of(call: &EncodedCall) -> u64 {
     call.method.parse().unwrap()
 }
 
 fn name_in(row: &[u8]) -> String {
-    String::from_utf8_lossy(Generation::split(row).1).into()
+    String::from_utf8_lossy(EntityGeneration::split(row).1).into()
 }
 
 pub(super) fn entity_of(kind: &str, key: &Key, shard_count: u32) -> EntityId {
@@ -118,17 +118,19 @@ impl StoredCalls {
             assert!(timer.call.ignores_error || !traffic.has_erred, "a timer hides its error");
             self.fire(entity, timer, *at);
         }
-        for order in &traffic.orders {
-            match order {
-                Order::Send(message) => self.send(entity, message),
-                Order::SetTimer(timer) => self.set_timer(entity, timer.clone(), traffic.woken_at),
-                Order::CancelTimer(name) => drop(self.timers_of(entity).remove(name)),
-                Order::StartJob(new) => {
+        for command in &traffic.commands {
+            match command {
+                CallCommand::Send(message) => self.send(entity, message),
+                CallCommand::SetTimer(timer) => {
+                    self.set_timer(entity, timer.clone(), traffic.woken_at)
+                }
+                CallCommand::CancelTimer(name) => drop(self.timers_of(entity).remove(name)),
+                CallCommand::StartJob(new) => {
                     let entity = entity.clone();
                     let job = Job { entity, life, id: None, results: Vec::new(), ending: None };
                     self.jobs.insert(number_of(&new.call), job);
                 }
-                Order::CancelJob(_) => (),
+                CallCommand::CancelJob(_) => (),
             }
         }
         if let Some((asker, (number, life))) = reply {
@@ -160,8 +162,9 @@ impl StoredCalls {
 
     /// Returns the messages to `entity` that would outlast its deletion.
     pub(super) fn inbox_of(&self, entity: &EntityId) -> Vec<u64> {
-        let lanes = self.lanes.iter().filter(|((_, receiver), _)| receiver == entity);
-        let letters = lanes.flat_map(|(_, letters)| letters);
+        let sender_queues =
+            self.sender_queues.iter().filter(|((_, receiver), _)| receiver == entity);
+        let letters = sender_queues.flat_map(|(_, letters)| letters);
         let lasting =
             letters.filter(|letter| letter.life.is_none() && self.must_arrive(letter, entity));
         lasting.map(|letter| letter.number).collect()
@@ -199,7 +202,7 @@ impl StoredCalls {
     pub(super) fn check_timers(&self, entity: &EntityId, rows: impl Iterator<Item = (Blob, Blob)>) {
         let stored = rows.map(|(row, bytes)| {
             let CallRow { call, role, .. } = CallRow::decode(&row, &bytes).unwrap();
-            let Role::Timer { due, repeat } = role else { panic!("{row:?} is no timer") };
+            let RoleData::Timer { due, repeat } = role else { panic!("{row:?} is no timer") };
             Timer { name: name_in(&row), call, due, repeat }
         });
         let ordered = self.timers.get(entity).into_iter().flat_map(BTreeMap::values).cloned();
@@ -214,10 +217,14 @@ impl StoredCalls {
         self.lives.get(entity).copied().unwrap_or_default()
     }
 
-    fn push(&mut self, lane: Lane, letter: Letter) {
+    fn push(&mut self, sender_queue: Lane, letter: Letter) {
         let number = letter.number;
-        assert_eq!(self.lane_of.insert(number, lane.clone()), None, "{number} is sent twice");
-        self.lanes.entry(lane).or_default().push_back(letter);
+        assert_eq!(
+            self.sender_queue_of.insert(number, sender_queue.clone()),
+            None,
+            "{number} is sent twice"
+        );
+        self.sender_queues.entry(sender_queue).or_default().push_back(letter);
     }
 
     /// Returns the sender and its question, if it waits for a reply.
@@ -227,19 +234,21 @@ impl StoredCalls {
             self.end_job(entity, number, delivery.argument.as_ref());
             return None;
         }
-        let lane = self.lane_of.get(&number).expect("no committed turn has sent it").clone();
-        assert_eq!(lane.1, *entity, "message {number} reaches another entity");
-        let letters = &self.lanes[&lane];
+        let sender_queue =
+            self.sender_queue_of.get(&number).expect("no committed turn has sent it").clone();
+        assert_eq!(sender_queue.1, *entity, "message {number} reaches another entity");
+        let letters = &self.sender_queues[&sender_queue];
         let index = letters.iter().position(|letter| letter.number == number);
         let index = index.unwrap_or_else(|| panic!("message {number} takes effect twice"));
         let overtaken = letters.range(..index).find(|letter| self.must_arrive(letter, entity));
         assert!(overtaken.is_none(), "message {number} overtakes {overtaken:?}");
-        let letter = self.lanes.get_mut(&lane).unwrap().drain(..=index).next_back().unwrap();
+        let letter =
+            self.sender_queues.get_mut(&sender_queue).unwrap().drain(..=index).next_back().unwrap();
         assert!(!self.is_stale(&letter, entity), "message {number} reaches another life");
         if delivery.argument.is_some() || !self.corrected.contains(&number) {
             assert_eq!(delivery.argument, letter.answer.map(Argument::Encoded));
         }
-        lane.0.zip(letter.question)
+        sender_queue.0.zip(letter.question)
     }
 
     fn must_arrive(&self, letter: &Letter, receiver: &EntityId) -> bool {
@@ -305,10 +314,10 @@ impl StoredCalls {
     }
 
     pub(super) fn is_stored(&self, number: u64) -> bool {
-        self.lane_of.contains_key(&number)
+        self.sender_queue_of.contains_key(&number)
     }
 
-    pub(super) fn is_repaired_message(&self, call: &StoredCall) -> bool {
+    pub(super) fn is_repaired_message(&self, call: &EncodedCall) -> bool {
         self.unwanted.contains(&number_of(call)) || self.corrected.contains(&number_of(call))
     }
 
@@ -344,7 +353,7 @@ impl StoredCalls {
 
     /// Returns the number of a message or a job that has not reached its entity yet.
     pub(super) fn unsettled(&self) -> Option<u64> {
-        let letter = self.lanes.iter().find_map(|((_, receiver), letters)| {
+        let letter = self.sender_queues.iter().find_map(|((_, receiver), letters)| {
             letters.iter().find(|letter| self.must_arrive(letter, receiver))
         });
         let is_open = |job: &Job| job.ending.is_none() && job.life == self.life(&job.entity);

@@ -148,7 +148,7 @@ fn callers_learn_in_time_what_is_wrong_with_the_store() {
     let next = world.begin(0, &push(2));
     let loading = world.begin(1, &read());
     world.pass(999);
-    assert_eq!(world.machine().store_trouble(Time::from_millis(999)), None);
+    assert_eq!(world.machine().store_error(Time::from_millis(999)), None);
     for (call, at, reason) in [
         (written, 1_000, "it has not answered for 1 s"),
         (next, 2_000, "it has not answered for 2 s"),
@@ -156,7 +156,7 @@ fn callers_learn_in_time_what_is_wrong_with_the_store() {
     ] {
         assert_eq!(world.wait(call), Response::StoreUnavailable(reason.into()));
         assert_eq!(world.millis(), at);
-        assert_eq!(world.machine().store_trouble(Time::from_millis(at)).as_deref(), Some(reason));
+        assert_eq!(world.machine().store_error(Time::from_millis(at)).as_deref(), Some(reason));
     }
 }
 

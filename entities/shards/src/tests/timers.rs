@@ -91,7 +91,7 @@ fn backlog_fires_within_the_limit_of_its_kind_and_shows_as_overdue() {
 }
 
 #[test]
-fn ended_epoch_returns_the_room_of_its_timers() {
+fn ended_epoch_returns_the_capacity_of_its_timers() {
     let mut world = World::with(|config| config.kinds[0].max_concurrent_timers = 2);
     for key in 0..3 {
         world.call(key, &arm(0, read().taking(9_000)));
@@ -102,7 +102,7 @@ fn ended_epoch_returns_the_room_of_its_timers() {
 }
 
 #[test]
-fn shard_that_cannot_commit_takes_no_room_for_timers() {
+fn shard_that_cannot_commit_takes_no_capacity_for_timers() {
     let mut world = World::simple();
     world.call(0, &arm(2_000, read()));
     world.set_fate(Fate::Refuse(0));

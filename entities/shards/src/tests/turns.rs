@@ -7,7 +7,9 @@ use crate::rollback::RollbackCause;
 use crate::store::Operation;
 use crate::tests::model::{Code, Do, code, failure, push, read, refusal};
 use crate::tests::world::{Fate, STORE_ID, World, action, config, keyed, ms, reply};
-use crate::{Action, ENTITY_BYTES_MAX, EventKind, Input, Loss, REPLY_BYTES_MAX, Response, Routine};
+use crate::{
+    AbortCause, Action, ENTITY_BYTES_MAX, EventKind, Input, REPLY_BYTES_MAX, Response, Routine,
+};
 
 pub(super) fn runs_of(world: &World, wanted: Routine) -> Vec<u64> {
     world.times(|kind| matches!(kind, EventKind::TurnBegan { routine, .. } if *routine == wanted))
@@ -161,7 +163,7 @@ fn discarded_turn_leaves_no_trace_and_keeps_the_unconfirmed_turn_before_it() {
         (Do::Fail, 0, failure()),
         (Do::Pad(ENTITY_BYTES_MAX), 0, state),
         (Do::PadReply(REPLY_BYTES_MAX + 1), 0, large),
-        (Do::Send, 99, RollbackCause::TimedOut { limit: ms(5) }),
+        (Do::Send, 99, RollbackCause::TimedOut { timeout: ms(5) }),
     ] {
         let mut world = World::with(|config| config.kinds[0].turn_timeout = ms(5));
         world.set_fate(Fate::Answer(10, 10));
@@ -264,7 +266,7 @@ fn effects_leave_one_by_one_and_a_stop_reports_the_rest() {
     world.pass(150);
     assert_eq!(world.sent, [&[1][..], &[1, 2]]);
     world.input(0, Input::Stop);
-    assert_eq!(world.times_of(&EventKind::EffectLost(Loss::Stopped)).len(), 2);
+    assert_eq!(world.times_of(&EventKind::EffectLost(AbortCause::Stopped)).len(), 2);
     world.own(0, &world.shard());
     assert_eq!(world.call(0, &read()), Response::NotOwner);
 }

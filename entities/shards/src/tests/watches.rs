@@ -8,13 +8,13 @@ use core::time::Duration;
 use ordu_core::placement::Fitness::{Doubtful, Fit, Unfit};
 use ordu_core::{Blob, NodeId, Time};
 
-use crate::{Obstacle, StoreWatch};
+use crate::{StoreWatch, UnavailableReason};
 
 #[derive(Default)]
 struct Watches {
     now: Time,
     by_member: BTreeMap<u64, StoreWatch>,
-    notes: BTreeMap<u64, Blob>,
+    records: BTreeMap<u64, Blob>,
     unable: Option<u64>,
 }
 
@@ -34,20 +34,20 @@ impl Watches {
         let watch = self.by_member.entry(own).or_insert_with(|| StoreWatch::new(node(own)));
         watch.tick(self.now);
         let probe = watch.poll_probe(own, up, self.unable != Some(own)).unwrap();
-        self.notes.retain(|member, _| !probe.heartbeat().removed.contains(member));
-        self.notes.extend(probe.heartbeat().note.clone());
+        self.records.retain(|member, _| !probe.heartbeat().removed.contains(member));
+        self.records.extend(probe.heartbeat().record.clone());
         watch.handle_success(Duration::ZERO);
-        watch.handle_probe(probe, Some(self.notes.clone().into_iter().collect()));
+        watch.handle_probe(probe, Some(self.records.clone().into_iter().collect()));
         watch.may_own()
     }
 
-    /// Only the members of these `sides` run.
-    fn owners_after(&mut self, periods: usize, sides: &[&[u64]]) -> Vec<u64> {
+    /// Only the members of these `arbiter` run.
+    fn owners_after(&mut self, periods: usize, arbiter: &[&[u64]]) -> Vec<u64> {
         let mut owners = Vec::new();
         for _ in 0..periods {
             self.now = self.now + StoreWatch::PERIOD;
             owners.clear();
-            for side in sides {
+            for side in arbiter {
                 owners.extend(side.iter().filter(|member| self.beat(**member, side)));
             }
         }
@@ -62,8 +62,8 @@ fn larger_side_keeps_the_shards_until_the_split_heals() {
     for _ in 0..10 {
         assert_eq!(watches.owners_after(1, &[&[1, 2], &[3, 4, 5]]), [3, 4, 5]);
     }
-    assert_eq!(watches.by_member[&3].rivals(), [1, 2].map(node));
-    assert_eq!(watches.by_member[&1].obstacle(), Some(Obstacle::Outvoted));
+    assert_eq!(watches.by_member[&3].partitioned_peers(), [1, 2].map(node));
+    assert_eq!(watches.by_member[&1].unavailable_reason(), Some(UnavailableReason::Outvoted));
     assert_eq!(watches.owners_after(2, &[&[1, 2, 3, 4, 5]]).len(), 5);
 }
 
@@ -76,14 +76,14 @@ fn first_of_equal_sides_keeps_the_shards() {
 }
 
 #[test]
-fn stranger_gains_nothing_from_a_deploy_or_from_lost_notes() {
+fn stranger_gains_nothing_from_a_deploy_or_from_lost_records() {
     let mut watches = Watches::formed(&[2]);
     watches.owners_after(3, &[&[2], &[1]]);
     watches.owners_after(2, &[&[2, 3], &[1]]);
     for _ in 0..8 {
         assert_eq!(watches.owners_after(1, &[&[1], &[3]]), [3]);
     }
-    watches.notes.clear();
+    watches.records.clear();
     assert_eq!(watches.owners_after(1, &[&[1], &[3]]), [3]);
 }
 
@@ -106,18 +106,18 @@ fn stranger_never_owns_beside_a_lone_node() {
 }
 
 #[test]
-fn survivor_does_not_wait_for_the_dead_and_removes_their_notes() {
+fn survivor_does_not_wait_for_the_dead_and_removes_their_records() {
     let mut watches = Watches::formed(&[1, 2, 3]);
     watches.beat(1, &[1, 2, 3]);
     for _ in 0..6 {
         assert_eq!(watches.owners_after(1, &[&[3]]), [3]);
-        assert_eq!(watches.by_member[&3].rivals(), []);
+        assert_eq!(watches.by_member[&3].partitioned_peers(), []);
     }
-    assert_eq!(watches.notes.len(), 1);
+    assert_eq!(watches.records.len(), 1);
 }
 
 #[test]
-fn start_after_a_crash_waits_until_the_notes_are_stale() {
+fn start_after_a_crash_waits_until_the_records_are_stale() {
     let mut watches = Watches::formed(&[1, 2]);
     assert!(watches.owners_after(4, &[&[3]]).is_empty());
     assert_eq!(watches.owners_after(1, &[&[3]]), [3]);

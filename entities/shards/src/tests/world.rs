@@ -20,10 +20,11 @@ use crate::tests::model::{
 use crate::tests::runners::RunnerAttempt;
 use crate::tests::stored_calls::{Traffic, entity_of, number_of};
 use crate::{
-    Action, Arrival, CallId, CallIds, CallRole, CallView, Change, Config, Control, Correction,
-    Delivery, EntityError, EntityId, Event, EventKind, FeedReply, Input, JobReport, KindConfig,
-    Next, Now, Order, Outcome, Output, Receiver, Repair, Repeat, Reply, Report, Request, Response,
-    Retries, ShardId, Shards, StoredCall, Turn, TurnId, UnknownCause, Work,
+    Action, CallCommand, CallIds, CallRole, CallView, Config, Control, Correction, Delivery,
+    EncodedCall, EntityCallId, EntityError, EntityId, Event, EventKind, FeedReply, IncomingRequest,
+    Input, JobReport, KindConfig, Next, Now, Output, Receiver, Repair, Repeat, Reply, Report,
+    Request, Response, Retries, ShardId, Shards, StateChange, Turn, TurnId, TurnOutcome,
+    UnknownCause, Work,
 };
 
 pub(super) const STORE_ID: u64 = 7;
@@ -56,7 +57,7 @@ pub(super) enum Fate {
     /// It fails after this time, and has no effect.
     Refuse(u64),
     /// It fails at once, and takes effect after this time.
-    LoseAnswer(u64),
+    LoseReply(u64),
     /// It is answered at once, and takes effect again after this time.
     Repeat(u64),
 }
@@ -424,7 +425,7 @@ impl World {
         self.last_number
     }
 
-    fn give_number(&mut self, call: &mut StoredCall) -> u64 {
+    fn give_number(&mut self, call: &mut EncodedCall) -> u64 {
         self.store.calls.last_number += 1;
         let number = self.store.calls.last_number;
         call.method = number.to_string();
@@ -488,7 +489,7 @@ impl World {
         self.begin_with_retries(key, action);
         let call = self.calls.last_mut().unwrap();
         self.call_ids.entry(self.origin).or_default().close(&call.entity.key, call.request.id);
-        call.request.id = CallId::FOLLOWER;
+        call.request.id = EntityCallId::SUBSCRIBER;
     }
 
     /// Stops waiting for a call. The shard is not told, so a turn for it runs on, and an attempt
@@ -540,7 +541,7 @@ impl World {
         let seen = seen.copied().unwrap_or_default();
         let request = Request { seen, ..call.request.clone() };
         let caller = Caller::Call(caller);
-        let arrival = Arrival {
+        let arrival = IncomingRequest {
             request,
             method,
             fingerprint: None,
@@ -757,7 +758,7 @@ impl World {
         let wall = self.clock(node).wall();
         let mut outcome = code.run(generation, wall, &mut after, self.is_broken);
         if deadline <= self.now {
-            outcome = Outcome::TimedOut;
+            outcome = TurnOutcome::TimedOut;
         }
         let mut traffic = self.number_calls(&mut outcome);
         match &work {
@@ -766,7 +767,7 @@ impl World {
             Work::Start => traffic.woken_at = Some(wall),
             Work::Call { .. } | Work::Stop | Work::Edit(_) => (),
         }
-        if let Outcome::Finished(finished) = &outcome {
+        if let TurnOutcome::Finished(finished) = &outcome {
             self.alive += finished.effects.len();
         }
         let value = (value.is_some() || work == Work::Start).then(|| after.clone());
@@ -779,30 +780,32 @@ impl World {
         self.input(node, Input::TurnEnded { turn: id, value, outcome });
     }
 
-    fn number_calls(&mut self, outcome: &mut Outcome<Model>) -> Traffic {
-        if let Outcome::Erred { reply, .. } = outcome {
+    fn number_calls(&mut self, outcome: &mut TurnOutcome<Model>) -> Traffic {
+        if let TurnOutcome::Erred { reply, .. } = outcome {
             return Traffic { reply: reply.clone(), has_erred: true, ..Traffic::default() };
         }
-        let Outcome::Finished(finished) = outcome else { return Traffic::default() };
-        for order in &mut finished.orders {
+        let TurnOutcome::Finished(finished) = outcome else { return Traffic::default() };
+        for order in &mut finished.commands {
             match order {
-                Order::Send(message) => {
+                CallCommand::Send(message) => {
                     self.give_number(&mut message.call);
                     if let Some(reply_to) = &mut message.reply_to {
                         self.give_number(reply_to);
                     }
                 }
-                Order::StartJob(job) => {
+                CallCommand::StartJob(job) => {
                     self.give_number(&mut job.call);
                     job.reply_to.method.clone_from(&job.call.method);
                 }
-                Order::SetTimer(_) | Order::CancelTimer(_) | Order::CancelJob(_) => (),
+                CallCommand::SetTimer(_)
+                | CallCommand::CancelTimer(_)
+                | CallCommand::CancelJob(_) => (),
             }
         }
         let reply =
             if let Reply::Now(reply) = &finished.reply { reply.clone() } else { Blob::default() };
-        let deletes = finished.change == Change::Delete;
-        Traffic { reply, orders: finished.orders.clone(), deletes, ..Traffic::default() }
+        let deletes = finished.change == StateChange::Delete;
+        Traffic { reply, commands: finished.commands.clone(), deletes, ..Traffic::default() }
     }
 
     fn note_staging(&mut self, node: usize, event: &Event) {
@@ -837,7 +840,7 @@ impl World {
                 self.schedule(there, Step::Apply(node, attempt, Some(back)))
             }
             Fate::Refuse(delay) => self.schedule(delay, failed(Failure::Error("refused".into()))),
-            Fate::LoseAnswer(delay) => {
+            Fate::LoseReply(delay) => {
                 self.schedule(delay, Step::Apply(node, attempt, None));
                 self.schedule(0, failed(Failure::Error("lost".into())));
             }
@@ -871,7 +874,7 @@ impl World {
         {
             // A key can stand for an earlier call.
             let turns_before = if has_key { 0 } else { call.turns_before };
-            let tokens = if call.request.id == CallId::FOLLOWER {
+            let tokens = if call.request.id == EntityCallId::SUBSCRIBER {
                 unpack(Some(&FeedReply::decode(reply).unwrap().head))
             } else {
                 unpack(Some(reply))
@@ -885,14 +888,14 @@ impl World {
         // The network loses some responses.
         let response = if self.random.below(8) == 0 { Response::Interrupted } else { response };
         let next = retries.handle(self.now, Ok(response));
-        if !matches!(next, Next::Repeat { correction: None, .. }) {
+        if !matches!(next, Next::Retry { correction: None, .. }) {
             call_ids.close(&call.entity.key, call.request.id);
         }
-        call.is_over = !matches!(next, Next::Repeat { .. });
+        call.is_over = !matches!(next, Next::Retry { .. });
         match next {
             Next::Reply(_) | Next::Exists(_) => (),
             Next::Fail(error) => call.error = Some(error),
-            Next::Repeat { at, correction } => {
+            Next::Retry { at, correction } => {
                 if let Some(Correction::Renumber(min)) = correction {
                     call.request.id = call_ids.open(origin, &call.entity.key, wall, min);
                 }

@@ -54,11 +54,11 @@ enum Value<V> {
 }
 
 impl<V> Activation<V> {
-    pub(crate) fn new(ticket: u64) -> Self {
+    pub(crate) fn new(sequence_number: u64) -> Self {
         Self {
             record: None,
             record_bytes: 0,
-            read_after: ticket,
+            read_after: sequence_number,
             last_write: 0,
             value: Value::Asleep,
             wants_to_sleep: false,
@@ -75,14 +75,19 @@ impl<V> Activation<V> {
         self.record.is_none()
     }
 
-    /// Returns whether the read with `ticket` is of use. One that began before this activation can
-    /// lack the writes of an earlier activation (rule 1).
-    pub(crate) fn accepts_read(&self, ticket: u64) -> bool {
-        self.is_loading() && self.read_after < ticket
+    /// Returns whether the read with `sequence_number` is of use. One that began before this
+    /// activation can lack the writes of an earlier activation (rule 1).
+    pub(crate) fn accepts_read(&self, sequence_number: u64) -> bool {
+        self.is_loading() && self.read_after < sequence_number
     }
 
-    pub(crate) fn load(&mut self, ticket: u64, record: Result<EntityRecord, String>, bytes: usize) {
-        assert!(self.accepts_read(ticket), "rule 1: a read follows all earlier writes");
+    pub(crate) fn load(
+        &mut self,
+        sequence_number: u64,
+        record: Result<EntityRecord, String>,
+        bytes: usize,
+    ) {
+        assert!(self.accepts_read(sequence_number), "rule 1: a read follows all earlier writes");
         self.reply_rows =
             record.as_ref().map(|record| record.calls().reply_rows()).unwrap_or_default();
         self.record = Some(record);
@@ -217,14 +222,19 @@ impl<V> Activation<V> {
         self.idle.is_some()
     }
 
-    pub(crate) fn begin_idle(&mut self, idle: &mut IdleEntities, ticket: u64, entry: IdleEntity) {
-        self.idle = Some(ticket);
-        idle.insert(ticket, entry);
+    pub(crate) fn begin_idle(
+        &mut self,
+        idle: &mut IdleEntities,
+        sequence_number: u64,
+        entry: IdleEntity,
+    ) {
+        self.idle = Some(sequence_number);
+        idle.insert(sequence_number, entry);
     }
 
     pub(crate) fn end_idle(&mut self, idle: &mut IdleEntities) {
-        if let Some(ticket) = self.idle.take() {
-            idle.remove(ticket);
+        if let Some(sequence_number) = self.idle.take() {
+            idle.remove(sequence_number);
         }
     }
 }

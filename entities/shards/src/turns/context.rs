@@ -8,11 +8,11 @@ use ordu_core::{Time, WallTime};
 
 use crate::calls::protocol::Response;
 use crate::commits::store_client::StoreClient;
-use crate::interface::event::{Event, EventKind, Totals};
+use crate::interface::event::{Event, EventKind, MessageTotals};
 use crate::interface::{Config, EntityId, Output, Shell};
 use crate::store::{Key, Shard};
-use crate::stored_calls::suspects::Trials;
-use crate::turns::effects::Outboxes;
+use crate::stored_calls::suspects::Probations;
+use crate::turns::effects::EffectQueues;
 use crate::turns::job_attempts::Attempts;
 use crate::turns::kind::KindState;
 use crate::turns::waiting_requests::MailboxBudget;
@@ -28,20 +28,20 @@ pub(crate) struct Context<'a, S: Shell> {
     pub(crate) budget: &'a mut MailboxBudget,
     /// The memory that is left for the pages of all inboxes.
     pub(crate) inbox_bytes: &'a mut usize,
-    pub(crate) totals: &'a mut Totals,
+    pub(crate) totals: &'a mut MessageTotals,
     pub(crate) store: &'a mut StoreClient,
     /// Whether this shard can lose its server while other shards go on.
     pub(crate) is_partitioned: bool,
-    pub(crate) tickets: &'a mut Tickets,
+    pub(crate) sequencer: &'a mut Sequencer,
     pub(crate) outputs: &'a mut Outputs<S>,
 }
 
 /// Numbers epochs, activations, mail, turns and attempts. The numbers rise, so they also tell which
 /// of two things came first.
 #[derive(Default)]
-pub(crate) struct Tickets(u64);
+pub(crate) struct Sequencer(u64);
 
-impl Tickets {
+impl Sequencer {
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.saturating_add(1);
         self.0
@@ -51,18 +51,18 @@ impl Tickets {
 /// All that leaves the machine.
 pub(crate) struct Outputs<S: Shell> {
     queue: VecDeque<Output<S>>,
-    outboxes: Outboxes<S::Effect>,
+    effect_queues: EffectQueues<S::Effect>,
     attempts: Attempts,
-    trials: Trials,
+    probations: Probations,
 }
 
 impl<S: Shell> Outputs<S> {
     pub(crate) fn new() -> Self {
         Self {
             queue: VecDeque::new(),
-            outboxes: Outboxes::new(),
+            effect_queues: EffectQueues::new(),
             attempts: Attempts::default(),
-            trials: Trials::default(),
+            probations: Probations::default(),
         }
     }
 
@@ -88,17 +88,17 @@ impl<S: Shell> Outputs<S> {
 
     /// Lets the effect of a committed turn leave, after the earlier ones for its receiver.
     pub(crate) fn send(&mut self, entity: EntityId, effect: S::Effect) {
-        if let Some(effect) = self.outboxes.push(&entity, S::receiver(&effect), effect) {
+        if let Some(effect) = self.effect_queues.push(&entity, S::receiver(&effect), effect) {
             self.push(Output::Send(entity, effect));
         }
     }
 
-    pub(crate) fn outboxes(&mut self) -> &mut Outboxes<S::Effect> {
-        &mut self.outboxes
+    pub(crate) fn effect_queues(&mut self) -> &mut EffectQueues<S::Effect> {
+        &mut self.effect_queues
     }
 
-    pub(crate) fn trials(&mut self) -> &mut Trials {
-        &mut self.trials
+    pub(crate) fn probations(&mut self) -> &mut Probations {
+        &mut self.probations
     }
 
     pub(crate) fn attempts(&self) -> &Attempts {

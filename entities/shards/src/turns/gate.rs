@@ -5,7 +5,7 @@ use alloc::boxed::Box;
 use ordu_core::Time;
 
 use crate::calls::protocol::Response;
-use crate::interface::event::{EventKind, Loss};
+use crate::interface::event::{AbortCause, EventKind};
 use crate::interface::{EntityId, JobStep, Output, Shell, TurnId};
 use crate::store::{Key, Shard};
 use crate::stored_calls::job::{AttemptId, JobAttempt, JobRun};
@@ -16,7 +16,7 @@ pub(crate) struct Waiter<S: Shell> {
     pub(crate) caller: S::Caller,
     pub(crate) deadline: Time,
     /// The ticket of its mail.
-    pub(crate) ticket: u64,
+    pub(crate) sequence_number: u64,
 }
 
 pub(crate) enum Held<S: Shell> {
@@ -34,7 +34,7 @@ pub(crate) enum Held<S: Shell> {
     News(AttemptId, JobStep),
     /// The end of a trial with so many shares. Until its commit, a crash would still count against
     /// that call, so the next suspect must wait.
-    TrialEnd(usize),
+    ProbationEnd(usize),
 }
 
 impl<S: Shell> Held<S> {
@@ -48,7 +48,7 @@ impl<S: Shell> Held<S> {
             Self::Calls(turn) => outputs.push(Output::CallsAllowed(turn)),
             Self::LaterReply(turn) => outputs.push(Output::AwaitReply(turn)),
             Self::Turn(_) => (),
-            Self::TrialEnd(shares) => outputs.trials().end(shares),
+            Self::ProbationEnd(shares) => outputs.probations().end(shares),
             Self::Attempt(JobAttempt { id, job }, key, run) => {
                 let entity = EntityId { key, shard: shard.clone() };
                 let step = outputs.attempts_mut().begin(id, entity, job, run);
@@ -81,7 +81,7 @@ impl<S: Shell> Held<S> {
                 }
             }
             Self::Turn(key) => outputs.report(now, shard, Some(&key), EventKind::TurnLost(loss)),
-            Self::TrialEnd(shares) => outputs.trials().end(shares),
+            Self::ProbationEnd(shares) => outputs.probations().end(shares),
             // The row may name the attempt, and would wait for it while this node is up.
             Self::Attempt(JobAttempt { id, job }, key, _) => {
                 let entity = EntityId { key, shard: shard.clone() };
@@ -97,6 +97,6 @@ impl<S: Shell> Held<S> {
 pub(crate) struct Abandoned<'a> {
     pub(crate) now: Time,
     pub(crate) shard: &'a Shard,
-    pub(crate) loss: Loss,
+    pub(crate) loss: AbortCause,
     pub(crate) may_have_committed: bool,
 }

@@ -24,13 +24,13 @@ pub(crate) struct IdleEntity {
 }
 
 impl IdleEntities {
-    pub(crate) fn insert(&mut self, ticket: u64, entity: IdleEntity) {
+    pub(crate) fn insert(&mut self, sequence_number: u64, entity: IdleEntity) {
         self.bytes += entity.bytes;
-        self.entities.insert(ticket, entity);
+        self.entities.insert(sequence_number, entity);
     }
 
-    pub(crate) fn remove(&mut self, ticket: u64) {
-        self.bytes -= self.entities.remove(&ticket).expect("the entity is idle").bytes;
+    pub(crate) fn remove(&mut self, sequence_number: u64) {
+        self.bytes -= self.entities.remove(&sequence_number).expect("the entity is idle").bytes;
     }
 
     pub(crate) fn next_to_evict(&self) -> Option<&IdleEntity> {

@@ -101,10 +101,10 @@ impl Permits {
 
     /// Returns the shard that may take one permit now.
     pub(crate) fn pop_shard(&mut self) -> Option<ShardId> {
-        if self.has_room() { self.waiting.pop_front() } else { None }
+        if self.has_capacity() { self.waiting.pop_front() } else { None }
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         0 < self.free
     }
 

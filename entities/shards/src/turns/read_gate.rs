@@ -34,7 +34,7 @@ impl<S: Shell> ReadGate<S> {
         response: Response,
         outputs: &mut Outputs<S>,
     ) {
-        if waiter.ticket < self.proven {
+        if waiter.sequence_number < self.proven {
             outputs.respond(waiter.caller, response);
         } else {
             self.waiting.push((waiter, response));
@@ -54,10 +54,12 @@ impl<S: Shell> ReadGate<S> {
         self.checking_since = None;
     }
 
-    /// Records that the store operation with `ticket` has found the epoch unchanged.
-    pub(crate) fn prove(&mut self, ticket: u64, outputs: &mut Outputs<S>) {
-        self.proven = self.proven.max(ticket);
-        for (waiter, response) in self.waiting.extract_if(.., |(held, _)| held.ticket < ticket) {
+    /// Records that the store operation with `sequence_number` has found the epoch unchanged.
+    pub(crate) fn prove(&mut self, sequence_number: u64, outputs: &mut Outputs<S>) {
+        self.proven = self.proven.max(sequence_number);
+        for (waiter, response) in
+            self.waiting.extract_if(.., |(held, _)| held.sequence_number < sequence_number)
+        {
             outputs.respond(waiter.caller, response);
         }
     }

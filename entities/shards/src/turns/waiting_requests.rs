@@ -13,7 +13,7 @@ use ordu_core::{Blob, Time};
 use crate::calls::idempotency::IdempotencyKey;
 use crate::calls::protocol::Action;
 use crate::interface::event::Routine;
-use crate::interface::{Arrival, Config, Shell};
+use crate::interface::{Config, IncomingRequest, Shell};
 use crate::rows::Rows;
 use crate::store::{Key, RowRange};
 
@@ -41,7 +41,7 @@ struct Mailbox<S: Shell> {
 
 /// One piece of work for an entity.
 pub(crate) struct Mail<S: Shell> {
-    pub(crate) ticket: u64,
+    pub(crate) sequence_number: u64,
     pub(crate) since: Time,
     pub(crate) content: Content<S>,
 }
@@ -61,7 +61,7 @@ pub(crate) enum Content<S: Shell> {
 }
 
 pub(crate) struct Queued<S: Shell> {
-    pub(crate) arrival: Arrival<S>,
+    pub(crate) arrival: IncomingRequest<S>,
     pub(crate) idempotency_key: Option<IdempotencyKey>,
     /// The rows that the request has pinned. It runs once all of them are known.
     pub(crate) rows: Vec<Blob>,
@@ -103,7 +103,12 @@ impl<S: Shell> Mailboxes<S> {
 
     /// A mailbox grows only while it is smaller than the memory that is left. So stuck entities
     /// leave room for the others (Choudhury and Hahne, "Dynamic Queue Length Thresholds", 1998).
-    pub(crate) fn has_room(&self, budget: &MailboxBudget, key: &Key, new: &Arrival<S>) -> bool {
+    pub(crate) fn has_capacity(
+        &self,
+        budget: &MailboxBudget,
+        key: &Key,
+        new: &IncomingRequest<S>,
+    ) -> bool {
         let mailbox = self.by_key.get(key);
         let length = mailbox.map_or(0, |mailbox| mailbox.requests);
         let bytes = mailbox.map_or(0, |mailbox| mailbox.bytes) + bytes_of(new);
@@ -117,7 +122,7 @@ impl<S: Shell> Mailboxes<S> {
             mailbox.requests += 1;
             mailbox.bytes += bytes_of(&queued.arrival);
             budget.free_bytes -= bytes_of(&queued.arrival);
-            self.expiries.insert((expiry_of(&queued.arrival), mail.ticket), key.clone());
+            self.expiries.insert((expiry_of(&queued.arrival), mail.sequence_number), key.clone());
         }
         mailbox.mail.push_back(mail);
     }
@@ -126,8 +131,8 @@ impl<S: Shell> Mailboxes<S> {
         self.by_key.get(key)?.mail.front()
     }
 
-    pub(crate) fn contains(&self, key: &Key, ticket: u64) -> bool {
-        self.by_key.get(key).is_some_and(|mailbox| mailbox.index_of(ticket).is_some())
+    pub(crate) fn contains(&self, key: &Key, sequence_number: u64) -> bool {
+        self.by_key.get(key).is_some_and(|mailbox| mailbox.index_of(sequence_number).is_some())
     }
 
     /// Returns the first mail of an entity, if that is a request.
@@ -148,16 +153,16 @@ impl<S: Shell> Mailboxes<S> {
         &mut self,
         budget: &mut MailboxBudget,
         key: &Key,
-        ticket: u64,
+        sequence_number: u64,
     ) -> Option<Content<S>> {
         let mailbox = self.by_key.get_mut(key)?;
-        let index = mailbox.index_of(ticket)?;
+        let index = mailbox.index_of(sequence_number)?;
         let content = mailbox.mail.remove(index)?.content;
         if let Content::Request(queued) = &content {
             mailbox.requests -= 1;
             mailbox.bytes -= bytes_of(&queued.arrival);
             budget.free_bytes += bytes_of(&queued.arrival);
-            self.expiries.remove(&(expiry_of(&queued.arrival), ticket));
+            self.expiries.remove(&(expiry_of(&queued.arrival), sequence_number));
         }
         if mailbox.mail.is_empty() {
             self.spare = mem::take(&mut mailbox.mail);
@@ -177,8 +182,8 @@ impl<S: Shell> Mailboxes<S> {
         &mut self,
         budget: &mut MailboxBudget,
     ) -> Option<(Key, Box<Queued<S>>)> {
-        let ((_, ticket), key) = self.expiries.pop_first()?;
-        let Some(Content::Request(queued)) = self.remove(budget, &key, ticket) else {
+        let ((_, sequence_number), key) = self.expiries.pop_first()?;
+        let Some(Content::Request(queued)) = self.remove(budget, &key, sequence_number) else {
             panic!("each expiry belongs to a request");
         };
         Some((key, queued))
@@ -191,8 +196,8 @@ impl<S: Shell> Mailboxes<S> {
 }
 
 impl<S: Shell> Mailbox<S> {
-    fn index_of(&self, ticket: u64) -> Option<usize> {
-        self.mail.binary_search_by_key(&ticket, |mail| mail.ticket).ok()
+    fn index_of(&self, sequence_number: u64) -> Option<usize> {
+        self.mail.binary_search_by_key(&sequence_number, |mail| mail.sequence_number).ok()
     }
 }
 
@@ -219,10 +224,10 @@ impl<S: Shell> Content<S> {
     }
 }
 
-fn expiry_of<S: Shell>(arrival: &Arrival<S>) -> Time {
+fn expiry_of<S: Shell>(arrival: &IncomingRequest<S>) -> Time {
     latest_start(arrival.at, arrival.deadline, Duration::ZERO)
 }
 
-fn bytes_of<S: Shell>(arrival: &Arrival<S>) -> usize {
+fn bytes_of<S: Shell>(arrival: &IncomingRequest<S>) -> usize {
     REQUEST_BYTES + arrival.request.action.message().map_or(0, |(message, _)| message.len())
 }

@@ -1,14 +1,14 @@
 //! The store on Citus, which places, moves and finds the data.
 //!
 //! The shards with one number form a partition, which is one shard of Citus. No transaction spans
-//! two servers: `servers` sends each operation to the worker that has its partition, and `link`
-//! takes the writes for other partitions through an outbox, as `relay` schedules it. The
+//! two servers: `servers` sends each operation to the worker that has its partition, and `channel`
+//! takes the writes for other partitions through an outbox, as `dispatcher` schedules it. The
 //! coordinator keeps only the manifest and the heartbeats.
 
-mod link;
+mod channel;
+mod dispatcher;
 #[cfg(test)]
 mod model;
-mod relay;
 mod servers;
 #[cfg(test)]
 #[cfg(unix)]
@@ -29,20 +29,20 @@ use ordu::store::{
 use tokio::time::{sleep, timeout};
 
 use crate::Postgres;
-use crate::partitions::relay::Relay;
+use crate::partitions::dispatcher::Dispatcher;
 use crate::partitions::servers::Servers;
 use crate::pool::Pool;
 use crate::schema::Schema;
 
 /// The pause between two probes of the servers.
-const PROBE_PAUSE: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// After this time without an answer of the coordinator, a heartbeat turns to the workers.
 const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Partitions {
     servers: Servers,
-    relay: Relay,
+    dispatcher: Dispatcher,
     heartbeat_failure: Mutex<Option<String>>,
 }
 
@@ -52,7 +52,7 @@ impl Partitions {
         let servers = Servers::discover(pool, schema).await?;
         Ok(servers.map(|servers| Self {
             servers,
-            relay: Relay::default(),
+            dispatcher: Dispatcher::default(),
             heartbeat_failure: Mutex::default(),
         }))
     }
@@ -62,7 +62,7 @@ impl Partitions {
             target.procedures().open(&shards, step).await
         });
         let epochs = epochs.await?;
-        self.relay.queue_audits(&self.servers, shards.iter().map(Shard::number));
+        self.dispatcher.queue_audits(&self.servers, shards.iter().map(Shard::number));
         Ok(epochs)
     }
 
@@ -90,7 +90,7 @@ impl Partitions {
         );
         let results = results.await?;
         let accepted = commits.iter().zip(&results).filter(|(_, is_accepted)| **is_accepted);
-        self.relay.handle_commits(&self.servers, accepted.map(|(commit, _)| commit));
+        self.dispatcher.handle_commits(&self.servers, accepted.map(|(commit, _)| commit));
         Ok(results)
     }
 
@@ -147,10 +147,10 @@ impl Partitions {
         &self,
         on_coordinator: impl Future<Output = Result<Vec<(u64, Blob)>, StoreError>>,
     ) -> Result<Vec<(u64, Blob)>, StoreError> {
-        let notes = within(COORDINATOR_PATIENCE, on_coordinator).await;
+        let records = within(COORDINATOR_PATIENCE, on_coordinator).await;
         *lock(&self.heartbeat_failure) =
-            notes.as_ref().err().map(|error| format!("the coordinator: {error}"));
-        if notes.is_err() && self.servers.reaches_any().await { Ok(Vec::new()) } else { notes }
+            records.as_ref().err().map(|error| format!("the coordinator: {error}"));
+        if records.is_err() && self.servers.reaches_any().await { Ok(Vec::new()) } else { records }
     }
 
     fn partition_of(&self, key: Option<&Key>) -> u32 {
@@ -164,45 +164,50 @@ impl Partitioned for Postgres {
         self.partitions.get().map(|partitions| partitions.servers.ids()).unwrap_or_default()
     }
 
-    async fn relay(&self, arrived: &(dyn Fn(Vec<RowId>) + Sync)) {
-        let Partitions { servers, relay, .. } = loop {
+    async fn deliver(&self, arrived: &(dyn Fn(Vec<RowId>) + Sync)) {
+        let Partitions { servers, dispatcher, .. } = loop {
             match self.find_partitions().await {
                 Ok(Some(partitions)) => break partitions,
-                Ok(None) | Err(_) => sleep(PROBE_PAUSE).await,
+                Ok(None) | Err(_) => sleep(PROBE_INTERVAL).await,
             }
         };
         let probe = async {
             loop {
-                sleep(PROBE_PAUSE).await;
+                sleep(PROBE_INTERVAL).await;
                 let was_sick = servers.problem().is_some();
                 servers.probe().await;
                 if was_sick && servers.problem().is_none() {
-                    relay.handle_recovery(servers);
+                    dispatcher.handle_recovery(servers);
                 }
             }
         };
-        join3(probe, relay.recheck_blocked(servers), relay.run(servers, arrived)).await;
+        join3(probe, dispatcher.recheck_blocked(servers), dispatcher.run(servers, arrived)).await;
     }
 
     async fn flush(&self) -> Result<(), StoreError> {
-        let Some(Partitions { servers, relay, .. }) = self.find_partitions().await? else {
+        let Some(Partitions { servers, dispatcher, .. }) = self.find_partitions().await? else {
             return Ok(());
         };
-        relay.flush(servers).await
+        dispatcher.flush(servers).await
     }
 
     fn losses(&self) -> Vec<String> {
-        self.partitions.get().map(|partitions| partitions.relay.losses()).unwrap_or_default()
+        self.partitions.get().map(|partitions| partitions.dispatcher.losses()).unwrap_or_default()
     }
 
     async fn accept_losses(&self, partition: u32) -> Result<(), StoreError> {
-        let Some(Partitions { servers, relay, .. }) = self.partitions.get() else { return Ok(()) };
-        relay.accept_losses(servers, partition).await
+        let Some(Partitions { servers, dispatcher, .. }) = self.partitions.get() else {
+            return Ok(());
+        };
+        dispatcher.accept_losses(servers, partition).await
     }
 
     fn problem(&self) -> Option<String> {
-        let Partitions { servers, relay, heartbeat_failure } = self.partitions.get()?;
-        servers.problem().or_else(|| relay.problem()).or_else(|| lock(heartbeat_failure).clone())
+        let Partitions { servers, dispatcher, heartbeat_failure } = self.partitions.get()?;
+        servers
+            .problem()
+            .or_else(|| dispatcher.problem())
+            .or_else(|| lock(heartbeat_failure).clone())
     }
 }
 

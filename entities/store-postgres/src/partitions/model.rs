@@ -1,4 +1,4 @@
-//! Explores all interleavings of one [link](super::link): commits in several epochs, two relays
+//! Explores all interleavings of one [link](super::channel): commits in several epochs, two relays
 //! that can stop or lag at any step, one server that returns to a backup, and an operator.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const COMMITS: u8 = 3;
 
 /// An epoch, and a number that no other commit has. The default is the empty stamp.
-type Stamp = (u8, u8);
+type CommitStamp = (u8, u8);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Design {
@@ -24,31 +24,31 @@ enum Design {
 #[derive(Clone, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 struct Sender {
     epoch: u8,
-    committed: Vec<Stamp>,
+    committed: Vec<CommitStamp>,
     /// Whether each row still has its parcel.
-    outbox: BTreeMap<Stamp, bool>,
+    outbox: BTreeMap<CommitStamp, bool>,
 }
 
 #[derive(Clone, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 struct Receiver {
-    mark: Stamp,
-    arrived: Vec<Stamp>,
+    mark: CommitStamp,
+    arrived: Vec<CommitStamp>,
 }
 
 #[derive(Clone, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-enum Relay {
+enum DispatcherModel {
     #[default]
     Idle,
     Fetched {
-        old_mark: Stamp,
-        parcels: Vec<Stamp>,
+        old_mark: CommitStamp,
+        entries: Vec<CommitStamp>,
     },
     Delivered {
-        mark: Stamp,
+        mark: CommitStamp,
     },
     Blocked {
-        mark: Stamp,
-        resumption: Stamp,
+        mark: CommitStamp,
+        resumption: CommitStamp,
     },
 }
 
@@ -68,63 +68,75 @@ struct World {
     sender: Sender,
     receiver: Receiver,
     /// Each with whether an operator has told it to accept losses.
-    relays: [(Relay, bool); 2],
+    dispatchers: [(DispatcherModel, bool); 2],
     backup: Backup,
     has_accepted: bool,
 }
 
 impl World {
-    fn advance(&mut self, (relay, accepts): (Relay, bool), design: Design) -> (Relay, bool) {
-        if matches!(relay, Relay::Blocked { .. }) && !accepts && design != Design::StaleRepair {
+    fn advance(
+        &mut self,
+        (dispatcher, accepts): (DispatcherModel, bool),
+        design: Design,
+    ) -> (DispatcherModel, bool) {
+        if matches!(dispatcher, DispatcherModel::Blocked { .. })
+            && !accepts
+            && design != Design::StaleRepair
+        {
             self.has_accepted = true;
-            return (Relay::Idle, true);
+            return (DispatcherModel::Idle, true);
         }
-        (self.step(relay, design), accepts)
+        (self.step(dispatcher, design), accepts)
     }
 
-    fn step(&mut self, relay: Relay, design: Design) -> Relay {
+    fn step(&mut self, dispatcher: DispatcherModel, design: Design) -> DispatcherModel {
         let outbox = &mut self.sender.outbox;
         let Receiver { mark, arrived } = &mut self.receiver;
-        match relay {
-            Relay::Idle => {
-                let (parcels, acknowledged): (Vec<_>, Vec<_>) =
+        match dispatcher {
+            DispatcherModel::Idle => {
+                let (entries, acknowledged): (Vec<_>, Vec<_>) =
                     outbox.keys().partition(|stamp| outbox[stamp]);
-                Relay::Fetched {
+                DispatcherModel::Fetched {
                     old_mark: acknowledged.last().copied().unwrap_or_default(),
-                    parcels,
+                    entries,
                 }
             }
-            Relay::Fetched { old_mark, parcels } => {
-                let last = parcels.last().copied().unwrap_or(old_mark);
+            DispatcherModel::Fetched { old_mark, entries } => {
+                let last = entries.last().copied().unwrap_or(old_mark);
                 if *mark == old_mark || design == Design::HighWaterMark {
-                    arrived.extend(parcels.iter().filter(|stamp| *mark < **stamp));
+                    arrived.extend(entries.iter().filter(|stamp| *mark < **stamp));
                     *mark = last.max(*mark);
                 }
                 if *mark < old_mark {
-                    return Relay::Blocked { mark: *mark, resumption: old_mark };
+                    return DispatcherModel::Blocked { mark: *mark, resumption: old_mark };
                 }
-                Relay::Delivered {
+                DispatcherModel::Delivered {
                     mark: if design == Design::IgnoresTheAnswer { last } else { *mark },
                 }
             }
-            Relay::Delivered { mark } if outbox.contains_key(&mark) => {
+            DispatcherModel::Delivered { mark } if outbox.contains_key(&mark) => {
                 outbox.retain(|stamp, _| mark < *stamp);
                 outbox.insert(mark, false);
-                Relay::Idle
+                DispatcherModel::Idle
             }
-            Relay::Delivered { mark } => {
+            DispatcherModel::Delivered { mark } => {
                 let start =
                     if design == Design::ResumesAcrossEpochs { (0, 0) } else { (mark.0, 0) };
-                let has_arrived = |stamp: &&Stamp| !outbox[stamp] || (start..=mark).contains(stamp);
+                let has_arrived =
+                    |stamp: &&CommitStamp| !outbox[stamp] || (start..=mark).contains(stamp);
                 let resumption = outbox.keys().rfind(has_arrived).copied().unwrap_or_default();
-                if resumption < mark { Relay::Blocked { mark, resumption } } else { Relay::Idle }
+                if resumption < mark {
+                    DispatcherModel::Blocked { mark, resumption }
+                } else {
+                    DispatcherModel::Idle
+                }
             }
-            Relay::Blocked { mark: seen, resumption } => {
+            DispatcherModel::Blocked { mark: seen, resumption } => {
                 self.has_accepted = true;
                 if *mark == seen {
                     *mark = resumption;
                 }
-                Relay::Idle
+                DispatcherModel::Idle
             }
         }
     }
@@ -134,7 +146,7 @@ impl World {
         let mut branch = |change: &dyn Fn(&mut Self)| {
             let mut world = self.clone();
             change(&mut world);
-            world.relays.sort();
+            world.dispatchers.sort();
             worlds.push(world);
         };
         for step in [0, 2].into_iter().filter(|_| self.commits < COMMITS) {
@@ -146,9 +158,9 @@ impl World {
                 world.sender.outbox.insert(stamp, true);
             });
         }
-        for (index, relay) in self.relays.iter().enumerate() {
-            branch(&|world| world.relays[index] = world.advance(relay.clone(), design));
-            branch(&|world| world.relays[index] = (Relay::Idle, false));
+        for (index, dispatcher) in self.dispatchers.iter().enumerate() {
+            branch(&|world| world.dispatchers[index] = world.advance(dispatcher.clone(), design));
+            branch(&|world| world.dispatchers[index] = (DispatcherModel::Idle, false));
         }
         match &self.backup {
             Backup::None => {
@@ -172,9 +184,9 @@ impl World {
     /// Lets one relay finish. All must have arrived once and in order, unless a real loss was
     /// noticed. Even then, that holds for each commit after the restore.
     fn ends_well(mut self, design: Design) -> bool {
-        let mut relay = Relay::Idle;
+        let mut dispatcher = DispatcherModel::Idle;
         for _ in 0..12 {
-            relay = self.step(relay, design);
+            dispatcher = self.step(dispatcher, design);
         }
         if self.has_accepted {
             let Backup::Restored(commits) = self.backup else { return false };
@@ -198,7 +210,7 @@ fn counterexample(design: Design) -> Option<World> {
 }
 
 #[test]
-fn link_notices_each_loss_and_skips_no_later_parcel() {
+fn channel_notices_each_loss_and_skips_no_later_entry() {
     assert_eq!(counterexample(Design::Actual), None);
 }
 

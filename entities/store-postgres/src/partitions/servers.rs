@@ -11,11 +11,11 @@ use futures_util::FutureExt;
 use futures_util::future::{join_all, select_ok};
 use ordu::store::{StoreError, StoreErrorKind};
 
-use crate::call::Call;
+use crate::call::ProcedureCall;
 use crate::connection::Moved;
 use crate::partitions::{lock, within};
 use crate::pool::Pool;
-use crate::procedures::{Procedures, Scope, in_given_order};
+use crate::procedures::{PartitionScope, Procedures, in_given_order};
 use crate::schema::Schema;
 
 /// How long a server has to answer a probe, with the login.
@@ -58,7 +58,7 @@ impl Servers {
         coordinator: &Pool,
         schema: &Schema,
     ) -> Result<Option<Self>, StoreError> {
-        let outputs = Call::new(coordinator, schema, "ordu_partition").run(2).await?;
+        let outputs = ProcedureCall::new(coordinator, schema, "ordu_partition").run(2).await?;
         let Some(store) = outputs.value("store") else { return Ok(None) };
         let servers = Self {
             coordinator: coordinator.sibling(None),
@@ -89,7 +89,7 @@ impl Servers {
 
     /// Asks the server behind `pool` where the partitions lie.
     async fn locate(&self, pool: &Pool) -> Result<(), StoreError> {
-        let call = Call::new(pool, &self.schema, "ordu_locate").urgent();
+        let call = ProcedureCall::new(pool, &self.schema, "ordu_locate").urgent();
         let outputs = call.array(&self.values, |value| *value).run(3).await?;
         let [ids, ports] = ["servers", "ports"].map(|name| outputs.array::<i32>(name));
         if ids.len() != self.values.len() {
@@ -219,7 +219,7 @@ impl Target<'_> {
 
     fn procedures_by(&self, is_forwarded: bool) -> Procedures<'_> {
         let Servers { schema, store, values, .. } = self.servers;
-        let scope = Scope { values, numbers: &self.numbers, is_forwarded };
+        let scope = PartitionScope { values, numbers: &self.numbers, is_forwarded };
         Procedures::new(self.server.pool(is_forwarded), schema, Some(*store)).within(scope)
     }
 

@@ -3,7 +3,7 @@
 use ordu::store::{Manifest, Store, conformance};
 
 use super::*;
-use crate::parcel::Parcel;
+use crate::outbox_entry::OutboxEntry;
 use crate::{Layout, TestServer};
 
 const EMULATION: &[&str] = &[concat!(
@@ -75,7 +75,7 @@ async fn citus_conforms_on_two_and_four_workers() {
 }
 
 #[tokio::test]
-async fn next_owner_relays_what_is_left_also_without_a_direct_way() {
+async fn next_owner_delivers_what_is_left_also_through_the_coordinator() {
     let Some(server) = TestServer::start(&["fsync = off"]) else { return };
     send(&prepared(&server).await, 1, "a").await;
     server.sql("UPDATE placement SET port = 1");
@@ -86,7 +86,7 @@ async fn next_owner_relays_what_is_left_also_without_a_direct_way() {
     let (reporter, mut reports) = tokio::sync::mpsc::unbounded_channel();
     let report = |rows| reporter.send(rows).unwrap();
     let rows = tokio::select! {
-        () = store.relay(&report) => panic!("the relay has ended"),
+        () = store.deliver(&report) => panic!("the relay has ended"),
         rows = timeout(Duration::from_secs(120), reports.recv()) => rows.unwrap().unwrap(),
     };
     assert_eq!(rows, [shard(7).row_id(shard(7).own_key(), "a".into())]);
@@ -138,7 +138,7 @@ async fn partition_that_goes_back_is_named_and_skips_nothing_after_that() {
 }
 
 #[tokio::test]
-async fn undecodable_parcel_holds_up_only_its_own_link() {
+async fn undecodable_entry_holds_up_only_its_own_channel() {
     let Some(server) = TestServer::start(&["fsync = off"]) else { return };
     let store = prepared(&server).await;
     server.sql("INSERT INTO ordu_outbox VALUES (10000, 10007, '!', 'stamp', 'junk')");
@@ -176,13 +176,13 @@ async fn wrong_setting_or_missing_extension_says_what_to_do() {
 }
 
 #[test]
-fn golden_parcel_keeps_its_bytes() {
+fn golden_outbox_entry_keeps_its_bytes() {
     let id = Shard::new("k", 1, 2).row_id(Key::from_parts(u32::MAX, "e".into()), "r".into());
     let writes = vec![(id, Some(Row::plain("x".into())))];
-    let parcel = Parcel::all_of(&Commit::new(Shard::new("k", 0, 2), 3, 4, writes)).remove(0);
-    assert_eq!(parcel.stamp.as_bytes(), b"\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04");
+    let entry = OutboxEntry::all_of(&Commit::new(Shard::new("k", 0, 2), 3, 4, writes)).remove(0);
+    assert_eq!(entry.stamp.as_bytes(), b"\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04");
     assert_eq!(
-        parcel.bytes,
+        entry.bytes,
         b"\x01\x91\x92\x93\xa1k\x92\xce\xff\xff\xff\xff\xc4\x01e\xc4\x01r\x93\xc4\x01x\xc0\xc2"
     );
 }

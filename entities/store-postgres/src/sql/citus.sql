@@ -35,7 +35,8 @@ BEGIN
 END $$;
 
 -- Gives each partition a Citus shard of its own, and returns the distribution values. Partitions
--- with adjacent numbers begin on the same worker. Each value ends with the four digits of its number.
+-- with adjacent numbers begin on the same worker. Each value ends with the four digits of its
+-- number.
 CREATE FUNCTION @schema@.ordu_distribute(count integer, OUT chosen bigint[]) LANGUAGE plpgsql AS $$
 DECLARE
     leader CONSTANT text := $name$@schema@.ordu_shards$name$;

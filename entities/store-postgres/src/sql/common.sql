@@ -84,23 +84,23 @@ BEGIN
     COMMIT;
 END $$;
 
--- Waits for no note but its own, so two nodes that remove each other's do not deadlock.
+-- Waits for no heartbeat but its own, so two nodes that remove each other's do not deadlock.
 CREATE OR REPLACE PROCEDURE @schema@.ordu_heartbeat(
-    store bigint, own bigint, own_note bytea, removed bigint[],
-    OUT members bigint[], OUT notes bytea[]
+    store bigint, own bigint, own_heartbeat bytea, removed bigint[],
+    OUT members bigint[], OUT heartbeats bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := @schema@.ordu_begin(store);
 BEGIN
     IF own IS NOT NULL THEN
-        INSERT INTO @schema@.ordu_notes VALUES (own, own_note)
-        ON CONFLICT (member) DO UPDATE SET note = excluded.note;
+        INSERT INTO @schema@.ordu_heartbeats VALUES (own, own_heartbeat)
+        ON CONFLICT (member) DO UPDATE SET heartbeat = excluded.heartbeat;
     END IF;
-    DELETE FROM @schema@.ordu_notes WHERE member = ANY (ARRAY(
-        SELECT member FROM @schema@.ordu_notes WHERE member = ANY (removed) FOR UPDATE SKIP LOCKED
+    DELETE FROM @schema@.ordu_heartbeats WHERE member = ANY (ARRAY(
+        SELECT member FROM @schema@.ordu_heartbeats WHERE member = ANY (removed) FOR UPDATE SKIP LOCKED
     ));
     -- Of two nodes that start at the same moment, at least one sees the other.
     COMMIT;
-    SELECT array_agg(member), array_agg(note) INTO members, notes FROM @schema@.ordu_notes;
+    SELECT array_agg(member), array_agg(heartbeat) INTO members, heartbeats FROM @schema@.ordu_heartbeats;
     COMMIT;
 END $$;

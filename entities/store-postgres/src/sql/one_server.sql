@@ -40,11 +40,11 @@ CREATE OR REPLACE PROCEDURE @schema@.ordu_commit(
     -- The commits.
     kinds text[], shards bigint[], epochs bigint[], sequences bigint[], is_check boolean[],
     -- The writes. Each has the place of its commit, and a removal has no contents.
-    places integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
+    ordinals integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
     row_keys bytea[], contents bytea[], queues smallint[], dues bigint[], listed boolean[],
     -- The place of the last write of each run, which has only removals or none.
     run_ends integer[],
-    -- The places of the writes whose rows must exist.
+    -- The ordinals of the writes whose rows must exist.
     expected integer[],
     OUT accepted boolean[]
 ) LANGUAGE plpgsql AS $$
@@ -54,13 +54,13 @@ DECLARE
     run_start integer := 1;
     run_end integer;
     locked tid[];
-    -- The places of the commits that miss an expected row.
+    -- The ordinals of the commits that miss an expected row.
     lacking integer[] := '{}';
 BEGIN
     -- If an earlier attempt of a commit has removed its rows, the loop below sees that attempt too.
     IF 0 < cardinality(expected) THEN
         lacking := ARRAY(
-            SELECT places[item] FROM unnest(expected) AS item
+            SELECT ordinals[item] FROM unnest(expected) AS item
             WHERE (SELECT true FROM @schema@.ordu_rows
                 WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
                     AND row_key = row_keys[item]) IS NULL
@@ -96,7 +96,7 @@ BEGIN
                     WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
                         AND row_key = row_keys[item]
                     FOR UPDATE)
-                FROM generate_series(run_start, run_end) AS item WHERE is_new[places[item]]
+                FROM generate_series(run_start, run_end) AS item WHERE is_new[ordinals[item]]
             );
             DELETE FROM @schema@.ordu_rows WHERE ctid = ANY (locked);
         ELSE
@@ -104,7 +104,7 @@ BEGIN
                 (hash, shard, queue, due, is_listed, kind, key, row_key, bytes)
             SELECT hashes[item], row_shards[item], queues[item], dues[item], listed[item],
                 row_kinds[item], keys[item], row_keys[item], contents[item]
-            FROM generate_series(run_start, run_end) AS item WHERE is_new[places[item]]
+            FROM generate_series(run_start, run_end) AS item WHERE is_new[ordinals[item]]
             ON CONFLICT (hash, kind, key, row_key) DO UPDATE
             SET queue = excluded.queue, due = excluded.due, is_listed = excluded.is_listed,
                 bytes = excluded.bytes;
@@ -124,7 +124,7 @@ CREATE OR REPLACE PROCEDURE @schema@.ordu_read(
     starts bytea[], ends bytea[], reversed boolean[], limits bigint[],
     -- Three numbers for each read: the epoch, and the epoch and the sequence of the last commit.
     OUT fences bigint[],
-    OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
+    OUT ordinals integer[], OUT row_keys bytea[], OUT contents bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := @schema@.ordu_begin(store);
@@ -146,7 +146,7 @@ BEGIN
     LOOP
         fences := fences || coalesce(entry.fence, '{0, 0, 0}');
         CONTINUE WHEN entry.bytes IS NULL;
-        places := places || entry.item;
+        ordinals := ordinals || entry.item;
         row_keys := row_keys || starts[entry.item];
         contents := contents || entry.bytes;
         size := size + length(entry.bytes);
@@ -173,7 +173,7 @@ BEGIN
             ) AS page ON true
         LOOP
             EXIT WHEN paged.row_key IS NULL;
-            places := places || item;
+            ordinals := ordinals || item;
             row_keys := row_keys || paged.row_key;
             contents := contents || paged.bytes;
             size := size + length(paged.row_key) + length(paged.bytes);
@@ -189,14 +189,14 @@ CREATE OR REPLACE PROCEDURE @schema@.ordu_due(
     store bigint, kinds text[], shards bigint[], queues smallint[],
     untils bigint[], limits bigint[],
     after_dues bigint[], after_hashes bigint[], after_keys bytea[], after_row_keys bytea[],
-    OUT places integer[], OUT dues bigint[], OUT hashes bigint[], OUT keys bytea[],
+    OUT ordinals integer[], OUT dues bigint[], OUT hashes bigint[], OUT keys bytea[],
     OUT row_keys bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := @schema@.ordu_begin(store);
 BEGIN
     SELECT array_agg(item), array_agg(due), array_agg(hash), array_agg(key), array_agg(row_key)
-    INTO places, dues, hashes, keys, row_keys
+    INTO ordinals, dues, hashes, keys, row_keys
     FROM generate_series(1, cardinality(kinds)) AS item, LATERAL (
         SELECT due, hash, key, row_key FROM @schema@.ordu_rows
         WHERE shard = shards[item] AND kind = kinds[item] AND queue = queues[item]

@@ -1,16 +1,17 @@
--- The two ends of the links between partitions. partitions/link.rs explains the protocol.
+-- The two ends of the channels between partitions. partitions/channel.rs explains the protocol.
 
--- Lies with the sender. The last acknowledged row of each link stays, without its parcel.
+-- Lies with the sender. The last acknowledged row of each channel stays, without its parcel.
 CREATE TABLE @schema@.ordu_outbox (
     shard bigint,
     receiver bigint,
     kind text COLLATE "C",
     stamp bytea,
-    parcel bytea,
+    payload bytea,
     PRIMARY KEY (shard, receiver, kind, stamp)
 ) WITH (fillfactor = 80, autovacuum_vacuum_scale_factor = 0.02);
 
--- Lies with the receiver. A mark is the stamp of the last parcel that has arrived, and never expires.
+-- Lies with the receiver. A mark is the stamp of the last parcel that has arrived, and never
+-- expires.
 CREATE TABLE @schema@.ordu_marks (
     shard bigint,
     sender bigint,
@@ -20,20 +21,21 @@ CREATE TABLE @schema@.ordu_marks (
 ) WITH (fillfactor = 50);
 
 CREATE FUNCTION @schema@.ordu_post(
-    part bigint, this_kind text, this_receiver bigint, this_stamp bytea, this_parcel bytea
+    part bigint, this_kind text, this_receiver bigint, this_stamp bytea, this_payload bytea
 ) RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO @schema@.ordu_outbox VALUES (part, this_receiver, this_kind, this_stamp, this_parcel);
+    INSERT INTO @schema@.ordu_outbox VALUES (part, this_receiver, this_kind, this_stamp, this_payload);
     RETURN '';
 END $$;
 
--- Returns up to `most` rows from the head of each link, until they have 4 MiB together. The first
--- `answered` links have been read, and the last of them only in part if the answer is full.
+-- Returns up to `most` rows from the head of each channel, until they have 4 MiB together. The
+-- first `answered` channels have been read, and the last of them only in part if the answer is
+-- full.
 CREATE PROCEDURE @schema@.ordu_fetch(
     anchor bigint, partitions bigint[], store bigint,
     kinds text[], senders bigint[], receivers bigint[], most bigint,
     OUT answered integer, OUT is_full boolean,
-    OUT places integer[], OUT stamps bytea[], OUT parcels bytea[]
+    OUT ordinals integer[], OUT stamps bytea[], OUT payloads bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := @schema@.ordu_enter(anchor, partitions, store);
@@ -48,14 +50,14 @@ BEGIN
             this_receiver bigint := receivers[item];
         BEGIN
             FOR entry IN
-                SELECT stamp, parcel FROM @schema@.ordu_outbox
+                SELECT stamp, payload FROM @schema@.ordu_outbox
                 WHERE shard = part AND receiver = this_receiver AND kind = this_kind
                 ORDER BY stamp LIMIT most
             LOOP
-                places := places || item;
+                ordinals := ordinals || item;
                 stamps := stamps || entry.stamp;
-                parcels := parcels || entry.parcel;
-                size := size + coalesce(length(entry.parcel), 0);
+                payloads := payloads || entry.payload;
+                size := size + coalesce(length(entry.payload), 0);
                 is_full := 4 << 20 <= size;
                 EXIT WHEN is_full;
             END LOOP;
@@ -66,12 +68,12 @@ BEGIN
     COMMIT;
 END $$;
 
--- Compares and sets the mark of each link, and applies its writes if that succeeds. Returns the
--- marks that the links have afterwards. Locks the links and then the rows in the given order.
+-- Compares and sets the mark of each channel, and applies its writes if that succeeds. Returns the
+-- marks that the channels have afterwards. Locks the channels and then the rows in the given order.
 CREATE PROCEDURE @schema@.ordu_deliver(
     anchor bigint, partitions bigint[], store bigint,
     kinds text[], senders bigint[], receivers bigint[], old_marks bytea[], new_marks bytea[],
-    places integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
+    ordinals integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
     row_keys bytea[], contents bytea[], queues smallint[], dues bigint[], listed boolean[],
     OUT marks bytea[]
 ) LANGUAGE plpgsql AS $$
@@ -102,8 +104,8 @@ BEGIN
         END;
     END LOOP;
 
-    FOR item IN 1..cardinality(places) LOOP
-        CONTINUE WHEN NOT is_new[places[item]];
+    FOR item IN 1..cardinality(ordinals) LOOP
+        CONTINUE WHEN NOT is_new[ordinals[item]];
         ignored := @schema@.ordu_write(
             row_shards[item], row_kinds[item], hashes[item], keys[item], row_keys[item],
             contents[item], queues[item], dues[item], listed[item]
@@ -113,9 +115,9 @@ BEGIN
     COMMIT;
 END $$;
 
--- Trims each link up to its mark, and returns null for it. If the sender does not know that mark,
--- it returns the stamp after which the link can resume: the last one before the mark in the same
--- epoch, or else the last acknowledged one.
+-- Trims each channel up to its mark, and returns null for it. If the sender does not know that
+-- mark, it returns the stamp after which the channel can resume: the last one before the mark in
+-- the same epoch, or else the last acknowledged one.
 CREATE PROCEDURE @schema@.ordu_acknowledge(
     anchor bigint, partitions bigint[], store bigint,
     kinds text[], senders bigint[], receivers bigint[], marks bytea[],
@@ -136,7 +138,7 @@ BEGIN
             resumption bytea;
         BEGIN
             resumptions[item] := NULL;
-            UPDATE @schema@.ordu_outbox SET parcel = NULL
+            UPDATE @schema@.ordu_outbox SET payload = NULL
             WHERE shard = part AND receiver = this_receiver AND kind = this_kind
                 AND stamp = this_mark;
             IF FOUND THEN
@@ -147,7 +149,7 @@ BEGIN
             END IF;
             SELECT stamp INTO resumption FROM @schema@.ordu_outbox
             WHERE shard = part AND receiver = this_receiver AND kind = this_kind
-                AND (parcel IS NULL OR stamp BETWEEN its_epoch AND this_mark)
+                AND (payload IS NULL OR stamp BETWEEN its_epoch AND this_mark)
             ORDER BY stamp DESC LIMIT 1;
             -- Otherwise another relay has trimmed further.
             IF coalesce(resumption, '') < this_mark THEN
@@ -159,7 +161,8 @@ BEGIN
     COMMIT;
 END $$;
 
--- Lists the links from `partitions` to `others`. Each has its last stamp, or null if parcels wait.
+-- Lists the channels from `partitions` to `others`. Each has its last stamp, or null if parcels
+-- wait.
 CREATE PROCEDURE @schema@.ordu_outgoing(
     anchor bigint, partitions bigint[], store bigint, others bigint[],
     OUT kinds text[], OUT senders bigint[], OUT receivers bigint[], OUT stamps bytea[]
@@ -171,8 +174,8 @@ DECLARE
 BEGIN
     FOREACH part IN ARRAY partitions LOOP
         FOR entry IN
-            SELECT receiver, kind, count(parcel) AS waiting,
-                string_agg(stamp, '') FILTER (WHERE parcel IS NULL) AS acknowledged
+            SELECT receiver, kind, count(payload) AS waiting,
+                string_agg(stamp, '') FILTER (WHERE payload IS NULL) AS acknowledged
             FROM @schema@.ordu_outbox WHERE shard = part AND receiver = ANY (others)
             GROUP BY receiver, kind
         LOOP
@@ -185,7 +188,7 @@ BEGIN
     COMMIT;
 END $$;
 
--- Lists the links from `others` to `partitions`, each with its mark.
+-- Lists the channels from `others` to `partitions`, each with its mark.
 CREATE PROCEDURE @schema@.ordu_incoming(
     anchor bigint, partitions bigint[], store bigint, others bigint[],
     OUT kinds text[], OUT senders bigint[], OUT receivers bigint[], OUT stamps bytea[]

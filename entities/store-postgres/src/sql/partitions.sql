@@ -5,7 +5,8 @@
 -- Citus plans only such statements once, and runs them without a round trip.
 --
 -- Each procedure takes the arguments of its twin in one_server.sql, after two more: `partitions`
--- lists all that it touches, and `anchor` is the first one, by which a coordinator forwards the call.
+-- lists all that it touches, and `anchor` is the first one, by which a coordinator forwards the
+-- call.
 
 ALTER TABLE @schema@.ordu_rows DROP CONSTRAINT "ordu_rows_pkey",
     ADD PRIMARY KEY (hash, kind, key, row_key, shard);
@@ -179,11 +180,11 @@ END $$;
 CREATE PROCEDURE @schema@.ordu_commit(
     anchor bigint, partitions bigint[], store bigint,
     kinds text[], shards bigint[], epochs bigint[], sequences bigint[], is_check boolean[],
-    places integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
+    ordinals integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
     row_keys bytea[], contents bytea[], queues smallint[], dues bigint[], listed boolean[],
     expected integer[],
     -- Each parcel has the place of its commit.
-    senders integer[], receivers bigint[], stamps bytea[], parcels bytea[],
+    senders integer[], receivers bigint[], stamps bytea[], payloads bytea[],
     OUT accepted boolean[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
@@ -196,7 +197,7 @@ BEGIN
         IF @schema@.ordu_get(
             row_shards[wanted], row_kinds[wanted], hashes[wanted], keys[wanted], row_keys[wanted]
         ) IS NULL THEN
-            lacking := lacking || places[wanted];
+            lacking := lacking || ordinals[wanted];
         END IF;
     END LOOP;
 
@@ -212,8 +213,8 @@ BEGIN
         );
     END LOOP;
 
-    FOR item IN 1..cardinality(places) LOOP
-        CONTINUE WHEN NOT is_new[places[item]];
+    FOR item IN 1..cardinality(ordinals) LOOP
+        CONTINUE WHEN NOT is_new[ordinals[item]];
         ignored := @schema@.ordu_write(
             row_shards[item], row_kinds[item], hashes[item], keys[item], row_keys[item],
             contents[item], queues[item], dues[item], listed[item]
@@ -223,7 +224,7 @@ BEGIN
     FOR item IN 1..cardinality(senders) LOOP
         CONTINUE WHEN NOT is_new[senders[item]];
         ignored := @schema@.ordu_post(
-            shards[senders[item]], kinds[senders[item]], receivers[item], stamps[item], parcels[item]
+            shards[senders[item]], kinds[senders[item]], receivers[item], stamps[item], payloads[item]
         );
     END LOOP;
     ignored := @schema@.ordu_require_local(partitions);
@@ -296,7 +297,7 @@ CREATE PROCEDURE @schema@.ordu_read(
     anchor bigint, partitions bigint[], store bigint, page_bytes bigint, singles integer,
     kinds text[], shards bigint[], hashes bigint[], keys bytea[],
     starts bytea[], ends bytea[], reversed boolean[], limits bigint[],
-    OUT fences bigint[], OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
+    OUT fences bigint[], OUT ordinals integer[], OUT row_keys bytea[], OUT contents bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := @schema@.ordu_enter(anchor, partitions, store);
@@ -312,7 +313,7 @@ BEGIN
         fences := fences || page.fence;
         -- Only the append of a single element works in place.
         FOREACH element IN ARRAY page.row_keys LOOP
-            places := places || item;
+            ordinals := ordinals || item;
             row_keys := row_keys || element;
         END LOOP;
         FOREACH element IN ARRAY page.contents LOOP
@@ -328,7 +329,7 @@ CREATE PROCEDURE @schema@.ordu_due(
     anchor bigint, partitions bigint[], store bigint,
     kinds text[], shards bigint[], queues smallint[], untils bigint[], limits bigint[],
     after_dues bigint[], after_hashes bigint[], after_keys bytea[], after_row_keys bytea[],
-    OUT places integer[], OUT dues bigint[], OUT hashes bigint[], OUT keys bytea[],
+    OUT ordinals integer[], OUT dues bigint[], OUT hashes bigint[], OUT keys bytea[],
     OUT row_keys bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
@@ -353,7 +354,7 @@ BEGIN
                     AND (due, hash, key, row_key) > (after_due, after_hash, after_key, after_row)
                 ORDER BY due, hash, key, row_key LIMIT most
             LOOP
-                places := places || item;
+                ordinals := ordinals || item;
                 dues := dues || entry.due;
                 hashes := hashes || entry.hash;
                 keys := keys || entry.key;

@@ -27,7 +27,7 @@ CREATE TABLE "public".ordu_shards (
 ) WITH (fillfactor = 20);
 
 -- The heartbeats of the nodes. They need no log, because each node writes its own again.
-CREATE UNLOGGED TABLE "public".ordu_notes (member bigint PRIMARY KEY, note bytea NOT NULL);
+CREATE UNLOGGED TABLE "public".ordu_heartbeats (member bigint PRIMARY KEY, heartbeat bytea NOT NULL);
 
 -- The free space lets an update stay in its page, and leave the indexes alone. By default, a
 -- vacuum would wait until a fifth of the table is dead.
@@ -182,11 +182,11 @@ CREATE OR REPLACE PROCEDURE "public".ordu_commit(
     -- The commits.
     kinds text[], shards bigint[], epochs bigint[], sequences bigint[], is_check boolean[],
     -- The writes. Each has the place of its commit, and a removal has no contents.
-    places integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
+    ordinals integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
     row_keys bytea[], contents bytea[], queues smallint[], dues bigint[], listed boolean[],
     -- The place of the last write of each run, which has only removals or none.
     run_ends integer[],
-    -- The places of the writes whose rows must exist.
+    -- The ordinals of the writes whose rows must exist.
     expected integer[],
     OUT accepted boolean[]
 ) LANGUAGE plpgsql AS $$
@@ -196,13 +196,13 @@ DECLARE
     run_start integer := 1;
     run_end integer;
     locked tid[];
-    -- The places of the commits that miss an expected row.
+    -- The ordinals of the commits that miss an expected row.
     lacking integer[] := '{}';
 BEGIN
     -- If an earlier attempt of a commit has removed its rows, the loop below sees that attempt too.
     IF 0 < cardinality(expected) THEN
         lacking := ARRAY(
-            SELECT places[item] FROM unnest(expected) AS item
+            SELECT ordinals[item] FROM unnest(expected) AS item
             WHERE (SELECT true FROM "public".ordu_rows
                 WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
                     AND row_key = row_keys[item]) IS NULL
@@ -238,7 +238,7 @@ BEGIN
                     WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
                         AND row_key = row_keys[item]
                     FOR UPDATE)
-                FROM generate_series(run_start, run_end) AS item WHERE is_new[places[item]]
+                FROM generate_series(run_start, run_end) AS item WHERE is_new[ordinals[item]]
             );
             DELETE FROM "public".ordu_rows WHERE ctid = ANY (locked);
         ELSE
@@ -246,7 +246,7 @@ BEGIN
                 (hash, shard, queue, due, is_listed, kind, key, row_key, bytes)
             SELECT hashes[item], row_shards[item], queues[item], dues[item], listed[item],
                 row_kinds[item], keys[item], row_keys[item], contents[item]
-            FROM generate_series(run_start, run_end) AS item WHERE is_new[places[item]]
+            FROM generate_series(run_start, run_end) AS item WHERE is_new[ordinals[item]]
             ON CONFLICT (hash, kind, key, row_key) DO UPDATE
             SET queue = excluded.queue, due = excluded.due, is_listed = excluded.is_listed,
                 bytes = excluded.bytes;
@@ -266,7 +266,7 @@ CREATE OR REPLACE PROCEDURE "public".ordu_read(
     starts bytea[], ends bytea[], reversed boolean[], limits bigint[],
     -- Three numbers for each read: the epoch, and the epoch and the sequence of the last commit.
     OUT fences bigint[],
-    OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
+    OUT ordinals integer[], OUT row_keys bytea[], OUT contents bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := "public".ordu_begin(store);
@@ -288,7 +288,7 @@ BEGIN
     LOOP
         fences := fences || coalesce(entry.fence, '{0, 0, 0}');
         CONTINUE WHEN entry.bytes IS NULL;
-        places := places || entry.item;
+        ordinals := ordinals || entry.item;
         row_keys := row_keys || starts[entry.item];
         contents := contents || entry.bytes;
         size := size + length(entry.bytes);
@@ -315,7 +315,7 @@ BEGIN
             ) AS page ON true
         LOOP
             EXIT WHEN paged.row_key IS NULL;
-            places := places || item;
+            ordinals := ordinals || item;
             row_keys := row_keys || paged.row_key;
             contents := contents || paged.bytes;
             size := size + length(paged.row_key) + length(paged.bytes);
@@ -331,14 +331,14 @@ CREATE OR REPLACE PROCEDURE "public".ordu_due(
     store bigint, kinds text[], shards bigint[], queues smallint[],
     untils bigint[], limits bigint[],
     after_dues bigint[], after_hashes bigint[], after_keys bytea[], after_row_keys bytea[],
-    OUT places integer[], OUT dues bigint[], OUT hashes bigint[], OUT keys bytea[],
+    OUT ordinals integer[], OUT dues bigint[], OUT hashes bigint[], OUT keys bytea[],
     OUT row_keys bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := "public".ordu_begin(store);
 BEGIN
     SELECT array_agg(item), array_agg(due), array_agg(hash), array_agg(key), array_agg(row_key)
-    INTO places, dues, hashes, keys, row_keys
+    INTO ordinals, dues, hashes, keys, row_keys
     FROM generate_series(1, cardinality(kinds)) AS item, LATERAL (
         SELECT due, hash, key, row_key FROM "public".ordu_rows
         WHERE shard = shards[item] AND kind = kinds[item] AND queue = queues[item]
@@ -399,24 +399,24 @@ BEGIN
     COMMIT;
 END $$;
 
--- Waits for no note but its own, so two nodes that remove each other's do not deadlock.
+-- Waits for no heartbeat but its own, so two nodes that remove each other's do not deadlock.
 CREATE OR REPLACE PROCEDURE "public".ordu_heartbeat(
-    store bigint, own bigint, own_note bytea, removed bigint[],
-    OUT members bigint[], OUT notes bytea[]
+    store bigint, own bigint, own_heartbeat bytea, removed bigint[],
+    OUT members bigint[], OUT heartbeats bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := "public".ordu_begin(store);
 BEGIN
     IF own IS NOT NULL THEN
-        INSERT INTO "public".ordu_notes VALUES (own, own_note)
-        ON CONFLICT (member) DO UPDATE SET note = excluded.note;
+        INSERT INTO "public".ordu_heartbeats VALUES (own, own_heartbeat)
+        ON CONFLICT (member) DO UPDATE SET heartbeat = excluded.heartbeat;
     END IF;
-    DELETE FROM "public".ordu_notes WHERE member = ANY (ARRAY(
-        SELECT member FROM "public".ordu_notes WHERE member = ANY (removed) FOR UPDATE SKIP LOCKED
+    DELETE FROM "public".ordu_heartbeats WHERE member = ANY (ARRAY(
+        SELECT member FROM "public".ordu_heartbeats WHERE member = ANY (removed) FOR UPDATE SKIP LOCKED
     ));
     -- Of two nodes that start at the same moment, at least one sees the other.
     COMMIT;
-    SELECT array_agg(member), array_agg(note) INTO members, notes FROM "public".ordu_notes;
+    SELECT array_agg(member), array_agg(heartbeat) INTO members, heartbeats FROM "public".ordu_heartbeats;
     COMMIT;
 END $$;
 

@@ -5,7 +5,7 @@ use std::mem::replace;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use ordu::admin::{Copied, CopyError, copy_store};
+use ordu::admin::{CopyError, CopyReport, copy_store};
 use ordu::store::{Commit, Due, DueQuery, Key, Manifest, MemoryStore, Read, Row, Shard, Store};
 use ordu::{Node, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
@@ -19,7 +19,7 @@ fn tally(node: &Node, key: u64) -> TallyHandle {
     node.entity::<Tally>(key.to_string())
 }
 
-async fn copy_now(from: &dyn Store, to: &dyn Store, shards: u32) -> Result<Copied, CopyError> {
+async fn copy_now(from: &dyn Store, to: &dyn Store, shards: u32) -> Result<CopyReport, CopyError> {
     copy_store(from, to, Some(shards), |_| ready(())).await
 }
 

@@ -197,7 +197,7 @@ impl Store for Counted {
 
     async fn heartbeat(
         &self,
-        beat: &store::Heartbeat,
+        beat: &store::HeartbeatUpdate,
     ) -> Result<Vec<(u64, ordu::Blob)>, StoreError> {
         self.count().heartbeat(beat).await
     }

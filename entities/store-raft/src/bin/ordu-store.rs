@@ -181,14 +181,14 @@ async fn recover(arguments: &ArgMatches) -> Outcome {
 }
 
 /// PostgreSQL also accepts settings like `host=db user=shop`.
-fn is_database(place: &str) -> bool {
-    place.contains("://") || place.split(' ').any(|setting| setting.starts_with("host="))
+fn is_database(location: &str) -> bool {
+    location.contains("://") || location.split(' ').any(|setting| setting.starts_with("host="))
 }
 
-async fn open(place: &str, is_target: bool) -> Outcome<Box<dyn Store>> {
-    Ok(match (is_database(place), is_target) {
-        (true, _) => Box::new(Postgres::new(place)),
-        (false, true) => Box::new(Backup::create(place).await?),
-        (false, false) => Box::new(Backup::open(place).await?),
+async fn open(location: &str, is_target: bool) -> Outcome<Box<dyn Store>> {
+    Ok(match (is_database(location), is_target) {
+        (true, _) => Box::new(Postgres::new(location)),
+        (false, true) => Box::new(Backup::create(location).await?),
+        (false, false) => Box::new(Backup::open(location).await?),
     })
 }

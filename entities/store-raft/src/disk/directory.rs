@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::engine::{Volume, damage};
 use crate::frame::{read_small_file, small_file};
 use crate::locks::lock;
-use crate::protocol::Identity;
+use crate::protocol::ReplicaIdentity;
 
 /// The first file of a directory. It is never removed.
 pub(crate) const LABEL: &str = "label";
@@ -19,7 +19,7 @@ pub(crate) struct Label {
     /// The cluster and the node that have used the directory; `None` in a backup.
     pub(crate) owner: Option<(String, NodeId)>,
     /// `None` until the directory is a replica. It has a log before that.
-    pub(crate) identity: Option<Identity>,
+    pub(crate) identity: Option<ReplicaIdentity>,
     /// The number of the tree with the rows; `None` until one exists.
     pub(crate) tree: Option<u64>,
     /// Whether the replica has committed entries that contradict a leader.

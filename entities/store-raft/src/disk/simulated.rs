@@ -11,7 +11,7 @@ use std::time::Duration;
 use ordu::config::Runtime;
 use rpds::RedBlackTreeMapSync;
 
-use crate::engine::{Batch, Cursor, File, Order, Tree, Volume};
+use crate::engine::{Batch, Cursor, File, ScanOrder, Tree, Volume};
 use crate::locks::lock;
 use crate::runtime::sleep;
 
@@ -309,7 +309,7 @@ impl Tree for ModelTree {
         self.attachment.for_reading().map(|_| lock(&self.content).get(key).cloned())
     }
 
-    fn range(&self, mut keys: Range<Vec<u8>>, order: Order) -> Cursor {
+    fn range(&self, mut keys: Range<Vec<u8>>, order: ScanOrder) -> Cursor {
         let content = lock(&self.content).clone();
         let attachment = self.attachment.clone();
         let steps = Arc::clone(&self.steps);

@@ -18,7 +18,7 @@ use lsm_tree::config::PartitioningPolicy;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SeqNo, SequenceNumberCounter};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::engine::{Batch, Cursor, Order, Tree, damage};
+use crate::engine::{Batch, Cursor, ScanOrder, Tree, damage};
 use crate::locks::lock;
 
 /// The system caches the files too. So a miss costs only a copy and a checksum of 4 KiB.
@@ -92,13 +92,13 @@ impl CompactionFilter for Interruption {
 }
 
 /// The directory of a tree, which outlives its open files.
-struct Home {
+struct TreeDirectory {
     path: PathBuf,
     shared: Arc<Shared>,
     is_discarded: AtomicBool,
 }
 
-impl Drop for Home {
+impl Drop for TreeDirectory {
     /// The next start removes what this leaves.
     fn drop(&mut self) {
         if *self.is_discarded.get_mut()
@@ -114,7 +114,7 @@ pub(super) struct LsmTree {
     opened_at: Instant,
     /// Held during a compaction.
     merging: Mutex<()>,
-    home: Home,
+    home: TreeDirectory,
 }
 
 impl LsmTree {
@@ -138,7 +138,7 @@ impl LsmTree {
             .with_compaction_filter_factory(Some(Arc::new(shared.interruption.clone())));
         let tree = config.open().map_err(convert)?;
         sequence.set(tree.get_highest_persisted_seqno().map_or(1, |last| last + 1));
-        let home = Home { path, shared: Arc::clone(shared), is_discarded: false.into() };
+        let home = TreeDirectory { path, shared: Arc::clone(shared), is_discarded: false.into() };
         let opened_at = Instant::now();
         Ok(Self { tree, opened_at, merging: Mutex::default(), home })
     }
@@ -161,7 +161,7 @@ impl Tree for LsmTree {
         Ok(self.tree.get(key, LATEST).map_err(convert)?.map(|value| value.to_vec()))
     }
 
-    fn range(&self, mut keys: Range<Vec<u8>>, order: Order) -> Cursor {
+    fn range(&self, mut keys: Range<Vec<u8>>, order: ScanOrder) -> Cursor {
         keys.start.truncate(BOUND_BYTES_MAX);
         keys.end.truncate(BOUND_BYTES_MAX);
         let interruption = self.home.shared.interruption.clone();
@@ -174,8 +174,8 @@ impl Tree for LsmTree {
             Ok((key.to_vec(), value.to_vec()))
         });
         match order {
-            Order::Rising => Box::new(pairs),
-            Order::Falling => Box::new(pairs.rev()),
+            ScanOrder::Ascending => Box::new(pairs),
+            ScanOrder::Descending => Box::new(pairs.rev()),
         }
     }
 

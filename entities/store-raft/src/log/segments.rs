@@ -18,7 +18,7 @@ use crate::engine::{File, Volume, damage};
 use crate::frame::{self, HEADER_BYTES, parse, read_small_file, small_file};
 use crate::protocol::{Entry, LogId, Vote, encode_onto, weight};
 
-const CATALOG: &str = "log";
+const MANIFEST: &str = "log";
 const MARK: &str = "log-mark";
 const SEGMENT_PREFIX: &str = "segment-";
 
@@ -31,7 +31,7 @@ const SMALL_APPEND_BYTES: usize = 32 << 10;
 const PADDING_BYTES: u64 = 256 << 10;
 
 #[derive(Default, Serialize, Deserialize)]
-struct Catalog {
+struct LogManifest {
     vote: Option<Vote>,
     /// The last entry that was removed from the beginning.
     purged: Option<LogId>,
@@ -129,7 +129,7 @@ struct OpenFile {
 }
 
 pub(crate) struct Segments {
-    catalog: Catalog,
+    manifest: LogManifest,
     /// The last segment, if it is open.
     open: Option<OpenFile>,
     mark: Box<dyn File>,
@@ -142,13 +142,13 @@ impl Segments {
     pub(crate) fn open(directory: &Directory) -> io::Result<Self> {
         let volume = directory.volume();
         let names = volume.names()?;
-        if directory.label().identity.is_none() && !names.iter().any(|name| name == CATALOG) {
+        if directory.label().identity.is_none() && !names.iter().any(|name| name == MANIFEST) {
             volume.replace(MARK, &Mark::default().encode())?;
-            volume.replace(CATALOG, &small_file(&Catalog::default()))?;
+            volume.replace(MANIFEST, &small_file(&LogManifest::default()))?;
         }
-        let mut catalog: Catalog = read_small_file(volume, CATALOG)?;
+        let mut manifest: LogManifest = read_small_file(volume, MANIFEST)?;
         let mark = Mark::read(volume)?;
-        let listed = Vec::from_iter(catalog.segments.iter().map(Segment::name));
+        let listed = Vec::from_iter(manifest.segments.iter().map(Segment::name));
         if let Some(missing) = listed.iter().find(|name| !names.contains(name)) {
             return Err(damage(format!("it has no file {missing}")));
         }
@@ -158,10 +158,10 @@ impl Segments {
                 volume.remove(name)?;
             }
         }
-        if let Some(last) = catalog.segments.back_mut().filter(|_| catalog.is_open) {
+        if let Some(last) = manifest.segments.back_mut().filter(|_| manifest.is_open) {
             recover(volume, last, &mark)?;
         }
-        let mut log = Self { catalog, open: None, mark: volume.open_file(MARK)?, cache: None };
+        let mut log = Self { manifest, open: None, mark: volume.open_file(MARK)?, cache: None };
         log.close_segment(volume)?;
         Ok(log)
     }
@@ -169,7 +169,7 @@ impl Segments {
     /// Removes a log that is not open.
     pub(crate) fn remove(volume: &dyn Volume) -> io::Result<()> {
         for name in volume.names()? {
-            if name == CATALOG || name == MARK || name.starts_with(SEGMENT_PREFIX) {
+            if name == MANIFEST || name == MARK || name.starts_with(SEGMENT_PREFIX) {
                 volume.remove(&name)?;
             }
         }
@@ -177,20 +177,20 @@ impl Segments {
     }
 
     pub(crate) fn vote(&self) -> Option<Vote> {
-        self.catalog.vote
+        self.manifest.vote
     }
 
     pub(crate) fn purged(&self) -> Option<LogId> {
-        self.catalog.purged
+        self.manifest.purged
     }
 
     /// Returns the index of the last entry.
     pub(crate) fn last(&self) -> Option<u64> {
-        self.catalog.segments.back().map(|segment| segment.entries.end - 1)
+        self.manifest.segments.back().map(|segment| segment.entries.end - 1)
     }
 
     pub(crate) fn closed_segments(&self) -> impl Iterator<Item = &Segment> {
-        let Catalog { segments, is_open, .. } = &self.catalog;
+        let LogManifest { segments, is_open, .. } = &self.manifest;
         segments.iter().take(segments.len() - usize::from(*is_open))
     }
 
@@ -201,10 +201,10 @@ impl Segments {
         indices: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<Vec<Entry>> {
-        let start = indices.start.max(self.catalog.purged.map_or(0, |last| last.index + 1));
+        let start = indices.start.max(self.manifest.purged.map_or(0, |last| last.index + 1));
         let mut found = Vec::new();
         let mut sum = 0;
-        for segment in &self.catalog.segments {
+        for segment in &self.manifest.segments {
             for index in start.max(segment.entries.start)..indices.end.min(segment.entries.end) {
                 if bytes_max <= sum {
                     return Ok(found);
@@ -233,11 +233,11 @@ impl Segments {
     pub(crate) fn append(&mut self, volume: &dyn Volume, entries: &[Entry]) -> io::Result<()> {
         let Some(first) = entries.first().map(|entry| entry.log_id.index) else { return Ok(()) };
         assert!(self.last() < Some(first), "an append replaces no entry");
-        let has_room = |last: &Segment| last.entries.end == first && last.bytes < SEGMENT_BYTES;
-        if self.open.is_none() || !self.catalog.segments.back().is_some_and(has_room) {
+        let has_capacity = |last: &Segment| last.entries.end == first && last.bytes < SEGMENT_BYTES;
+        if self.open.is_none() || !self.manifest.segments.back().is_some_and(has_capacity) {
             self.begin_segment(volume, first)?;
         }
-        let segment = self.catalog.segments.back_mut().expect("a segment is open");
+        let segment = self.manifest.segments.back_mut().expect("a segment is open");
         let OpenFile { file, padded } = self.open.as_mut().expect("a segment is open");
         let mut bytes = Vec::with_capacity(entries.iter().map(weight).sum());
         for entry in entries {
@@ -262,32 +262,33 @@ impl Segments {
     }
 
     fn begin_segment(&mut self, volume: &dyn Volume, first: u64) -> io::Result<()> {
-        let segment = Segment { number: self.catalog.next_number, entries: first..first, bytes: 0 };
+        let segment =
+            Segment { number: self.manifest.next_number, entries: first..first, bytes: 0 };
         let mut file = volume.open_file(&segment.name())?;
         file.sync()?;
         self.open = Some(OpenFile { file, padded: 0 });
-        self.catalog.next_number += 1;
-        self.catalog.segments.push_back(segment);
-        self.catalog.is_open = true;
+        self.manifest.next_number += 1;
+        self.manifest.segments.push_back(segment);
+        self.manifest.is_open = true;
         self.save(volume)
     }
 
     /// Lets the next append begin a new segment. So no frame is ever overwritten by another.
     pub(crate) fn close_segment(&mut self, volume: &dyn Volume) -> io::Result<()> {
         self.open = None;
-        self.catalog.is_open = false;
+        self.manifest.is_open = false;
         self.retain(volume, |segment| !segment.entries.is_empty())
     }
 
     pub(crate) fn save_vote(&mut self, volume: &dyn Volume, vote: Vote) -> io::Result<()> {
-        self.catalog.vote = Some(vote);
+        self.manifest.vote = Some(vote);
         self.save(volume)
     }
 
     /// Removes the entries from `first` on.
     pub(crate) fn truncate(&mut self, volume: &dyn Volume, first: u64) -> io::Result<()> {
-        let start = self.catalog.purged.map_or(0, |last| last.index + 1);
-        for Segment { entries, .. } in &mut self.catalog.segments {
+        let start = self.manifest.purged.map_or(0, |last| last.index + 1);
+        for Segment { entries, .. } in &mut self.manifest.segments {
             entries.end = if first <= start { entries.start } else { entries.end.min(first) };
         }
         self.close_segment(volume)
@@ -295,24 +296,24 @@ impl Segments {
 
     /// Removes the entries up to `last`. A file stays until all its entries are removed.
     pub(crate) fn purge(&mut self, volume: &dyn Volume, last: LogId) -> io::Result<()> {
-        self.catalog.purged = Some(last);
+        self.manifest.purged = Some(last);
         if self.last() <= Some(last.index) {
             self.open = None;
-            self.catalog.is_open = false;
+            self.manifest.is_open = false;
         }
         self.retain(volume, |segment| last.index + 1 < segment.entries.end)
     }
 
     fn retain(&mut self, volume: &dyn Volume, keeps: impl Fn(&Segment) -> bool) -> io::Result<()> {
-        let (kept, removed): (VecDeque<_>, _) = self.catalog.segments.drain(..).partition(keeps);
-        self.catalog.segments = kept;
+        let (kept, removed): (VecDeque<_>, _) = self.manifest.segments.drain(..).partition(keeps);
+        self.manifest.segments = kept;
         self.cache = None;
         self.save(volume)?;
         removed.iter().try_for_each(|segment| volume.remove(&segment.name()))
     }
 
     fn save(&self, volume: &dyn Volume) -> io::Result<()> {
-        volume.replace(CATALOG, &small_file(&self.catalog))
+        volume.replace(MANIFEST, &small_file(&self.manifest))
     }
 }
 

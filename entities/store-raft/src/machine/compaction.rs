@@ -8,8 +8,8 @@ use ordu::store::StoreError;
 use crate::disk::{Directory, Worker};
 use crate::engine::Tree;
 use crate::locks::lock;
-use crate::machine::Machine;
-use crate::rows::Layers;
+use crate::machine::StateMachine;
+use crate::rows::RowsSnapshot;
 use crate::space::{COMPACTION_MARGIN, DiskUsage, Pressure};
 
 /// During a long compaction, at most so many checkpoints add their files. Further writes wait.
@@ -32,7 +32,7 @@ impl Sizes {
     }
 }
 
-impl Machine {
+impl StateMachine {
     pub(crate) fn disk_usage(&self) -> DiskUsage {
         let state = lock(&self.shared.state);
         let sizes = lock(&self.shared.sizes);
@@ -86,7 +86,7 @@ impl Machine {
         let tree = Arc::clone(tree);
         let machine = self.clone();
         self.disk.submit(Worker::Compact, move |directory| {
-            if !has_room(directory, tree.bytes()) {
+            if !has_capacity(directory, tree.bytes()) {
                 return Ok(());
             }
             if machine.has_outgrown_last_compaction() && Arc::ptr_eq(&tree, &machine.tree()) {
@@ -113,7 +113,9 @@ impl Machine {
     /// if the disk has no room for that.
     pub(crate) async fn compact_fully(&self) -> Result<bool, StoreError> {
         let fits = async |bytes| {
-            self.disk.run(Worker::Compact, move |directory| Ok(has_room(directory, bytes))).await
+            self.disk
+                .run(Worker::Compact, move |directory| Ok(has_capacity(directory, bytes)))
+                .await
         };
         // Without this check, each attempt would add the file of a checkpoint.
         if !fits(self.disk_usage().data_bytes).await? && !fits(self.live_bytes().await?).await? {
@@ -125,8 +127,8 @@ impl Machine {
             // An earlier job may have used the room, while a backup keeps the files that it has
             // replaced.
             let tree = machine.tree();
-            let fits = has_room(directory, tree.bytes())
-                || has_room(directory, Layers::new(Arc::clone(&tree)).live_bytes()?);
+            let fits = has_capacity(directory, tree.bytes())
+                || has_capacity(directory, RowsSnapshot::new(Arc::clone(&tree)).live_bytes()?);
             if fits {
                 machine.rewrite(&*tree)?;
             }
@@ -164,6 +166,6 @@ impl Machine {
     }
 }
 
-fn has_room(directory: &Directory, bytes: u64) -> bool {
+fn has_capacity(directory: &Directory, bytes: u64) -> bool {
     directory.volume().free_bytes().is_none_or(|free| bytes + COMPACTION_MARGIN <= free)
 }

@@ -6,12 +6,12 @@ use openraft::EntryPayload;
 use ordu::store::Commit;
 
 use crate::engine::Tree;
-use crate::protocol::{Answer, Command, Entry, Head, Membership, weight};
-use crate::rows::{Changes, Layers};
+use crate::protocol::{Command, Entry, Head, Membership, Response, weight};
+use crate::rows::{Memtable, RowsSnapshot};
 
 pub(super) struct State {
     head: Head,
-    rows: Layers,
+    rows: RowsSnapshot,
     /// The head that belongs to the saved rows.
     saved_head: Head,
     /// The weight of what was applied since the last checkpoint began.
@@ -23,14 +23,14 @@ pub(super) struct State {
 /// What a checkpoint must write.
 pub(super) struct Checkpoint {
     pub(super) head: Head,
-    pub(super) changes: Changes,
+    pub(super) changes: Memtable,
     /// The reads that lack some of these changes, and so must not find them in the tree.
     pub(super) earlier_readers: Arc<RwLock<()>>,
 }
 
 impl State {
     pub(super) fn new(head: Head, saved: Arc<dyn Tree>) -> Self {
-        let rows = Layers::new(saved);
+        let rows = RowsSnapshot::new(saved);
         Self { saved_head: head.clone(), head, rows, unsaved_bytes: 0, readers: Arc::default() }
     }
 
@@ -38,7 +38,7 @@ impl State {
         &self.head
     }
 
-    pub(super) fn rows(&self) -> &Layers {
+    pub(super) fn rows(&self) -> &RowsSnapshot {
         &self.rows
     }
 
@@ -61,7 +61,7 @@ impl State {
         std::mem::take(&mut self.readers)
     }
 
-    pub(super) fn end_read(&mut self, reader: &Layers) {
+    pub(super) fn end_read(&mut self, reader: &RowsSnapshot) {
         self.rows.learn_from(reader);
     }
 
@@ -87,7 +87,7 @@ impl State {
         self.rows.end_checkpoint();
     }
 
-    pub(super) fn apply(&mut self, entry: Entry) -> Answer {
+    pub(super) fn apply(&mut self, entry: Entry) -> Response {
         let is_new = self.head.applied.is_none_or(|last| last.index < entry.log_id.index);
         assert!(is_new, "the machine applies each entry once, in order");
         self.head.applied = Some(entry.log_id);
@@ -99,10 +99,10 @@ impl State {
             }
             EntryPayload::Blank => (),
         }
-        Answer::Done
+        Response::Done
     }
 
-    pub(super) fn execute(&mut self, command: Command) -> Answer {
+    pub(super) fn execute(&mut self, command: Command) -> Response {
         self.unsaved_bytes += 1;
         let head = &mut self.head;
         match command {
@@ -112,28 +112,28 @@ impl State {
                 head.wanted.insert(node);
             }
             Command::Remove(node) if head.wanted.iter().eq([&node]) => {
-                return Answer::Refused(format!("{node} is its last replica; add another first"));
+                return Response::Refused(format!("{node} is its last replica; add another first"));
             }
             Command::Remove(node) => {
                 head.wanted.remove(&node);
             }
             Command::Erase => {
                 head.erasure = head.applied.map_or(0, |entry| entry.index);
-                return Answer::Position(head.erasure);
+                return Response::Position(head.erasure);
             }
             Command::Prepare(proposed) => {
-                return Answer::Manifest(head.manifest.get_or_insert(proposed).clone());
+                return Response::Manifest(head.manifest.get_or_insert(proposed).clone());
             }
             Command::Open(shards, step) => {
                 let open = |shard| head.shards.entry(shard).or_default().open(step);
-                return Answer::Epochs(shards.into_iter().map(open).collect());
+                return Response::Epochs(shards.into_iter().map(open).collect());
             }
             Command::Commit(commits) => {
                 let accepted = commits.iter().map(|commit| self.commit(commit));
-                return Answer::Accepted(accepted.collect());
+                return Response::Accepted(accepted.collect());
             }
         }
-        Answer::Done
+        Response::Done
     }
 
     fn commit(&mut self, commit: &Commit) -> bool {

@@ -7,7 +7,7 @@ use crate::disk::Directory;
 use crate::engine::{Tree, damage};
 use crate::frame::parse;
 use crate::protocol::{Head, Rows, encode};
-use crate::rows::{Changes, HEAD};
+use crate::rows::{HEAD, Memtable};
 
 /// A checkpoint is due when the changed rows, or the entries that a restart would apply again,
 /// take this much memory.
@@ -31,7 +31,7 @@ struct Staged {
     number: u64,
     tree: Arc<dyn Tree>,
     /// The rows that the tree lacks.
-    changes: Changes,
+    changes: Memtable,
 }
 
 impl Trees {
@@ -49,7 +49,7 @@ impl Trees {
             Some(tree) => tree,
             None => {
                 let tree = volume.create_tree(&name(0))?;
-                write(&*tree, &Changes::default(), &Head::default())?;
+                write(&*tree, &Memtable::default(), &Head::default())?;
                 directory.relabel(|label| label.tree = Some(0))?;
                 tree
             }
@@ -73,7 +73,7 @@ impl Trees {
         Ok(in_use < on_disk || self.current.has_leftovers()?)
     }
 
-    pub(super) fn save(&self, head: &Head, changes: &Changes) -> io::Result<()> {
+    pub(super) fn save(&self, head: &Head, changes: &Memtable) -> io::Result<()> {
         write(&*self.current, changes, head)
     }
 
@@ -88,7 +88,7 @@ impl Trees {
         self.last_number += 1;
         let number = self.last_number;
         let tree = directory.volume().create_tree(&name(number))?;
-        self.staged = Some(Staged { number, tree, changes: Changes::default() });
+        self.staged = Some(Staged { number, tree, changes: Memtable::default() });
         Ok(())
     }
 
@@ -115,6 +115,6 @@ impl Trees {
     }
 }
 
-fn write(tree: &dyn Tree, changes: &Changes, head: &Head) -> io::Result<()> {
+fn write(tree: &dyn Tree, changes: &Memtable, head: &Head) -> io::Result<()> {
     changes.save(tree, encode(head))
 }

@@ -31,7 +31,7 @@ fn any_set() -> impl Strategy<Value = ReplicaSet> {
     parts.prop_map(|(mut replicas, wanted, is_formed)| {
         replicas[0].votes = true;
         replicas[0].is_present = true;
-        let mut voting = Names::new();
+        let mut voting = NodeNames::new();
         for replica in &mut replicas {
             replica.votes = replica.votes && voting.insert(replica.node.clone());
         }
@@ -51,7 +51,7 @@ fn voters(set: &ReplicaSet) -> BTreeSet<u64> {
     set.ids(|replica| replica.votes)
 }
 
-fn nodes(set: &ReplicaSet, ids: &BTreeSet<u64>) -> Names {
+fn nodes(set: &ReplicaSet, ids: &BTreeSet<u64>) -> NodeNames {
     ids.iter().map(|id| set.replicas[id].node.clone()).collect()
 }
 
@@ -79,15 +79,15 @@ fn check_new_voters(set: &ReplicaSet, recent: Option<u64>, new: &BTreeSet<u64>) 
 
 fn check_change(set: &ReplicaSet, recent: Option<u64>) {
     match set.next_change(recent) {
-        Some(Change::Voters(new)) => check_new_voters(set, recent, &new),
-        Some(Change::Forget(ids)) => {
+        Some(MembershipChange::Voters(new)) => check_new_voters(set, recent, &new),
+        Some(MembershipChange::Forget(ids)) => {
             for id in ids {
                 let replica = &set.replicas[&id];
                 assert!(!replica.votes);
                 assert!(!replica.is_present || !set.wanted.contains(&replica.node));
             }
         }
-        Some(Change::Form(names)) => {
+        Some(MembershipChange::Form(names)) => {
             assert!(!set.is_formed);
             assert_eq!(names, set.wanted);
             assert_eq!(names, nodes(set, &voters(set)));
@@ -98,7 +98,7 @@ fn check_change(set: &ReplicaSet, recent: Option<u64>) {
 
 /// Leaves each wanted node with one replica that answers and has caught up. Returns these replicas.
 fn heal(set: &mut ReplicaSet) -> BTreeSet<u64> {
-    let mut present = Names::new();
+    let mut present = NodeNames::new();
     for replica in set.replicas.values_mut() {
         replica.is_present = replica.is_present && present.insert(replica.node.clone());
         replica.matched = Some(RECENT);
@@ -118,9 +118,9 @@ fn heal(set: &mut ReplicaSet) -> BTreeSet<u64> {
 }
 
 /// Makes a change as openraft does. Another voter succeeds a leader that has retired.
-fn apply(set: &mut ReplicaSet, change: Change) {
+fn apply(set: &mut ReplicaSet, change: MembershipChange) {
     match change {
-        Change::Voters(ids) => {
+        MembershipChange::Voters(ids) => {
             set.replicas.retain(|id, replica| ids.contains(id) || !replica.votes);
             for (id, replica) in &mut set.replicas {
                 replica.votes = ids.contains(id);
@@ -129,8 +129,8 @@ fn apply(set: &mut ReplicaSet, change: Change) {
                 set.leader = set.successor().unwrap();
             }
         }
-        Change::Forget(ids) => set.replicas.retain(|id, _| !ids.contains(id)),
-        Change::Form(_) => set.is_formed = true,
+        MembershipChange::Forget(ids) => set.replicas.retain(|id, _| !ids.contains(id)),
+        MembershipChange::Form(_) => set.is_formed = true,
     }
 }
 
@@ -146,7 +146,7 @@ proptest! {
     #[test]
     fn unfinished_change_precedes_all_others(mut set in any_set()) {
         set.is_settled = false;
-        prop_assert_eq!(set.next_change(Some(RECENT)), Some(Change::Voters(voters(&set))));
+        prop_assert_eq!(set.next_change(Some(RECENT)), Some(MembershipChange::Voters(voters(&set))));
         for replica in set.status().replicas {
             prop_assert_ne!(replica.state, ReplicaState::Voting);
         }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::rows::Changes;
+use crate::rows::Memtable;
 use crate::rows::keys::successor;
 
 /// A gap that is quicker to pass is not remembered. This is about a thousand tombstones.
@@ -23,15 +23,15 @@ const CUTS_MAX: usize = 16;
 
 /// A range in which each key of the tree is removed, or hidden by a change in memory.
 #[derive(Clone)]
-pub(super) struct Gap {
+pub(super) struct KeyGap {
     pub(super) keys: Range<Vec<u8>>,
-    /// How long it took to pass. Within [`Gaps`], this includes their floor at that time.
+    /// How long it took to pass. Within [`KeyGaps`], this includes their floor at that time.
     pub(super) cost: Duration,
 }
 
-impl Gap {
+impl KeyGap {
     /// Returns the parts that are still gaps once the tree has `changes`.
-    pub(super) fn without(&self, changes: &Changes) -> Vec<Self> {
+    pub(super) fn without(&self, changes: &Memtable) -> Vec<Self> {
         let mut written = changes.written(self.keys.clone());
         let mut parts = Vec::new();
         let mut start = self.keys.start.clone();
@@ -50,16 +50,16 @@ impl Gap {
 
 /// A clone costs nothing.
 #[derive(Clone, Default)]
-pub(super) struct Gaps {
+pub(super) struct KeyGaps {
     /// No two of them touch.
-    sorted: Arc<Vec<Arc<Gap>>>,
+    sorted: Arc<Vec<Arc<KeyGap>>>,
     /// The cost of the last gap that was evicted. New gaps add it to their own, so that old ones
     /// cannot stay for ever (GreedyDual; Young, Algorithmica 1994).
     floor: Duration,
 }
 
-impl Gaps {
-    pub(super) fn insert(&mut self, Gap { mut keys, mut cost }: Gap) {
+impl KeyGaps {
+    pub(super) fn insert(&mut self, KeyGap { mut keys, mut cost }: KeyGap) {
         cost += self.floor;
         let touched = self.touching(&keys);
         let sorted = Arc::make_mut(&mut self.sorted);
@@ -68,12 +68,12 @@ impl Gaps {
             keys.end = keys.end.max(old.keys.end.clone());
             cost = cost.max(old.cost);
         }
-        sorted.insert(touched.start, Arc::new(Gap { keys, cost }));
+        sorted.insert(touched.start, Arc::new(KeyGap { keys, cost }));
         self.evict();
     }
 
     /// Follows a checkpoint that has written `changes`.
-    pub(super) fn cut(&mut self, changes: &Changes) {
+    pub(super) fn cut(&mut self, changes: &Memtable) {
         let parts = self.sorted.iter().flat_map(|gap| gap.without(changes));
         self.sorted = Arc::new(parts.map(Arc::new).collect());
         self.evict();
@@ -118,10 +118,10 @@ mod tests {
             let start = number.to_be_bytes().to_vec();
             start.clone()..successor(start)
         };
-        let mut gaps = Gaps::default();
-        gaps.insert(Gap { keys: keys(0), cost: 3 * COST_MIN });
+        let mut gaps = KeyGaps::default();
+        gaps.insert(KeyGap { keys: keys(0), cost: 3 * COST_MIN });
         for number in 1..4 * GAPS_MAX {
-            gaps.insert(Gap { keys: keys(number), cost: COST_MIN });
+            gaps.insert(KeyGap { keys: keys(number), cost: COST_MIN });
             assert!(gaps.sorted.len() <= GAPS_MAX);
             assert_eq!(gaps.outside(keys(0)).is_empty(), number < 3 * GAPS_MAX);
         }

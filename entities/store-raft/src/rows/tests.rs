@@ -46,7 +46,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 fn check_range(
-    layers: &Layers,
+    snapshot: &RowsSnapshot,
     model: &BTreeMap<RowId, Row>,
     start: &RowId,
     end: &Blob,
@@ -59,19 +59,24 @@ fn check_range(
             |id: &RowId| id.kind == start.kind && id.key == start.key && range.contains(&id.row);
         let selected = model.iter().filter(|(id, _)| is_selected(id));
         let selected = selected.map(|(id, row)| (id.row.clone(), row.bytes.clone()));
-        let order = if is_reversed { Order::Falling } else { Order::Rising };
+        let order = if is_reversed { ScanOrder::Descending } else { ScanOrder::Ascending };
         let expected = rows.take_page(order.arrange(selected));
         let read = Read { shard: Shard::new(&start.kind, 0, 1), key: start.key.clone(), rows };
-        assert_eq!(layers.select(&read).unwrap(), expected);
+        assert_eq!(snapshot.select(&read).unwrap(), expected);
     }
 }
 
-fn check_indices(layers: &Layers, model: &BTreeMap<RowId, Row>, after: &RowId, limit: usize) {
+fn check_indices(
+    snapshot: &RowsSnapshot,
+    model: &BTreeMap<RowId, Row>,
+    after: &RowId,
+    limit: usize,
+) {
     let of_kind = model.iter().filter(|(id, _)| id.kind == after.kind);
     let listed = of_kind.clone().filter(|(id, row)| id.is_record() && row.is_listed);
     for after_key in [None, Some(&after.key)] {
         let keys = listed.clone().map(|(id, _)| id.key.clone()).filter(|key| after_key < Some(key));
-        let found = layers.scan(&after.kind, after_key, limit).unwrap();
+        let found = snapshot.scan(&after.kind, after_key, limit).unwrap();
         assert_eq!(found, Vec::from_iter(keys.take(limit)));
     }
 
@@ -84,17 +89,23 @@ fn check_indices(layers: &Layers, model: &BTreeMap<RowId, Row>, after: &RowId, l
         let query = DueQuery { shard: shard.clone(), after, until, limit };
         let expected =
             Vec::from_iter(all.iter().filter(|row| query.matches(row)).take(limit).cloned());
-        assert_eq!(layers.due(&[query]).unwrap(), [expected]);
+        assert_eq!(snapshot.due(&[query]).unwrap(), [expected]);
     }
 }
 
-fn check_all(layers: &Layers, model: &BTreeMap<RowId, Row>, id: &RowId, end: &Blob, limit: usize) {
-    let found = layers.get(&keys::row(&id.kind, &id.key, &id.row)).unwrap();
+fn check_all(
+    snapshot: &RowsSnapshot,
+    model: &BTreeMap<RowId, Row>,
+    id: &RowId,
+    end: &Blob,
+    limit: usize,
+) {
+    let found = snapshot.get(&keys::row(&id.kind, &id.key, &id.row)).unwrap();
     assert_eq!(found.as_ref(), model.get(id));
     let following = model.clone().into_iter().filter(|(other, _)| id < other).take(limit);
-    assert_eq!(layers.export(Some(id), limit).unwrap(), Vec::from_iter(following));
-    check_range(layers, model, id, end, limit);
-    check_indices(layers, model, id, limit);
+    assert_eq!(snapshot.export(Some(id), limit).unwrap(), Vec::from_iter(following));
+    check_range(snapshot, model, id, end, limit);
+    check_indices(snapshot, model, id, limit);
 }
 
 proptest! {
@@ -104,15 +115,15 @@ proptest! {
         probes in vec((any_id(), any_text(), 1..8_usize), 4),
     ) {
         let tree = SimulatedDisk::new().attach().create_tree("rows").unwrap();
-        let mut layers = Layers::new(Arc::clone(&tree));
+        let mut snapshot = RowsSnapshot::new(Arc::clone(&tree));
         let mut model = BTreeMap::new();
         let mut checkpoint_steps = 0;
-        let mut reader = None::<(Layers, BTreeMap<_, _>)>;
+        let mut reader = None::<(RowsSnapshot, BTreeMap<_, _>)>;
         let mut is_reader_earlier = false;
         for step in steps {
             match step {
                 Step::Write(id, row) => {
-                    layers.recent.write(&id, row.clone(), 1);
+                    snapshot.recent.write(&id, row.clone(), 1);
                     match row {
                         Some(row) => model.insert(id, row),
                         None => model.remove(&id),
@@ -121,30 +132,30 @@ proptest! {
                 Step::Checkpoint => {
                     match checkpoint_steps % 3 {
                         0 => {
-                            layers.begin_checkpoint();
+                            snapshot.begin_checkpoint();
                             is_reader_earlier = true;
                         }
                         1 => {
                             reader.take_if(|_| is_reader_earlier);
-                            layers.saving.save(&*tree, Vec::new()).unwrap();
+                            snapshot.saving.save(&*tree, Vec::new()).unwrap();
                         }
-                        _ => layers.end_checkpoint(),
+                        _ => snapshot.end_checkpoint(),
                     }
                     checkpoint_steps += 1;
                 }
                 Step::Read(id, end, limit) => {
                     if let Some((rows, expected)) = &reader {
                         check_all(rows, expected, &id, &end, limit);
-                        layers.learn_from(rows);
+                        snapshot.learn_from(rows);
                     }
-                    reader = Some((layers.clone(), model.clone()));
+                    reader = Some((snapshot.clone(), model.clone()));
                     is_reader_earlier = false;
                 }
             }
         }
-        prop_assert_eq!(layers.export(None, usize::MAX).unwrap(), Vec::from_iter(model.clone()));
+        prop_assert_eq!(snapshot.export(None, usize::MAX).unwrap(), Vec::from_iter(model.clone()));
         for (id, end, limit) in probes {
-            check_all(&layers, &model, &id, &end, limit);
+            check_all(&snapshot, &model, &id, &end, limit);
         }
     }
 }
@@ -152,29 +163,29 @@ proptest! {
 #[test]
 fn only_the_first_read_passes_a_drained_backlog() {
     let tree = SimulatedDisk::new().attach().create_tree("rows").unwrap();
-    let mut layers = Layers::new(Arc::clone(&tree));
-    let write = |layers: &mut Layers, numbers: Range<u8>, row: Option<Row>| {
+    let mut snapshot = RowsSnapshot::new(Arc::clone(&tree));
+    let write = |snapshot: &mut RowsSnapshot, numbers: Range<u8>, row: Option<Row>| {
         for number in numbers {
             let id = Shard::new("k", 0, 1).row_id(Key::new("a"), [number].into());
-            layers.recent.write(&id, row.clone(), 1);
+            snapshot.recent.write(&id, row.clone(), 1);
         }
     };
-    let checkpoint = |layers: &mut Layers| {
-        layers.begin_checkpoint().save(&*tree, Vec::new()).unwrap();
-        layers.end_checkpoint();
+    let checkpoint = |snapshot: &mut RowsSnapshot| {
+        snapshot.begin_checkpoint().save(&*tree, Vec::new()).unwrap();
+        snapshot.end_checkpoint();
     };
     let message = Some(Row::plain("message".into()));
-    write(&mut layers, 0..200, message.clone());
-    checkpoint(&mut layers);
-    write(&mut layers, 0..200, None);
-    let reader = layers.clone();
+    write(&mut snapshot, 0..200, message.clone());
+    checkpoint(&mut snapshot);
+    write(&mut snapshot, 0..200, None);
+    let reader = snapshot.clone();
     assert_eq!(reader.export(None, 999).unwrap(), []);
-    layers.learn_from(&reader);
+    snapshot.learn_from(&reader);
 
     let before = tree.clock();
-    write(&mut layers, 100..150, message);
-    assert_eq!(layers.export(None, 999).unwrap().len(), 50);
+    write(&mut snapshot, 100..150, message);
+    assert_eq!(snapshot.export(None, 999).unwrap().len(), 50);
     assert_eq!(tree.clock(), before);
-    checkpoint(&mut layers);
-    assert_eq!(layers.export(None, 999).unwrap().len(), 50);
+    checkpoint(&mut snapshot);
+    assert_eq!(snapshot.export(None, 999).unwrap().len(), 50);
 }

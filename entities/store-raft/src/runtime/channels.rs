@@ -89,14 +89,14 @@ impl<T: Send + 'static> rt::Mutex<T> for AsyncMutex<T> {
 #[derive(Clone)]
 pub(crate) struct Watched<T> {
     end: T,
-    bell: Bell,
+    bell: CloseNotifier,
 }
 
 /// Rings when it is dropped, so that the receivers notice the end of the last sender.
 #[derive(Clone, Default)]
-struct Bell(Arc<Notify>);
+struct CloseNotifier(Arc<Notify>);
 
-impl Drop for Bell {
+impl Drop for CloseNotifier {
     fn drop(&mut self) {
         self.0.notify_waiters();
     }
@@ -109,7 +109,7 @@ impl rt::Watch for Channels {
 
     fn channel<T: Send + Sync>(first: T) -> (Self::Sender<T>, Self::Receiver<T>) {
         let (sender, receiver) = watch::channel(first);
-        let bell = Bell::default();
+        let bell = CloseNotifier::default();
         (Watched { end: sender, bell: bell.clone() }, Watched { end: receiver, bell })
     }
 }
@@ -174,11 +174,11 @@ mod tests {
     use rt::{Watch, WatchSender};
 
     use super::*;
-    use crate::runtime::Scope;
+    use crate::runtime::TaskScope;
 
     #[tokio::test]
     async fn closed_watch_is_an_error_only_before_the_end_of_the_scope() {
-        let scope = Scope::new(Arc::new(TokioNet::current()));
+        let scope = TaskScope::new(Arc::new(TokioNet::current()));
         let (sender, _) = <Channels as Watch>::channel(0);
         assert!(scope.enter(async { sender.send(1) }).await.is_err());
         scope.end();

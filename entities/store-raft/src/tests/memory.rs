@@ -12,12 +12,14 @@ use ordu::store::{Commit, Due, Key, Payload, Peers, Row, Shard};
 use ordu::{NodeId, Time, WallTime};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::disk::{Disk, Place, SimulatedDisk};
-use crate::log::Log;
-use crate::machine::Machine;
-use crate::protocol::{Answer, Appended, Command, Entry, Identity, LogId, Names, Rpc, Vote};
+use crate::disk::{Disk, DiskLocation, SimulatedDisk};
+use crate::log::RaftLog;
+use crate::machine::StateMachine;
+use crate::protocol::{
+    Appended, Command, Entry, LogId, NodeNames, ReplicaIdentity, Response, Rpc, Vote,
+};
 use crate::replica::{Replica, ReplicaSetup};
-use crate::runtime::Scope;
+use crate::runtime::TaskScope;
 use crate::wire::Wire;
 
 pub(super) fn log_id(index: u64) -> LogId {
@@ -55,8 +57,8 @@ fn peak_mib() -> u64 {
 async fn backlog_takes_no_more_memory_than_the_changes_and_the_cache() {
     let count = std::env::var("ORDU_BACKLOG").map_or(200, |count| count.parse().unwrap());
     let directory = tempfile::TempDir::new().unwrap();
-    let disk = Disk::open(Place::Directory(directory.path().into()), None).await.unwrap();
-    let machine = Machine::open(disk).await.unwrap();
+    let disk = Disk::open(DiskLocation::Directory(directory.path().into()), None).await.unwrap();
+    let machine = StateMachine::open(disk).await.unwrap();
     let before = peak_mib();
     for index in 0..=2 * count {
         let first = index % count * 1_000;
@@ -71,8 +73,8 @@ async fn backlog_takes_no_more_memory_than_the_changes_and_the_cache() {
 /// Each of these rows takes about 600 bytes among the changes, and half of that in its entry.
 #[tokio::test]
 async fn small_rows_count_with_their_memory_and_only_once() {
-    let disk = Disk::open(Place::Simulated(SimulatedDisk::new()), None).await.unwrap();
-    let machine = Machine::open(disk).await.unwrap();
+    let disk = Disk::open(DiskLocation::Simulated(SimulatedDisk::new()), None).await.unwrap();
+    let machine = StateMachine::open(disk).await.unwrap();
     for (index, rows) in (0..).zip([0..0, 0..20_000, 0..8_000, 20_000..28_000]) {
         machine.apply_entry(entry(index, rows, Some(120))).await.unwrap();
         assert_eq!(machine.needs_checkpoint(), index == 3);
@@ -120,17 +122,18 @@ impl Peers for NoPeers {
 #[tokio::test(start_paused = true)]
 async fn follower_takes_few_entries_while_its_checkpoint_hangs() {
     let runtime: Arc<dyn Runtime> = Arc::new(Clock(Instant::now()));
-    let open = async |device| Disk::open(Place::Simulated(device), Some(&runtime)).await.unwrap();
+    let open =
+        async |device| Disk::open(DiskLocation::Simulated(device), Some(&runtime)).await.unwrap();
     let rows = SimulatedDisk::new();
     let setup = ReplicaSetup {
         node: NodeId::new("b").unwrap(),
-        identity: Identity { group_id: 1, replica: 2 },
-        named: Names::new(),
-        log: Log::open(open(SimulatedDisk::new()).await).await.unwrap(),
-        machine: Machine::open(open(rows.clone()).await).await.unwrap(),
+        identity: ReplicaIdentity { group_id: 1, replica: 2 },
+        named: NodeNames::new(),
+        log: RaftLog::open(open(SimulatedDisk::new()).await).await.unwrap(),
+        machine: StateMachine::open(open(rows.clone()).await).await.unwrap(),
     };
     let wire = Arc::new(Wire::new(Arc::new(NoPeers), Arc::clone(&runtime)));
-    let scope = Scope::new(Arc::clone(&runtime));
+    let scope = TaskScope::new(Arc::clone(&runtime));
     let replica = Replica::start(setup, wire, runtime, scope).await.unwrap();
     let takes_mib = async |index: u64| {
         let request = AppendEntriesRequest {
@@ -141,7 +144,7 @@ async fn follower_takes_few_entries_while_its_checkpoint_hangs() {
         };
         let answer = Arc::clone(&replica).follow(Rpc::Append(request));
         let answer = timeout(Duration::from_secs(5), answer).await;
-        matches!(answer, Ok(Some(Answer::Appended(Appended::Success { .. }))))
+        matches!(answer, Ok(Some(Response::Appended(Appended::Success { .. }))))
     };
 
     rows.set_hanging(true);

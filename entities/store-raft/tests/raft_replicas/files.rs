@@ -65,7 +65,7 @@ async fn golden_replica_and_backup_are_opened_and_written_again() {
     raft.backup(new.path().join("backup")).await.unwrap();
     // Only the log has these writes.
     add(&node, 2).await;
-    let refusal = raft.answer(node.id(), b"\x02\x00\xa5Probe").await;
+    let refusal = raft.handle_request(node.id(), b"\x02\x00\xa5Probe").await;
     assert!(refusal.starts_with(b"\x01\x00\x81\xa7Refused"), "a later format is refused");
     node.abort().await;
     closed(new.path()).await;

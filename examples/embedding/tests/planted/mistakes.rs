@@ -22,7 +22,7 @@ pub(crate) enum Mistake {
     IgnoresStart,
     IgnoresStateInStart,
     IgnoresDeliver,
-    IgnoresAwaitRoom,
+    IgnoresAwaitCapacity,
     DeliversTwice,
     DoesNotReportExit,
     IgnoresStop,
@@ -57,7 +57,7 @@ pub(crate) const MISTAKES: [(Mistake, Duty); 31] = [
     (Mistake::IgnoresStart, Duty::Start),
     (Mistake::IgnoresStateInStart, Duty::StartState),
     (Mistake::IgnoresDeliver, Duty::Deliver),
-    (Mistake::IgnoresAwaitRoom, Duty::Deliver),
+    (Mistake::IgnoresAwaitCapacity, Duty::Deliver),
     (Mistake::DeliversTwice, Duty::Deliver),
     (Mistake::DoesNotReportExit, Duty::Exited),
     (Mistake::IgnoresStop, Duty::Stop),
@@ -212,7 +212,7 @@ impl<T: Clone> Driver<T> {
             (Mistake::IgnoresDisconnect, Output::Disconnect { .. })
             | (Mistake::IgnoresStart, Output::Start(_))
             | (Mistake::IgnoresDeliver, Output::Deliver { .. })
-            | (Mistake::IgnoresAwaitRoom, Output::AwaitRoom { .. })
+            | (Mistake::IgnoresAwaitCapacity, Output::AwaitCapacity { .. })
             | (Mistake::IgnoresStop, Output::Stop { .. })
             | (Mistake::IgnoresMerge, Output::Merge { .. })
             | (Mistake::IgnoresRenew | Mistake::IgnoresLease, Output::Renew { .. })

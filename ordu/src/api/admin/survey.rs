@@ -49,7 +49,7 @@ async fn ask(node: &Node, peer: &NodeId, timeout: Duration) -> Option<MemberRepo
     let link = node.links().get(peer)?;
     let deadline = node.runtime().now() + timeout;
     let send = || link.call_node(REPORT_NUMBER, &[], timeout);
-    let mut call = node.links().with_room(deadline, timeout, send).await.ok()?;
+    let mut call = node.links().with_capacity(deadline, timeout, send).await.ok()?;
     match node.scheduler().limit(deadline, &mut call.result).await?.ok()? {
         Ok(report) => decode_own(&report).ok(),
         // An embedded node has no health checks, but its refusal shows that its loop runs.

@@ -320,7 +320,7 @@ impl Groups {
             let to = peer.key();
             let group = group.clone();
             self.node.runtime().spawn(Box::pin(async move {
-                drop(node.links().when_room(|| link.report_gap(to, &group)).await);
+                drop(node.links().when_capacity(|| link.report_gap(to, &group)).await);
             }));
         }
         is_sent

@@ -50,7 +50,16 @@ pub struct Stats {
     pub calls: u64,
     /// The latencies of one in 16 of these calls.
     pub call_latency: Histogram,
-    /// The result of [`Node::dropped_messages`].
+    /// How many one-way messages this node has dropped without being able to tell their sender.
+    ///
+    /// A message is dropped if its process is of another kind, cannot decode it, or ends before
+    /// reading it, and a publication also if the mailbox is full. The event
+    /// [`MessageDropped`](crate::Event::MessageDropped) gives the reason. A child that moves takes
+    /// its unread messages along, so those are not dropped.
+    ///
+    /// The count also includes losses that cause only a warning in the log: messages that were
+    /// still queued for a peer when its session ended, failed messages from timers and entities,
+    /// and publications that a subscription skipped.
     pub dropped_messages: u64,
     /// The frames to and from each member. The numbers end when the cluster forgets the member.
     pub peers: BTreeMap<NodeId, Traffic>,

@@ -25,7 +25,7 @@ use crate::node::Node;
 use crate::node::local::LocalProcess;
 use crate::node::shard_kind::ShardKind;
 use crate::process::runner::Kinds;
-use crate::telemetry::repeats::counted;
+use crate::telemetry::log_limiter::counted;
 use crate::telemetry::spans;
 
 /// Carries out the outputs of the state machine. Starts and stops the node's processes, and owns
@@ -183,7 +183,7 @@ impl Effects {
         match self.node.links().sessions().send(to, lane, frame.clone()) {
             Ok(()) => self.node.links().count_sent(to, frame.len()),
             Err(error @ SendError::TooLong { .. }) => {
-                counted!(self.node.reporter().repeats(), error, "a frame was dropped", %error)
+                counted!(self.node.reporter().log_limiter(), error, "a frame was dropped", %error)
             }
             Err(error) => tracing::debug!(%error, "a frame was dropped"),
         }

@@ -10,7 +10,7 @@ use std::fmt;
 
 use crate::encoding::codec::{Codec, loss_of};
 use crate::encoding::fingerprint::{count_unordered, fingerprint};
-use crate::encoding::scope::{Form, Scope};
+use crate::encoding::scope::{Form, FormGuard};
 use crate::encoding::{Data, EncodingError, decode, encode_as};
 
 /// The conversion between a version of a type and the version before it. The type is the state of
@@ -159,7 +159,7 @@ impl<T> Versions<T> {
         value: &T,
         mark: &dyn Fn(&T) -> Option<Vec<u8>>,
     ) -> Option<Vec<u8>> {
-        let _scope = Scope::leave();
+        let _scope = FormGuard::leave();
         let previous = (self.downgrade)(form, value)?;
         let original = mark(value)?;
         let comes_back = |_| {
@@ -182,7 +182,7 @@ impl<T> Versions<T> {
         if !self.reads(version) {
             return Err(EncodingError::of::<T>(unreadable(version, self.oldest, self.current())));
         }
-        let _scope = Scope::leave();
+        let _scope = FormGuard::leave();
         let conversion = self.conversions[(version - self.oldest) as usize];
         conversion(Stored { bytes, removed: self.removed })
     }

@@ -9,7 +9,7 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use crate::encoding::capture::capture;
 use crate::encoding::parts::{VERSION, split_version};
-use crate::encoding::scope::{Form, Scope, form};
+use crate::encoding::scope::{Form, FormGuard, form};
 use crate::encoding::versions::{Upgrade, Versions};
 use crate::encoding::writer::Extension;
 use crate::encoding::{EncodingError, census, decode_once, encode_as};
@@ -128,7 +128,7 @@ fn serialize_as<S: Serializer>(
 }
 
 fn downgrade_without_loss<T: Versioned + Upgrade>(value: &T) -> Option<T::Previous> {
-    let _scope = Scope::leave();
+    let _scope = FormGuard::leave();
     T::VERSIONS
         .downgrade(Form::Current, value, &|value| encode_as(Form::Marked, &Plain(value)).ok())?;
     value.downgrade()

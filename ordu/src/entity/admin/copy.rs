@@ -26,7 +26,7 @@ const WATCH: Duration = Duration::from_secs(10);
 /// What [`copy_store`] has put into its target.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub struct Copied {
+pub struct CopyReport {
     /// The cluster and the number of shards, which the nodes must now use.
     pub manifest: Manifest,
     /// The number of entities, without the deleted ones.
@@ -96,7 +96,7 @@ pub async fn copy_store<F: Future<Output = ()>>(
     to: &dyn Store,
     shards: Option<u32>,
     sleep: impl FnOnce(Duration) -> F,
-) -> Result<Copied, CopyError> {
+) -> Result<CopyReport, CopyError> {
     if let Some(shards) = shards.filter(|shards| !(1..=1_024).contains(shards)) {
         return Err(CopyError::InvalidShards(shards));
     }
@@ -142,7 +142,7 @@ pub async fn copy_store<F: Future<Output = ()>>(
     source.check_epochs().await?;
     target.check_epochs().await?;
     target.set_mark(false).await?;
-    Ok(Copied { manifest, entities })
+    Ok(CopyReport { manifest, entities })
 }
 
 /// Returns whether `store` has only a part of the records of a [`copy_store`].

@@ -107,7 +107,7 @@ impl KindDeletion {
         if self.admin.is_in_use() {
             return Err(EntityAdminError::KindInUse(self.admin.kind.clone()));
         }
-        if !node.is_in_service() || node.entity_store().standing().has_rivals() {
+        if !node.is_in_service() || node.entity_store().service_status().has_partitioned_peers() {
             return Err(EntityAdminError::Call(RequestError::NotReady.into()));
         }
         Ok(())

@@ -4,7 +4,7 @@ use std::{fmt, mem};
 
 use ordu_core::internal::{Set, Sort as _};
 use ordu_core::{Blob, Name};
-use ordu_shards::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, Generation, Timer};
+use ordu_shards::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, EntityGeneration, Timer};
 
 use crate::encoding::decode_own;
 use crate::entity::admin::error::EntityAdminError;
@@ -72,7 +72,7 @@ impl EntityImport {
         }
         let version = version.unwrap_or(kind.version());
         let packed = pack(&admin.kind, version, state.clone());
-        let decoded = Decoded::new(&admin.node, &kind, Generation::default(), Some(&packed));
+        let decoded = Decoded::new(&admin.node, &kind, EntityGeneration::default(), Some(&packed));
         let decoded = decoded.map_err(invalid)?;
         let mut collections = collections_in(&state);
         collections.retain(|collection| collection.id() != 0 || collection.entries() != 0);

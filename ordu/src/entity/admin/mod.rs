@@ -23,13 +23,13 @@ use crate::entity::admin::cluster::control_shards;
 pub use crate::entity::admin::deletion::KindDeletion;
 pub use crate::entity::admin::error::EntityAdminError;
 pub use crate::entity::admin::import::{EntityImport, EntryKey};
-pub use crate::entity::admin::reads::{Backlog, Entries, Pending};
+pub use crate::entity::admin::reads::{Backlog, BacklogQueue, EntrySelection};
 pub use crate::entity::admin::stored::{
     MethodCall, StoredCall, StoredEntity, StoredEntry, StoredState, StoredTimer,
 };
-use crate::entity::admin::versions::Sweeper;
 pub use crate::entity::admin::versions::VersionReport;
-use crate::entity::call::fence::{Origin, check_write};
+use crate::entity::admin::versions::VersionScanner;
+use crate::entity::call::fence::{CallOrigin, check_write};
 use crate::entity::call::route::{self, Query};
 use crate::entity::cluster::placement::has_kind;
 use crate::entity::cluster::stranded;
@@ -37,8 +37,8 @@ use crate::entity::driver::ShardDriver;
 use crate::entity::execution::edit::{Edit, Splice, Verdict};
 use crate::entity::execution::kind::EntityKind;
 pub use crate::entity::execution::kind::PublicMethod;
-use crate::entity::execution::sweep::Sweep;
-use crate::entity::protocol::EntityPlace;
+use crate::entity::execution::version_scan::VersionScan;
+use crate::entity::protocol::EntityLocation;
 use crate::entity::store::{Key, Shard, Store, StoreError};
 use crate::entity::store_calls;
 use crate::node::Node;
@@ -107,7 +107,7 @@ impl EntityAdmin {
     /// Fails if this node has stopped, if no node runs the kind, or if the store has been
     /// unavailable for three minutes. The report names each other failure with its entity.
     pub async fn count_versions(&self) -> Result<VersionReport> {
-        Ok(Sweeper::new(&self.node, &self.kind, Sweep { rewrites: false, from: None })
+        Ok(VersionScanner::new(&self.node, &self.kind, VersionScan { rewrites: false, from: None })
             .run()
             .await?)
     }
@@ -124,14 +124,16 @@ impl EntityAdmin {
     ///
     /// Fails like `count_versions`. The entities that it has reached stay rewritten.
     pub async fn rewrite(&self) -> Result<VersionReport> {
-        Ok(Sweeper::new(&self.node, &self.kind, Sweep { rewrites: true, from: None }).run().await?)
+        Ok(VersionScanner::new(&self.node, &self.kind, VersionScan { rewrites: true, from: None })
+            .run()
+            .await?)
     }
 
     /// Asks the owner what the entity does now. It works on any node, and waits for no turn.
     pub async fn locate(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
-    ) -> Result<EntityPlace> {
+    ) -> Result<EntityLocation> {
         self.ask(Name::new(key)?, Query::Locate).await
     }
 
@@ -149,7 +151,12 @@ impl EntityAdmin {
         let checked = method.check_arguments(&self.node, &call.arguments);
         checked.map_err(|reason| EntityAdminError::invalid("arguments", reason))?;
         if !method.only_reads() {
-            check_write(&Origin::Outside, &self.kind, method.name(), idempotency_key.is_some())?;
+            check_write(
+                &CallOrigin::Outside,
+                &self.kind,
+                method.name(),
+                idempotency_key.is_some(),
+            )?;
         }
         let query =
             Query::Entity(Action::Call { message: call.encode(&self.kind), idempotency_key });
@@ -304,7 +311,7 @@ impl EntityAdmin {
 
     /// Turns a refusal into an error.
     async fn edit(&self, key: Name, edit: &Edit) -> Result<Verdict> {
-        check_write(&Origin::Outside, &self.kind, "edit", false)?;
+        check_write(&CallOrigin::Outside, &self.kind, "edit", false)?;
         let edit = encode(edit).expect("an edit has only plain fields");
         match self.ask(key, Query::Entity(Action::Edit(edit.into()))).await? {
             Verdict::Stale => Err(EntityAdminError::Stale),
@@ -326,7 +333,7 @@ impl EntityAdmin {
         let store = self.node.entity_store();
         store
             .store()
-            .filter(|_| !store.standing().has_wrong_store())
+            .filter(|_| !store.service_status().has_wrong_store())
             .ok_or(EntityAdminError::NoStore)
     }
 

@@ -26,7 +26,7 @@ const BACKLOG_MAX: usize = 16_384;
 /// Which entries [`EntityAdmin::entries`] reads.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub enum Entries {
+pub enum EntrySelection {
     /// Those with the lowest keys.
     First,
     /// Those that follow this [raw key](StoredEntry::raw_key).
@@ -37,7 +37,7 @@ pub enum Entries {
 
 /// What [`EntityAdmin::backlog`] counts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Pending {
+pub enum BacklogQueue {
     /// The messages that have not taken effect.
     Messages,
     /// The jobs that have no outcome.
@@ -173,18 +173,18 @@ impl EntityAdmin {
         key: &Name,
         state: &StoredState,
         collection: &StoredCollection,
-        which: Entries,
+        which: EntrySelection,
         limit: usize,
     ) -> Result<Vec<StoredEntry>> {
         let rows = state.generation().collection(collection.id());
         let mut range = collection.rows(state.generation());
-        if let Entries::After(raw_key) = &which {
+        if let EntrySelection::After(raw_key) = &which {
             range.start = range.start.max(rows.row(&[raw_key, &[0][..]].concat()));
         }
         if range.is_empty() || collection.entries() == 0 {
             return Ok(Vec::new());
         }
-        let is_reversed = which == Entries::Last;
+        let is_reversed = which == EntrySelection::Last;
         let selection = Selection::Range { range, is_reversed, limit: limit.clamp(1, PAGE_MAX) };
         let pages = self.limited(self.store()?.read(&[self.read_of(key, selection)])).await?;
 
@@ -210,12 +210,12 @@ impl EntityAdmin {
     }
 
     /// Finds the entities that have messages or jobs, in one round trip. It reads no other entity.
-    pub async fn backlog(&self, pending: Pending) -> Result<Backlog> {
+    pub async fn backlog(&self, pending: BacklogQueue) -> Result<Backlog> {
         let shards = self.shards();
         let limit = BACKLOG_MAX / shards.len();
         let (role, queues) = match pending {
-            Pending::Messages => (CallRole::Message, &[Queue::Messages][..]),
-            Pending::Jobs => (CallRole::Job, &[Queue::Jobs, Queue::Watched][..]),
+            BacklogQueue::Messages => (CallRole::Message, &[Queue::Messages][..]),
+            BacklogQueue::Jobs => (CallRole::Job, &[Queue::Jobs, Queue::Watched][..]),
         };
         let queries = Vec::from_iter(
             shards.iter().flat_map(|shard| queues.iter().map(|queue| queue.query(shard, limit))),

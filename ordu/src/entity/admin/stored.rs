@@ -5,7 +5,7 @@ use std::time::Duration;
 use ordu_core::wire::PackedState;
 use ordu_core::{Blob, Name, WallTime, wire};
 use ordu_shards::{
-    Argument, CallRole, CallState, CallView, EntityRecord, Generation, JobId, Repeat, Timer,
+    Argument, CallRole, CallState, CallView, EntityGeneration, EntityRecord, JobId, Repeat, Timer,
 };
 
 use crate::encoding::message::parts_of;
@@ -40,7 +40,7 @@ pub struct StoredEntity {
 pub struct StoredState {
     version: u32,
     value: Blob,
-    generation: Generation,
+    generation: EntityGeneration,
     packed: Blob,
 }
 
@@ -179,7 +179,7 @@ impl StoredState {
         collections_in(&self.value)
     }
 
-    pub(super) fn generation(&self) -> Generation {
+    pub(super) fn generation(&self) -> EntityGeneration {
         self.generation
     }
 
@@ -204,7 +204,7 @@ impl StoredTimer {
         let Self { name, call, due, period, schedule, ignores_error } = self;
         let repeat =
             schedule.map(Repeat::Schedule).or(period.map(Repeat::Every)).unwrap_or_default();
-        let call = ordu_shards::StoredCall {
+        let call = ordu_shards::EncodedCall {
             message: call.encode(kind),
             method: call.method,
             trace: None,

@@ -10,7 +10,7 @@ use ordu_shards::{Action, EntityError, NotRunCause, UnknownCause};
 
 use crate::encoding::Data;
 use crate::entity::call::route::{self, Query};
-use crate::entity::execution::sweep::{Sweep, Tally};
+use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
 use crate::entity::protocol::KeysQuery;
 use crate::node::Node;
 
@@ -44,11 +44,11 @@ pub struct VersionReport {
 }
 
 impl VersionReport {
-    fn add(&mut self, tally: Tally) {
-        if let Some(version) = tally.state {
+    fn add(&mut self, counts: VersionCounts) {
+        if let Some(version) = counts.state {
             *self.states.entry(version).or_default() += 1;
         }
-        for ((name, version), count) in tally.values {
+        for ((name, version), count) in counts.values {
             *self.values.entry(name).or_default().entry(version).or_default() += count;
         }
     }
@@ -62,15 +62,15 @@ impl VersionReport {
 }
 
 /// Visits all entities of a kind.
-pub(super) struct Sweeper {
+pub(super) struct VersionScanner {
     node: Node,
     kind: String,
-    sweep: Sweep,
+    scan: VersionScan,
 }
 
-impl Sweeper {
-    pub(super) fn new(node: &Node, kind: &str, sweep: Sweep) -> Self {
-        Self { node: node.clone(), kind: kind.to_owned(), sweep }
+impl VersionScanner {
+    pub(super) fn new(node: &Node, kind: &str, scan: VersionScan) -> Self {
+        Self { node: node.clone(), kind: kind.to_owned(), scan }
     }
 
     pub(super) fn run(self) -> BoxFuture<Result<VersionReport, EntityError>> {
@@ -105,7 +105,7 @@ impl Sweeper {
         let mut visits = stream::iter(keys).map(visit).buffer_unordered(CONCURRENCY);
         while let Some((key, result)) = visits.next().await {
             match result {
-                Ok(tally) => report.add(tally),
+                Ok(counts) => report.add(counts),
                 Err(error) if concerns_all_entities(&error) => return Err(error),
                 Err(error) => report.add_failure(key, error),
             }
@@ -113,15 +113,14 @@ impl Sweeper {
         Ok(())
     }
 
-    async fn visit(&self, key: &Name) -> Result<Tally, EntityError> {
-        let mut tally = Tally::default();
+    async fn visit(&self, key: &Name) -> Result<VersionCounts, EntityError> {
+        let mut counts = VersionCounts::default();
         loop {
-            let sweep = Sweep { from: tally.next.take(), ..self.sweep };
-            let call =
-                Action::Call { message: sweep.to_message(&self.kind), idempotency_key: None };
-            tally.extend(self.ask(key, Query::Entity(call)).await?);
-            if tally.next.is_none() {
-                return Ok(tally);
+            let scan = VersionScan { from: counts.next.take(), ..self.scan };
+            let call = Action::Call { message: scan.to_message(&self.kind), idempotency_key: None };
+            counts.extend(self.ask(key, Query::Entity(call)).await?);
+            if counts.next.is_none() {
+                return Ok(counts);
             }
         }
     }

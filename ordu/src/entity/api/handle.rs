@@ -14,9 +14,9 @@ use crate::entity::api::feed::LogMethod;
 use crate::entity::api::reply::ReplyTo;
 use crate::entity::api::reply_method::ReplyMethod;
 use crate::entity::call::entity_call::EntityCall;
-use crate::entity::call::fence::{JobFence, Origin};
-use crate::entity::call::follow::Follower;
+use crate::entity::call::fence::{CallOrigin, JobFence};
 use crate::entity::call::route::{self, Query};
+use crate::entity::call::subscriber::LogSubscriber;
 use crate::node::Node;
 use crate::node::decoder::decoding_node;
 use crate::node::operation::Operation;
@@ -33,7 +33,7 @@ pub struct EntityHandle<E> {
     key: Result<Name, NameError>,
     /// Set in the handle that a job has for its entity.
     fence: Option<Arc<JobFence>>,
-    origin: Origin,
+    origin: CallOrigin,
     kind: PhantomData<fn() -> E>,
 }
 
@@ -43,7 +43,7 @@ impl<E> EntityHandle<E> {
             node: node.clone(),
             key,
             fence: None,
-            origin: Origin::Outside.or_current(),
+            origin: CallOrigin::Outside.or_current(),
             kind: PhantomData,
         }
     }
@@ -100,8 +100,8 @@ impl<E: Entity> EntityHandle<E> {
     }
 
     /// Follows the log of a method that is [written by hand](crate::manual).
-    pub fn follow<M: LogMethod<E>>(&self, arguments: M) -> Follower<M::Entry> {
-        Follower::new(
+    pub fn subscribe<M: LogMethod<E>>(&self, arguments: M) -> LogSubscriber<M::Entry> {
+        LogSubscriber::new(
             &self.node,
             E::KIND,
             self.key.clone(),

@@ -8,7 +8,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use ordu_core::{Backoff, Name, NameError, WallTime};
-use ordu_shards::{JobEnd, JobId, JobPolicy, StoredCall, UnfinishedJob};
+use ordu_shards::{EncodedCall, JobEnd, JobId, JobPolicy, UnfinishedJob};
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
@@ -208,7 +208,7 @@ impl<E, O> JobCall<E, O> {
         node: &Node,
         own: &Name,
         now: impl FnOnce() -> WallTime,
-    ) -> Result<(StoredCall, JobPolicy), String> {
+    ) -> Result<(EncodedCall, JobPolicy), String> {
         if self.key.as_ref() != Ok(own) {
             return Err("a job belongs to the entity that starts it; use `cx.handle()`".into());
         }
@@ -219,7 +219,7 @@ impl<E, O> JobCall<E, O> {
         let mut policy = self.policy;
         policy.deadline = self.timeout.map(|timeout| now().saturating_add(timeout));
         let method = self.message.method().into();
-        Ok((StoredCall { method, message, trace: current_trace(), ignores_error: false }, policy))
+        Ok((EncodedCall { method, message, trace: current_trace(), ignores_error: false }, policy))
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use ordu_core::{Blob, Name, NameError, RequestError};
-use ordu_shards::StoredCall;
+use ordu_shards::EncodedCall;
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
@@ -54,7 +54,7 @@ impl<E, V> ReplyTo<E, V> {
     }
 
     /// Fails unless the method belongs to the entity `own`.
-    pub(super) fn into_stored(self, node: &Node, own: &Name) -> Result<StoredCall, String> {
+    pub(super) fn into_stored(self, node: &Node, own: &Name) -> Result<EncodedCall, String> {
         if self.key.as_ref() != Ok(own) {
             return Err("a reply goes to the entity that asks; use `cx.handle()`".into());
         }
@@ -63,7 +63,7 @@ impl<E, V> ReplyTo<E, V> {
         // The arguments follow the one byte that begins the pair.
         on_node(node, || self.arguments.check_written(&message[offset + 1..]))
             .map_err(|error| error.to_string())?;
-        Ok(StoredCall {
+        Ok(EncodedCall {
             method: self.method.into(),
             message,
             trace: current_trace(),

@@ -9,7 +9,7 @@ use ordu_core::messages::TraceContext;
 use ordu_core::transport::BoxFuture;
 use ordu_core::wire::PACKED_BYTES_MAX;
 use ordu_core::{Name, NameError, Time, WallTime};
-use ordu_shards::{Message, NewJob, Order, Repeat, Timer};
+use ordu_shards::{CallCommand, Message, NewJob, Repeat, Timer};
 
 use crate::encoding::loss::Loss;
 use crate::encoding::preserved::Preserved;
@@ -47,7 +47,7 @@ pub struct Turn<E> {
     missed_periods: u64,
     commits_on_error: bool,
     end: Mutex<Option<TurnEnd>>,
-    orders: Vec<Order>,
+    commands: Vec<CallCommand>,
     entity: PhantomData<fn() -> E>,
 }
 
@@ -71,7 +71,7 @@ impl<E: Entity> Turn<E> {
             commits_on_error: false,
             missed_periods: 0,
             end: Mutex::default(),
-            orders: Vec::new(),
+            commands: Vec::new(),
             entity: PhantomData,
         }
     }
@@ -150,7 +150,7 @@ impl<E: Entity> Turn<E> {
     /// more.
     pub fn send<T: Entity, R>(&mut self, call: EntityCall<T, R>) {
         match call.into_stored() {
-            Ok(message) => self.orders.push(Order::Send(message)),
+            Ok(message) => self.commands.push(CallCommand::Send(message)),
             Err(reason) => self.fail(format!("cannot send to the kind {:?}: {reason}", T::KIND)),
         }
     }
@@ -196,7 +196,7 @@ impl<E: Entity> Turn<E> {
             Ok(Message { reply_to: Some(reply_to.into_stored(&self.node, &self.key)?), ..message })
         });
         match asked {
-            Ok(message) => self.orders.push(Order::Send(message)),
+            Ok(message) => self.commands.push(CallCommand::Send(message)),
             Err(reason) => self.fail(format!("cannot ask the kind {:?}: {reason}", T::KIND)),
         }
     }
@@ -239,14 +239,14 @@ impl<E: Entity> Turn<E> {
     /// }
     /// ```
     pub fn start_job<O>(&mut self, name: &str, job: JobCall<E, O>, reply_to: ReplyTo<E, O>) {
-        let order = job.into_stored(&self.node, &self.key, || self.wall_time()).and_then(
+        let command = job.into_stored(&self.node, &self.key, || self.wall_time()).and_then(
             |(call, policy)| {
                 let reply_to = reply_to.into_stored(&self.node, &self.key)?;
-                Ok(Order::StartJob(NewJob { name: name.to_owned(), call, reply_to, policy }))
+                Ok(CallCommand::StartJob(NewJob { name: name.to_owned(), call, reply_to, policy }))
             },
         );
-        match order {
-            Ok(order) => self.orders.push(order),
+        match command {
+            Ok(command) => self.commands.push(command),
             Err(reason) => self.fail(format!("cannot start the job {name:?}: {reason}")),
         }
     }
@@ -256,7 +256,7 @@ impl<E: Entity> Turn<E> {
     /// [grace](JobCall::grace). The [outcome](crate::JobOutcome) then says whether the job never
     /// began, has finished, or may have had an effect.
     pub fn cancel_job(&mut self, name: &str) {
-        self.orders.push(Order::CancelJob(name.to_owned()));
+        self.commands.push(CallCommand::CancelJob(name.to_owned()));
     }
 
     /// Makes `call` to this entity after `delay` by the wall clock, and replaces an earlier timer
@@ -295,7 +295,7 @@ impl<E: Entity> Turn<E> {
 
     /// Removes the timer `name`, if it exists. It does not fire after this turn.
     pub fn cancel_timer(&mut self, name: &str) {
-        self.orders.push(Order::CancelTimer(name.to_owned()));
+        self.commands.push(CallCommand::CancelTimer(name.to_owned()));
     }
 
     /// Returns how many periods the timer of this turn has skipped; 0 in other turns.
@@ -337,7 +337,7 @@ impl<E: Entity> Turn<E> {
     /// Prepares the context for the next turn.
     pub(crate) fn begin(&mut self, missed_periods: u64) {
         self.overwritten = None;
-        self.orders.clear();
+        self.commands.clear();
         self.commits_on_error = false;
         self.missed_periods = missed_periods;
     }
@@ -347,8 +347,8 @@ impl<E: Entity> Turn<E> {
     }
 
     /// Returns what the turn has done to timers, messages and jobs.
-    pub(crate) fn take_orders(&mut self) -> Vec<Order> {
-        mem::take(&mut self.orders)
+    pub(crate) fn take_commands(&mut self) -> Vec<CallCommand> {
+        mem::take(&mut self.commands)
     }
 
     /// Returns what the turn has asked for.
@@ -372,7 +372,7 @@ impl<E: Entity> Turn<E> {
 
     fn add_timer<R>(&mut self, name: &str, due: WallTime, repeat: Repeat, call: EntityCall<E, R>) {
         match call.into_timer(self.key()) {
-            Ok(call) => self.orders.push(Order::SetTimer(Timer {
+            Ok(call) => self.commands.push(CallCommand::SetTimer(Timer {
                 name: name.to_owned(),
                 call,
                 due,

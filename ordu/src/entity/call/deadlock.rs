@@ -37,7 +37,7 @@ pub(super) async fn found(node: &Node, reader: PathEntry, target: (&str, &Name))
     runtime.fill_random(&mut seed);
     let mut random = Random::new(u64::from_le_bytes(seed));
     for search in 1.. {
-        runtime.sleep_until(runtime.now() + BACKOFF.pause(search, &mut random)).await;
+        runtime.sleep_until(runtime.now() + BACKOFF.delay(search, &mut random)).await;
         if leads_back(node, reader, target.clone()).await {
             return;
         }

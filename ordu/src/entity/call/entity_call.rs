@@ -9,14 +9,14 @@ use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, Name, NameError, RequestError};
 use ordu_shards::{
-    self as machine, Action, EntityError, EntityName, NotRunCause, StoredCall, UnknownCause,
+    self as machine, Action, EncodedCall, EntityError, EntityName, NotRunCause, UnknownCause,
 };
 
 use crate::call::options::CallOptions;
 use crate::call::simulate;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
-use crate::entity::call::fence::{JobFence, Origin, check_write};
+use crate::entity::call::fence::{CallOrigin, JobFence, check_write};
 use crate::entity::call::route::{self, Query};
 use crate::entity::store::Key;
 use crate::instance::current::current_trace;
@@ -55,7 +55,7 @@ struct UntypedEntityCall {
     idempotency_key: Option<Result<Name, NameError>>,
     only_reads: bool,
     ignores_error: bool,
-    origin: Origin,
+    origin: CallOrigin,
     fence: Option<Arc<JobFence>>,
 }
 
@@ -76,7 +76,7 @@ impl<E, R> EntityCall<E, R> {
             idempotency_key: None,
             only_reads: false,
             ignores_error: false,
-            origin: Origin::Outside,
+            origin: CallOrigin::Outside,
             fence: None,
         };
         Self { untyped, types: PhantomData }
@@ -85,7 +85,7 @@ impl<E, R> EntityCall<E, R> {
     /// Records why code that can run twice may make this call.
     pub(crate) fn with_guards(
         mut self,
-        origin: Origin,
+        origin: CallOrigin,
         only_reads: bool,
         fence: Option<Arc<JobFence>>,
     ) -> Self {
@@ -157,12 +157,12 @@ impl<E, R> EntityCall<E, R> {
     }
 
     /// Returns the stored call, if it goes to the entity `own`.
-    pub(crate) fn into_timer(self, own: &Name) -> Result<StoredCall, String> {
+    pub(crate) fn into_timer(self, own: &Name) -> Result<EncodedCall, String> {
         if self.untyped.key.as_ref() != Ok(own) {
             return Err("a timer calls its own entity; use `cx.handle()`".into());
         }
         // A periodic timer would continue the trace of its turn for ever.
-        Ok(StoredCall { trace: self.untyped.trace, ..self.untyped.for_turn()? })
+        Ok(EncodedCall { trace: self.untyped.trace, ..self.untyped.for_turn()? })
     }
 
     /// Returns the message that a turn commits.
@@ -172,10 +172,10 @@ impl<E, R> EntityCall<E, R> {
 }
 
 impl UntypedEntityCall {
-    fn stored_call(&self) -> Result<StoredCall, RequestError> {
+    fn stored_call(&self) -> Result<EncodedCall, RequestError> {
         let message = encode_for_store(&self.node, &self.message)?;
         let trace = self.trace.or_else(current_trace);
-        Ok(StoredCall {
+        Ok(EncodedCall {
             method: self.message.method().into(),
             message,
             trace,
@@ -184,7 +184,7 @@ impl UntypedEntityCall {
     }
 
     /// Returns the call that a turn stores. Fails for an option that would be ignored.
-    fn for_turn(&self) -> Result<StoredCall, String> {
+    fn for_turn(&self) -> Result<EncodedCall, String> {
         if self.idempotency_key.is_some() {
             return Err("a stored call takes effect once; remove its idempotency key".into());
         }

@@ -55,14 +55,14 @@ impl JobFence {
 /// A task from `tokio::spawn` does not know who has spawned it. So handles and calls carry their
 /// origin, and the rules for writes apply to them for as long as that code runs.
 #[derive(Clone, Default)]
-pub(crate) enum Origin {
+pub(crate) enum CallOrigin {
     #[default]
     Outside,
     Turn(Weak<Gate>),
     Job(Weak<()>),
 }
 
-impl Origin {
+impl CallOrigin {
     /// Returns the turn or the job that the current task runs, or else this origin.
     pub(crate) fn or_current(&self) -> Self {
         match (current_gate(), current_aside()) {
@@ -80,7 +80,7 @@ impl Origin {
 /// Checks a call of `method` that can change an entity of `kind`. With `is_guarded`, it has an
 /// idempotency key or a [`JobFence`].
 pub(crate) fn check_write(
-    origin: &Origin,
+    origin: &CallOrigin,
     kind: &str,
     method: &str,
     is_guarded: bool,
@@ -88,7 +88,7 @@ pub(crate) fn check_write(
     let in_turn = || {
         EntityError::NotRun(NotRunCause::WriteInTurn { kind: kind.into(), method: method.into() })
     };
-    if let Origin::Turn(gate) = origin.or_current()
+    if let CallOrigin::Turn(gate) = origin.or_current()
         && let Some(gate) = gate.upgrade()
     {
         // A turn that ignores the error would commit one half of a transfer.

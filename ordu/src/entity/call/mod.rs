@@ -5,6 +5,6 @@ pub(crate) mod deadlock;
 pub(crate) mod entity_call;
 mod error;
 pub(crate) mod fence;
-pub(crate) mod follow;
 pub(crate) mod route;
 pub(crate) mod shard;
+pub(crate) mod subscriber;

@@ -8,8 +8,8 @@ use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, Name, NameError, RequestError, wire};
 use ordu_shards::{
-    Action, CallId, Correction, EntityError, JobAttempt, JobReport, JobVerdict, Next, NotRunCause,
-    Request, Retries, StoredCall, UnknownCause,
+    Action, Correction, EncodedCall, EntityCallId, EntityError, JobAttempt, JobReport, JobVerdict,
+    Next, NotRunCause, Request, Retries, UnknownCause,
 };
 use tokio::select;
 
@@ -17,7 +17,7 @@ use crate::call::options::CallOptions;
 use crate::encoding::{Data, decode_own, encode};
 use crate::entity::call::admission::Permit;
 use crate::entity::call::deadlock;
-use crate::entity::call::fence::{JobFence, Origin, check_write};
+use crate::entity::call::fence::{CallOrigin, JobFence, check_write};
 use crate::entity::call::shard::{self, malformed};
 use crate::entity::node_state::call_ids::OpenId;
 use crate::entity::node_state::shard_table::ShardEntry;
@@ -61,7 +61,7 @@ impl Query {
 
     fn message_bytes(&self) -> usize {
         let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return 0 };
-        let (Action::Call { message, .. } | Action::Send { call: StoredCall { message, .. }, .. }) =
+        let (Action::Call { message, .. } | Action::Send { call: EncodedCall { message, .. }, .. }) =
             action
         else {
             return 0;
@@ -75,7 +75,13 @@ impl Query {
         matches!(action, Action::Call { .. } | Action::Send { .. })
     }
 
-    fn into_request(self, node: &Node, shard: &ShardEntry, key: &Name, id: CallId) -> ShardRequest {
+    fn into_request(
+        self,
+        node: &Node,
+        shard: &ShardEntry,
+        key: &Name,
+        id: EntityCallId,
+    ) -> ShardRequest {
         let store_id = node.entity_store().id();
         let (action, attempt) = match self {
             Self::Entity(action) => (action, None),
@@ -95,12 +101,12 @@ pub(crate) fn operation<T: Data>(
     key: Result<Name, NameError>,
     query: Query,
 ) -> Operation<Result<T, EntityError>> {
-    operation_from(&Origin::Outside, node, kind, key, query)
+    operation_from(&CallOrigin::Outside, node, kind, key, query)
 }
 
 /// Like [`operation`], for a handle that a turn or a job may have made.
 pub(crate) fn operation_from<T: Data>(
-    origin: &Origin,
+    origin: &CallOrigin,
     node: &Node,
     kind: &str,
     key: Result<Name, NameError>,
@@ -209,7 +215,8 @@ pub(super) async fn request(
     let origin = node.identity().key().0;
     let open_id = |min| OpenId::new(store.call_ids(), origin, &key, node.cluster_time(), min);
     let mut call = (!matches!(query, Query::Feed(_))).then(|| open_id(0));
-    let id_of = |call: &Option<OpenId<'_>>| call.as_ref().map_or(CallId::FOLLOWER, OpenId::id);
+    let id_of =
+        |call: &Option<OpenId<'_>>| call.as_ref().map_or(EntityCallId::SUBSCRIBER, OpenId::id);
     let seed = origin ^ id_of(&call).number ^ options.began.as_micros();
     let mut retries =
         Retries::new(kind.clone(), name.clone(), options.began, options.deadline, seed);
@@ -239,7 +246,7 @@ pub(super) async fn request(
                 }
                 return Err(explain(node, error));
             }
-            Next::Repeat { at, correction } => {
+            Next::Retry { at, correction } => {
                 match correction {
                     Some(Correction::Renumber(min)) => call = Some(open_id(min)),
                     Some(Correction::Shards(count)) => store.set_shards(count),
@@ -276,12 +283,13 @@ fn refuse(node: &Node, kind: &str, key: &Name) -> EntityError {
 fn explain(node: &Node, error: EntityError) -> EntityError {
     let store = node.entity_store();
     let now = node.runtime().now();
-    let trouble = if matches!(error, EntityError::Unknown(UnknownCause::TimedOut { .. })) {
-        store.store_trouble(now)
+    let last_error = if matches!(error, EntityError::Unknown(UnknownCause::TimedOut { .. })) {
+        store.store_error(now)
     } else if matches!(error, EntityError::NotRun(NotRunCause::NoShard { .. })) {
-        store.delay(now).or_else(|| store.standing().store_mismatch())
+        store.delay(now).or_else(|| store.service_status().store_mismatch())
     } else {
         None
     };
-    trouble.map_or(error, |reason| EntityError::Unknown(UnknownCause::StoreUnavailable { reason }))
+    last_error
+        .map_or(error, |reason| EntityError::Unknown(UnknownCause::StoreUnavailable { reason }))
 }

@@ -141,7 +141,7 @@ pub(crate) async fn control(
                 );
             }
             Next::Fail(error) => return Err(error),
-            Next::Repeat { at, .. } => runtime.sleep_until(at).await,
+            Next::Retry { at, .. } => runtime.sleep_until(at).await,
         }
     }
 }

@@ -24,7 +24,7 @@ impl Peers for NodePeers {
         let link = self.0.links().get(to)?;
         let deadline = node.runtime().now() + timeout;
         let send = || link.call_node(STORE_NUMBER, request, timeout);
-        let mut call = node.links().with_room(deadline, timeout, send).await.ok()?;
+        let mut call = node.links().with_capacity(deadline, timeout, send).await.ok()?;
         node.scheduler().limit(deadline, &mut call.result).await?.ok()?.ok()
     }
 }

@@ -96,7 +96,7 @@ pub(crate) fn members_up(node: &Node) -> Vec<u64> {
 pub(crate) async fn check_store(node: &Node) -> bool {
     let store = node.entity_store();
     let is_right = store_of_a_shard(node).await.is_none_or(|id| store.meet(id).is_ok());
-    store.standing().set_wrong_store(!is_right);
+    store.service_status().set_wrong_store(!is_right);
     is_right
 }
 

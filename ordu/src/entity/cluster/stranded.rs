@@ -7,8 +7,8 @@ use std::time::Duration;
 use ordu_core::internal::Set;
 use ordu_core::{Blob, Name, Time};
 use ordu_shards::{
-    Action, Arrival, CallId, CallRole, CallView, Config, EntityError, EntityName, Input,
-    KindConfig, Next, Output, Queue, Repair, Request, Retries, ShardId, Shards, Shell,
+    Action, CallRole, CallView, Config, EntityCallId, EntityError, EntityName, IncomingRequest,
+    Input, KindConfig, Next, Output, Queue, Repair, Request, Retries, ShardId, Shards, Shell,
     UnknownCause,
 };
 
@@ -82,7 +82,7 @@ pub(crate) async fn discard(
     let request = Request {
         store_id: Some(0),
         key,
-        id: CallId { origin: 0, number: 0, oldest: 0 },
+        id: EntityCallId { origin: 0, number: 0, oldest: 0 },
         action: Action::Repair(row, Repair::Discard),
         attempt: None,
         seen: node.entity_store().shard_table().seen(&shard),
@@ -91,7 +91,7 @@ pub(crate) async fn discard(
     let attempt = || {
         Input::Request(
             id,
-            Arrival {
+            IncomingRequest {
                 request: request.clone(),
                 method: 0,
                 fingerprint: None,
@@ -111,7 +111,7 @@ pub(crate) async fn discard(
                     Next::Exists(existed) => return Ok(existed),
                     Next::Fail(error) => return Err(error),
                     Next::Reply(_) => unreachable!("a repair tells whether its call exists"),
-                    Next::Repeat { at, .. } => {
+                    Next::Retry { at, .. } => {
                         runtime.sleep_until(at).await;
                         attempt()
                     }
@@ -131,8 +131,7 @@ pub(crate) async fn discard(
         };
         machine.handle(now(), input);
     }
-    let reason =
-        machine.store_trouble(runtime.now()).unwrap_or_else(|| "it does not answer".into());
+    let reason = machine.store_error(runtime.now()).unwrap_or_else(|| "it does not answer".into());
     Err(UnknownCause::StoreUnavailable { reason }.into())
 }
 

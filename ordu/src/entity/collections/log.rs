@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use crate::encoding::Data;
 use crate::entity::collections::id::CollectionId;
 use crate::entity::collections::position::{Position, PositionError};
-use crate::entity::collections::table::{Table, rows_of};
+use crate::entity::collections::table::{EntryTable, rows_of};
 use crate::entity::collections::turn_rows::{ReplyKind, TurnRows, fail, or_discard};
 use crate::entity::collections::value;
 
@@ -29,7 +29,7 @@ const WRITERS_MAX: usize = 32;
 /// [The module](super) has the rules and the limits.
 ///
 /// An append costs the same at any length, and needs no read. A method that returns `&Log<T>` lets
-/// callers [follow](crate::Follower) the log.
+/// callers [follow](crate::LogSubscriber) the log.
 ///
 /// ```
 /// use ordu::{Log, Position};
@@ -67,7 +67,7 @@ const WRITERS_MAX: usize = 32;
 /// # }
 /// ```
 pub struct Log<T> {
-    table: Table,
+    table: EntryTable,
     /// The log has the entries above `truncated`, up to `last`.
     truncated: u64,
     last: u64,
@@ -106,7 +106,7 @@ impl<T> Log<T> {
     /// Creates an empty log. It takes no room in the store before its first entry.
     pub fn new() -> Self {
         Self {
-            table: Table::default(),
+            table: EntryTable::default(),
             truncated: 0,
             last: 0,
             writers: Vec::new(),
@@ -368,7 +368,7 @@ impl<'de, T> Deserialize<'de> for Log<T> {
         if last < truncated || last == u64::MAX {
             return Err(serde::de::Error::custom("the numbers of the log are invalid"));
         }
-        let table = Table::stored(id, truncated < last)?;
+        let table = EntryTable::stored(id, truncated < last)?;
         Ok(Self { table, truncated, last, writers, entry: PhantomData })
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use ordu_core::internal::{Map, Sort as _};
-use ordu_shards::Generation;
+use ordu_shards::EntityGeneration;
 use ordu_shards::store::RowRange;
 use serde::Deserialize;
 
@@ -54,7 +54,7 @@ impl StoredCollection {
     }
 
     /// Returns a range with all its entries, and with no garbage.
-    pub(crate) fn rows(&self, generation: Generation) -> RowRange {
+    pub(crate) fn rows(&self, generation: EntityGeneration) -> RowRange {
         let collection = generation.collection(self.id());
         let Some(numbers) = self.numbers() else { return collection.rows() };
         let row = |number: u64| collection.row(&number.to_be_bytes());

@@ -18,7 +18,7 @@ use crate::util::locks::lock;
 
 /// All keys here are those of entries, without the prefix of their collection.
 #[derive(Default)]
-pub(super) struct Table(Mutex<TableState>);
+pub(super) struct EntryTable(Mutex<TableState>);
 
 #[derive(Default)]
 struct TableState {
@@ -30,7 +30,7 @@ struct TableState {
     garbage: Vec<RowRange>,
 }
 
-impl Table {
+impl EntryTable {
     /// Returns the table of a collection that is being decoded.
     pub(super) fn stored<E: de::Error>(id: CollectionId, has_rows: bool) -> Result<Self, E> {
         let table = Self(Mutex::new(TableState { id, has_rows, ..TableState::default() }));

@@ -15,7 +15,7 @@ use ordu_core::Blob;
 use ordu_core::internal::{Map, Random, Set};
 use ordu_core::transport::BoxFuture;
 use ordu_shards::store::Selection;
-use ordu_shards::{Collection, Feed, Generation, RollbackCause, RowChanges, Rows};
+use ordu_shards::{Collection, EntityGeneration, Feed, RollbackCause, RowChanges, Rows};
 
 use crate::entity::collections::id::{CollectionId, ids_in};
 use crate::entity::collections::listing::Listing;
@@ -42,7 +42,7 @@ pub(crate) trait RowSource: Send + Sync {
 /// The collections of an entity during one turn.
 pub(crate) struct TurnRows {
     source: Arc<dyn RowSource>,
-    generation: Generation,
+    generation: EntityGeneration,
     epoch: u64,
     /// The encoded state before the turn, and the collections in it.
     stored_state: Option<Blob>,
@@ -101,7 +101,7 @@ pub(crate) enum ReplyKind {
 impl TurnRows {
     pub(crate) fn new(
         source: Arc<dyn RowSource>,
-        generation: Generation,
+        generation: EntityGeneration,
         seed: TurnSeed,
         stored_state: Option<Blob>,
     ) -> Arc<Self> {
@@ -242,7 +242,7 @@ impl TurnRows {
         lock(&self.progress).purpose
     }
 
-    pub(super) fn generation(&self) -> Generation {
+    pub(super) fn generation(&self) -> EntityGeneration {
         self.generation
     }
 

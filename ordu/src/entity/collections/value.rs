@@ -20,7 +20,7 @@ use crate::node::decoder::{decode_on, on_node};
 use crate::process::state::fields_of;
 
 /// Names an entry for an error message. It is called only on an error.
-pub(super) type Place<'a> = &'a dyn Fn() -> String;
+pub(super) type EntryLabel<'a> = &'a dyn Fn() -> String;
 
 pub(crate) const ANY_ENTRY: &str = "an entry of a map or a log";
 
@@ -33,7 +33,7 @@ pub(super) fn encode<T: Data>(value: &T) -> Result<Blob, RollbackCause> {
     check_size(bytes.map_err(unencodable)?)
 }
 
-pub(super) fn decode<T: Data>(bytes: &[u8], place: Place<'_>) -> Result<T, RollbackCause> {
+pub(super) fn decode<T: Data>(bytes: &[u8], place: EntryLabel<'_>) -> Result<T, RollbackCause> {
     as_entry(|| encoding::decode(bytes)).map_err(|error| undecodable(&place(), &error))
 }
 
@@ -43,7 +43,7 @@ pub(super) fn replace(
     codec: Codec,
     old: &[u8],
     new: Option<Blob>,
-    place: Place<'_>,
+    place: EntryLabel<'_>,
 ) -> Result<Option<Blob>, RollbackCause> {
     let recode = |form, bytes: &[u8]| as_entry(|| codec.recode(form, bytes));
     let preserved = Preserved::find(old, &|form| recode(form, old), &recode);

@@ -15,11 +15,11 @@ use crate::entity::driver::ShardDriver;
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::shortened;
 use crate::telemetry::drops::Dropped;
-use crate::telemetry::repeats::counted;
+use crate::telemetry::log_limiter::counted;
 use crate::util::panics::{Contained, catch_future};
 
 /// The pause before a report is retried.
-const REPORT_PAUSE: Duration = Duration::from_millis(100);
+const REPORT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Why an entity refuses the calls of an attempt.
 const REFUSED: &str = "its entity is deleted, or has begun another attempt";
@@ -159,10 +159,10 @@ impl JobTask {
         if let JobReport::Failed(error) | JobReport::Refused(error) | JobReport::Broken(error) =
             &report
         {
-            let repeats = driver.node.reporter().repeats();
+            let limiter = driver.node.reporter().log_limiter();
             let kind = self.kind.name();
             let key = &self.key;
-            counted!(repeats, warn, "an attempt of a job has failed", kind, key = %key, job, error);
+            counted!(limiter, warn, "an attempt of a job has failed", kind, key = %key, job, error);
         }
         report
     }
@@ -186,7 +186,7 @@ impl JobTask {
             if let Some(verdict) = self.report(driver, report.clone()).await {
                 return verdict;
             }
-            runtime.sleep_until(runtime.now() + REPORT_PAUSE).await;
+            runtime.sleep_until(runtime.now() + REPORT_BACKOFF).await;
         }
     }
 

@@ -22,8 +22,8 @@ use ordu_core::internal::{Map, Set};
 use ordu_core::{Name, StartReason, Time};
 use ordu_shards::store::{Key, Shard};
 use ordu_shards::{
-    AttemptId, Config, EntityId, Event, EventKind, Input, JobAttempt, JobStep, Now, Output,
-    Presence, Receiver, Report, Response, ShardId, Shards, TurnId,
+    AttemptId, Config, EntityId, EntityStatus, Event, EventKind, Input, JobAttempt, JobStep, Now,
+    Output, Receiver, Report, Response, ShardId, Shards, TurnId,
 };
 use smallvec::SmallVec;
 use tokio::select;
@@ -130,7 +130,7 @@ pub(super) struct Ownership {
 }
 
 /// An output, with what it needs from the tables of the driver.
-enum Duty {
+enum ResolvedOutput {
     Run(TurnTask),
     Job(JobTask),
     Released(Arc<ShardProcess>),
@@ -140,7 +140,7 @@ enum Duty {
 }
 
 /// Each input of a lone call causes at most two duties.
-type Duties = SmallVec<[Duty; 2]>;
+type Duties = SmallVec<[ResolvedOutput; 2]>;
 
 impl ShardDriver {
     pub(super) fn new(
@@ -198,7 +198,7 @@ impl ShardDriver {
     }
 
     /// Tells the machine if the store has become full, or has room again.
-    pub(super) fn follow_store_room(self: &Arc<Self>) {
+    pub(super) fn follow_store_capacity(self: &Arc<Self>) {
         let is_full = self.node.entity_store().embedded().is_some_and(|store| store.is_full());
         if self.is_store_full.load(Ordering::Relaxed) != is_full {
             self.handle(Input::StoreFull(is_full));
@@ -209,7 +209,7 @@ impl ShardDriver {
         self.kinds.iter().find(|kind| kind.name() == name)
     }
 
-    pub(super) fn presence(&self, id: ShardId, key: &Key) -> Option<Presence> {
+    pub(super) fn presence(&self, id: ShardId, key: &Key) -> Option<EntityStatus> {
         let now = self.node.runtime().now();
         self.read(|machine| machine.presence(now, id, key))
     }
@@ -306,8 +306,9 @@ impl ShardDriver {
 
     /// Keeps the destructors of users out of the current task, which serves other calls too.
     fn carry_out_safely(self: &Arc<Self>, duties: Duties) {
-        let drops =
-            |duty: &Duty| matches!(duty, Duty::Plain(Output::DropValue(_) | Output::DropEffect(_)));
+        let drops = |resolved: &ResolvedOutput| {
+            matches!(resolved, ResolvedOutput::Plain(Output::DropValue(_) | Output::DropEffect(_)))
+        };
         if !duties.iter().any(drops) {
             return self.carry_out_all(duties);
         }
@@ -336,25 +337,25 @@ impl ShardDriver {
         }
         let must_wake = state.take_wake();
         let needs_flush = state.machine.as_ref().is_some_and(Shards::needs_flush);
-        let summons = lock(&self.store_workers).update(has_flushed, needs_flush);
+        let wakeup = lock(&self.store_workers).update(has_flushed, needs_flush);
         drop(state);
-        store_workers::summon(self, summons);
+        store_workers::summon(self, wakeup);
         if must_wake {
             self.has_work.notify_one();
         }
     }
 
     fn carry_out_all(self: &Arc<Self>, duties: Duties) {
-        duties.into_iter().for_each(|duty| self.carry_out(duty));
+        duties.into_iter().for_each(|resolved| self.carry_out(resolved));
     }
 
-    fn carry_out(self: &Arc<Self>, duty: Duty) {
-        let output = match duty {
-            Duty::Run(task) => return turn_workers::schedule(self, task),
-            Duty::Settled(commit) => return drop(commit),
-            Duty::Job(task) => return task.spawn(self),
-            Duty::Released(process) => return drop(process.released.set(())),
-            Duty::Plain(output) => output,
+    fn carry_out(self: &Arc<Self>, resolved: ResolvedOutput) {
+        let output = match resolved {
+            ResolvedOutput::Run(task) => return turn_workers::schedule(self, task),
+            ResolvedOutput::Settled(commit) => return drop(commit),
+            ResolvedOutput::Job(task) => return task.spawn(self),
+            ResolvedOutput::Released(process) => return drop(process.released.set(())),
+            ResolvedOutput::Plain(output) => output,
         };
         match output {
             Output::Respond(caller, response) => {
@@ -470,12 +471,12 @@ impl DriverState {
             if let (Some(trace), Output::Event(event)) = (&driver.trace, &output) {
                 trace.record(event);
             }
-            if let Some(duty) = self.prepare(driver, output) {
-                duties.push(duty);
+            if let Some(resolved) = self.prepare(driver, output) {
+                duties.push(resolved);
             }
         }
         if let Some(commit) = commit {
-            duties.push(Duty::Settled(commit));
+            duties.push(ResolvedOutput::Settled(commit));
         }
         Ok(())
     }
@@ -495,12 +496,16 @@ impl DriverState {
     }
 
     /// Does the part of an output that must keep its order. Returns the rest.
-    fn prepare(&mut self, driver: &Arc<ShardDriver>, output: Output<NodeShell>) -> Option<Duty> {
+    fn prepare(
+        &mut self,
+        driver: &Arc<ShardDriver>,
+        output: Output<NodeShell>,
+    ) -> Option<ResolvedOutput> {
         match output {
             Output::Run(turn) => {
                 let signals = TurnSignals::new(driver, turn.id, &self.shards[&turn.id.shard]);
                 self.turns.insert(turn.id, Arc::clone(&signals));
-                return Some(Duty::Run(TurnTask::new(turn, signals)));
+                return Some(ResolvedOutput::Run(TurnTask::new(turn, signals)));
             }
             Output::CallsAllowed(turn) => self.turns.get(&turn)?.allow_calls(),
             Output::Rows { turn, number, rows } => self.turns.get(&turn)?.hand_rows(number, rows),
@@ -535,24 +540,24 @@ impl DriverState {
             }
             Output::Released(id) => {
                 self.releasing.remove(&id);
-                return self.shards.remove(&id).map(Duty::Released);
+                return self.shards.remove(&id).map(ResolvedOutput::Released);
             }
             Output::Send(ref entity, ref effect) => {
                 self.sending.insert((entity.clone(), Receiver(effect.receiver().0)));
-                return Some(Duty::Plain(output));
+                return Some(ResolvedOutput::Plain(output));
             }
             Output::Respond(..)
             | Output::Hint(..)
             | Output::DropValue(_)
             | Output::DropEffect(_)
-            | Output::Event(_) => return Some(Duty::Plain(output)),
+            | Output::Event(_) => return Some(ResolvedOutput::Plain(output)),
         }
         None
     }
 
-    fn add_job(&mut self, task: JobTask) -> Duty {
+    fn add_job(&mut self, task: JobTask) -> ResolvedOutput {
         self.jobs.insert(task.id(), task.signals());
-        Duty::Job(task)
+        ResolvedOutput::Job(task)
     }
 
     /// Returns `true` once, when the sleeping task of the driver is needed.
@@ -594,8 +599,8 @@ impl LocalShards for ShardDriver {
         queues
     }
 
-    fn store_trouble(&self, now: Time) -> Option<String> {
-        self.read(|machine| machine.store_trouble(now))
+    fn store_error(&self, now: Time) -> Option<String> {
+        self.read(|machine| machine.store_error(now))
     }
 
     fn store_delay(&self, now: Time) -> Duration {

@@ -29,5 +29,5 @@ pub(in crate::entity) async fn run(driver: &Arc<ShardDriver>) {
         }
     };
     let arrived = |rows| driver.handle_request(Input::Delivered { rows, shards });
-    join(follow_servers, store.relay(&arrived)).await;
+    join(follow_servers, store.deliver(&arrived)).await;
 }

@@ -34,7 +34,7 @@ pub(super) struct StoreWorkers {
 
 /// Which worker must look for work.
 #[must_use]
-pub(super) enum Summons {
+pub(super) enum Wakeup {
     Nobody,
     Idle,
     New,
@@ -51,32 +51,32 @@ impl StoreWorkers {
     }
 
     /// Follows a step of the machine, whose lock keeps these updates in order.
-    pub(super) fn update(&mut self, has_flushed: bool, needs_flush: bool) -> Summons {
+    pub(super) fn update(&mut self, has_flushed: bool, needs_flush: bool) -> Wakeup {
         self.is_flushing &= !has_flushed;
         self.needs_flush = needs_flush;
         self.summon()
     }
 
-    fn summon(&mut self) -> Summons {
+    fn summon(&mut self) -> Wakeup {
         let needs_flush = self.needs_flush && !self.is_flushing;
         if self.is_summoned || !needs_flush && self.attempts.is_empty() {
-            return Summons::Nobody;
+            return Wakeup::Nobody;
         }
         self.is_summoned = true;
         if self.idle == 0 {
-            return Summons::New;
+            return Wakeup::New;
         }
         self.idle -= 1;
-        Summons::Idle
+        Wakeup::Idle
     }
 }
 
-/// Carries out `summons`. The state of the driver must not be locked.
-pub(super) fn summon(driver: &Arc<ShardDriver>, summons: Summons) {
-    match summons {
-        Summons::Nobody => return,
-        Summons::Idle => driver.has_store_work.notify_one(),
-        Summons::New => driver.node.runtime().spawn(Box::pin(work(Arc::clone(driver)))),
+/// Carries out `wakeup`. The state of the driver must not be locked.
+pub(super) fn summon(driver: &Arc<ShardDriver>, wakeup: Wakeup) {
+    match wakeup {
+        Wakeup::Nobody => return,
+        Wakeup::Idle => driver.has_store_work.notify_one(),
+        Wakeup::New => driver.node.runtime().spawn(Box::pin(work(Arc::clone(driver)))),
     }
     driver.summonses.fetch_add(1, Ordering::Relaxed);
 }
@@ -95,7 +95,7 @@ async fn work(driver: Arc<ShardDriver>) {
         }
         if let Some(attempt) = take_attempt(&driver) {
             let result = store_calls::run(&driver.node, &*driver.store, &attempt).await;
-            driver.follow_store_room();
+            driver.follow_store_capacity();
             // The answer often makes room for the next batch, which must not start a new worker.
             lock(&driver.store_workers).idle += 1;
             let answer = Input::Stored { attempt: attempt.id, result };
@@ -115,8 +115,8 @@ fn take_attempt(driver: &Arc<ShardDriver>) -> Option<Attempt> {
     let attempt = workers.attempts.pop_front();
     workers.is_summoned = false;
     workers.idle += usize::from(attempt.is_none());
-    let summons = workers.summon();
+    let wakeup = workers.summon();
     drop(workers);
-    summon(driver, summons);
+    summon(driver, wakeup);
     attempt
 }

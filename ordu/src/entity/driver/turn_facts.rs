@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use ordu_core::internal::Map;
 use ordu_core::{Blob, WallTime};
-use ordu_shards::{Event, EventKind, Order, Outcome, Timer, Turn, Work};
+use ordu_shards::{CallCommand, Event, EventKind, Timer, Turn, TurnOutcome, Work};
 
 use crate::entity::execution::turn::NodeShell;
 use crate::entity::store::Shard;
@@ -14,28 +14,28 @@ use crate::util::locks::lock;
 pub(super) fn note(
     watch: &Watch,
     turn: &Turn<NodeShell>,
-    outcome: &Outcome<NodeShell>,
+    outcome: &TurnOutcome<NodeShell>,
     now: WallTime,
 ) {
     if let Work::Timer(timer, _) = &turn.work {
         watch.note(|| Fact::Fired(timer.name.clone()));
     }
-    if let Outcome::Refused(failure) = outcome {
-        watch.note(|| Fact::Discarded(format!("it refuses the message: {failure:?}")));
+    if let TurnOutcome::Refused(failure) = outcome {
+        watch.note(|| Fact::RolledBack(format!("it refuses the message: {failure:?}")));
     }
-    if let Outcome::Erred { error, only_reads: false, .. } = outcome {
+    if let TurnOutcome::Erred { error, only_reads: false, .. } = outcome {
         watch.note(|| Fact::Ordered(format!("is rolled back for the error {error:?}")));
     }
-    let Outcome::Finished(finished) = outcome else { return };
-    for order in &finished.orders {
-        let clause = match order {
-            Order::Send(_) => continue,
-            Order::SetTimer(Timer { name, due, .. }) => {
+    let TurnOutcome::Finished(finished) = outcome else { return };
+    for command in &finished.commands {
+        let clause = match command {
+            CallCommand::Send(_) => continue,
+            CallCommand::SetTimer(Timer { name, due, .. }) => {
                 format!("sets the timer {name:?} to fire in {:?}", due.since(now))
             }
-            Order::CancelTimer(name) => format!("cancels the timer {name:?}"),
-            Order::StartJob(job) => format!("starts the job {:?}", job.name),
-            Order::CancelJob(name) => format!("cancels the job {name:?}"),
+            CallCommand::CancelTimer(name) => format!("cancels the timer {name:?}"),
+            CallCommand::StartJob(job) => format!("starts the job {:?}", job.name),
+            CallCommand::CancelJob(name) => format!("cancels the job {name:?}"),
         };
         watch.note(|| Fact::Ordered(clause));
     }
@@ -70,7 +70,7 @@ impl EndingTurns {
         if let EventKind::TurnStaged { epoch, sequence, exists, .. } = event.kind {
             watch.note(|| staged(state.filter(|_| exists), &event.shard, epoch, sequence));
         } else if let EventKind::TurnRolledBack(cause) = &event.kind {
-            watch.note(|| Fact::Discarded(cause.to_string()));
+            watch.note(|| Fact::RolledBack(cause.to_string()));
         }
     }
 }

@@ -9,13 +9,13 @@ use ordu_core::internal::Map;
 use ordu_core::internal::publications::Author;
 use ordu_core::transport::BoxFuture;
 use ordu_shards::store::Selection;
-use ordu_shards::{Finished, Input, Outcome, Reply, Rows, Turn, TurnId, Work};
+use ordu_shards::{Finished, Input, Reply, Rows, Turn, TurnId, TurnOutcome, Work};
 use tokio::select;
 use tokio::sync::SetOnce;
 
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
 use crate::entity::driver::combiner::submit;
-use crate::entity::driver::{Duty, ShardDriver, ShardProcess, turn_facts};
+use crate::entity::driver::{ResolvedOutput, ShardDriver, ShardProcess, turn_facts};
 use crate::entity::execution::turn::{
     LaterReply, NodeShell, TurnRun, encode_reply, panicked, seed_of,
 };
@@ -70,36 +70,36 @@ impl TurnTask {
         let rows = TurnRows::new(Arc::clone(&self.signals) as _, generation, seed, state);
         let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate, Arc::clone(&rows));
         let outcome = if is_late {
-            Outcome::TooLate
+            TurnOutcome::TooLate
         } else {
             let mut code = Contained::new(kind.run()(&mut run));
             match self.signals.guard(deadline, rows.run(code.as_mut())).await {
-                Ok(result) => result.and_then(|result| result).unwrap_or_else(Outcome::Failed),
-                Err(Interruption::Panic(message)) => Outcome::Failed(panicked(&message)),
+                Ok(result) => result.and_then(|result| result).unwrap_or_else(TurnOutcome::Failed),
+                Err(Interruption::Panic(message)) => TurnOutcome::Failed(panicked(&message)),
                 // The machine ignores the outcome of a turn that it has cancelled.
-                Err(Interruption::Deadline | Interruption::Cancel) => Outcome::TimedOut,
+                Err(Interruption::Deadline | Interruption::Cancel) => TurnOutcome::TimedOut,
             }
         };
         let (later, watch) = run.into_rest();
         if driver.node.observer().is_some() {
             turn_facts::note(&watch, &self.turn, &outcome, driver.node.cluster_time());
             if !self.signals.cancelled.initialized()
-                && !matches!(outcome, Outcome::Refused(_) | Outcome::TooLate)
+                && !matches!(outcome, TurnOutcome::Refused(_) | TurnOutcome::TooLate)
             {
                 driver.ending_turns.add(&self.turn, watch);
             }
         }
-        let later = later.filter(|_| matches!(outcome, Outcome::Finished(_)));
+        let later = later.filter(|_| matches!(outcome, TurnOutcome::Finished(_)));
         let mut next = None;
         let value = self.turn.value.take();
-        for duty in submit(driver, Some(Input::TurnEnded { turn: id, value, outcome })) {
-            match duty {
-                Duty::Run(task) if next.is_none() && later.is_none() => next = Some(task),
-                Duty::Run(_)
-                | Duty::Job(_)
-                | Duty::Released(_)
-                | Duty::Settled(_)
-                | Duty::Plain(_) => driver.carry_out(duty),
+        for resolved in submit(driver, Some(Input::TurnEnded { turn: id, value, outcome })) {
+            match resolved {
+                ResolvedOutput::Run(task) if next.is_none() && later.is_none() => next = Some(task),
+                ResolvedOutput::Run(_)
+                | ResolvedOutput::Job(_)
+                | ResolvedOutput::Released(_)
+                | ResolvedOutput::Settled(_)
+                | ResolvedOutput::Plain(_) => driver.carry_out(resolved),
             }
         }
         if let Some(later) = later {
@@ -135,7 +135,7 @@ impl TurnTask {
 pub(super) fn finished_by(input: &Input<NodeShell>) -> Option<TurnId> {
     if let Input::TurnEnded { turn, outcome, .. } = input {
         let replies_later =
-            matches!(outcome, Outcome::Finished(Finished { reply: Reply::Later, .. }));
+            matches!(outcome, TurnOutcome::Finished(Finished { reply: Reply::Later, .. }));
         return (!replies_later).then_some(*turn);
     }
     if let Input::Replied { turn, .. } = input { Some(*turn) } else { None }

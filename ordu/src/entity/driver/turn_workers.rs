@@ -50,7 +50,7 @@ impl TurnWorkers {
     }
 
     /// Returns `false` if the worker must end instead.
-    async fn wait_for_summons(&self) -> bool {
+    async fn wait_for_wakeup(&self) -> bool {
         {
             let mut queue = lock(&self.queue);
             if WAITING_WORKERS_MAX <= queue.idle || self.wakeups.is_closed() {
@@ -138,7 +138,7 @@ async fn work(driver: Arc<ShardDriver>) {
                 schedule(&driver, task);
             }
         }
-        if !driver.turn_workers.wait_for_summons().await {
+        if !driver.turn_workers.wait_for_wakeup().await {
             return;
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ordu_core::Blob;
 use ordu_core::transport::BoxFuture;
-use ordu_shards::{Generation, Rows};
+use ordu_shards::{EntityGeneration, Rows};
 
 use crate::entity::collections::listing::{EntryCodec, Listing};
 use crate::entity::collections::stored::StoredCollection;
@@ -20,7 +20,7 @@ use crate::util::panics::catch;
 /// decode.
 pub(crate) struct Decoded {
     turn: Arc<TurnRows>,
-    generation: Generation,
+    generation: EntityGeneration,
     listings: Vec<Listing>,
 }
 
@@ -28,7 +28,7 @@ impl Decoded {
     pub(crate) fn new(
         node: &Node,
         kind: &EntityKind,
-        generation: Generation,
+        generation: EntityGeneration,
         packed: Option<&Blob>,
     ) -> Result<Self, String> {
         let turn = TurnRows::new(

@@ -4,8 +4,8 @@ use ordu_core::internal::hash64;
 use ordu_core::wire::{PACKED_BYTES_MAX, PackedState};
 use ordu_core::{Blob, CallFailure, wire};
 use ordu_shards::{
-    Change, ENTRY_KEY_BYTES_MAX, Finished, Generation, Order, Outcome, RowChanges, Shell, Timer,
-    Turn,
+    CallCommand, ENTRY_KEY_BYTES_MAX, EntityGeneration, Finished, RowChanges, Shell, StateChange,
+    Timer, Turn, TurnOutcome,
 };
 use serde::{Deserialize, Serialize};
 
@@ -88,7 +88,7 @@ impl Splice {
 }
 
 /// Returns a number that changes with the state, and with a deletion.
-pub(crate) fn tag_of(generation: Generation, packed: &[u8]) -> u64 {
+pub(crate) fn tag_of(generation: EntityGeneration, packed: &[u8]) -> u64 {
     hash64(packed) ^ hash64(&wire::encode(&generation))
 }
 
@@ -96,23 +96,27 @@ pub(crate) fn pack(kind: &str, version: u32, state: Blob) -> Blob {
     PackedState::encode(kind, version, state, None, PACKED_BYTES_MAX)
 }
 
-pub(crate) fn run<S: Shell>(turn: &Turn<S>, message: &[u8], rewrite: Rewrite<'_>) -> Outcome<S> {
+pub(crate) fn run<S: Shell>(
+    turn: &Turn<S>,
+    message: &[u8],
+    rewrite: Rewrite<'_>,
+) -> TurnOutcome<S> {
     let edit = match decode_own(message) {
         Ok(edit) => edit,
         Err(error) => {
-            return Outcome::Refused(CallFailure::Malformed { reason: error.to_string() });
+            return TurnOutcome::Refused(CallFailure::Malformed { reason: error.to_string() });
         }
     };
-    let mut editor = Editor { turn, rewrite, rows: RowChanges::default(), orders: Vec::new() };
+    let mut editor = Editor { turn, rewrite, rows: RowChanges::default(), commands: Vec::new() };
     let (change, verdict) = match editor.apply(edit) {
-        Ok(Change::Delete) => (Change::Delete, Verdict::Cleared),
+        Ok(StateChange::Delete) => (StateChange::Delete, Verdict::Cleared),
         Ok(change) => (change, Verdict::Done),
-        Err(verdict) => (Change::None, verdict),
+        Err(verdict) => (StateChange::None, verdict),
     };
-    Outcome::Finished(Finished {
+    TurnOutcome::Finished(Finished {
         change,
         rows: editor.rows,
-        orders: editor.orders,
+        commands: editor.commands,
         ..Finished::replying(encode(&verdict).expect("it has only plain fields").into())
     })
 }
@@ -122,13 +126,13 @@ struct Editor<'a, S: Shell> {
     turn: &'a Turn<S>,
     rewrite: Rewrite<'a>,
     rows: RowChanges,
-    orders: Vec<Order>,
+    commands: Vec<CallCommand>,
 }
 
 impl<S: Shell> Editor<'_, S> {
-    fn apply(&mut self, edit: Edit) -> Result<Change, Verdict> {
+    fn apply(&mut self, edit: Edit) -> Result<StateChange, Verdict> {
         match edit {
-            Edit::Replace { tag, splice } => self.replace(tag, &splice).map(Change::State),
+            Edit::Replace { tag, splice } => self.replace(tag, &splice).map(StateChange::State),
             Edit::Import(step) => self.import(step),
         }
     }
@@ -166,11 +170,11 @@ impl<S: Shell> Editor<'_, S> {
         Ok(rewritten.packed)
     }
 
-    fn import(&mut self, step: ImportStep) -> Result<Change, Verdict> {
+    fn import(&mut self, step: ImportStep) -> Result<StateChange, Verdict> {
         let stored = self.turn.state.as_ref().and_then(|packed| PackedState::decode(packed).ok());
         let placeholder = stored.filter(|stored| stored.kind() == UNFINISHED_IMPORT);
         let earlier = match (step.is_first, &placeholder) {
-            (true, Some(_)) => return Ok(Change::Delete),
+            (true, Some(_)) => return Ok(StateChange::Delete),
             (true, None) if self.turn.state.is_some() => return Err(Verdict::Needless),
             (true, None) => &[],
             (false, Some(stored)) => {
@@ -191,12 +195,12 @@ impl<S: Shell> Editor<'_, S> {
             }
             None => pack(UNFINISHED_IMPORT, 0, [&step.token[..], &state].concat().into()),
         };
-        self.orders.extend(step.timers.into_iter().map(Order::SetTimer));
+        self.commands.extend(step.timers.into_iter().map(CallCommand::SetTimer));
         for ImportedEntry { collection, key, value } in step.entries {
             let row = self.turn.generation.collection(collection).row(&key);
             self.rows.writes.push((row, Some(value)));
         }
-        Ok(Change::State(packed))
+        Ok(StateChange::State(packed))
     }
 
     /// Fails unless this release reads `state`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ordu_core::Blob;
 use ordu_core::internal::hash64_seeded;
-use ordu_shards::{Action, KindConfig, Repeat, RollbackCause, StoredCall, Timer};
+use ordu_shards::{Action, EncodedCall, KindConfig, Repeat, RollbackCause, Timer};
 
 use crate::encoding::EncodingError;
 use crate::encoding::arguments::fingerprint_of_arguments;
@@ -196,7 +196,7 @@ impl EntityKind {
     /// Returns a hash of the method and its argument values, if the request has an idempotency key.
     pub(crate) fn fingerprint_of(&self, node: &Node, action: &Action) -> Option<u64> {
         let (Action::Call { message, idempotency_key: Some(_) }
-        | Action::Send { call: StoredCall { message, .. }, idempotency_key: Some(_) }) = action
+        | Action::Send { call: EncodedCall { message, .. }, idempotency_key: Some(_) }) = action
         else {
             return None;
         };

@@ -8,8 +8,8 @@ use ordu_core::internal::hash64;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, Name, WallTime};
 use ordu_shards::{
-    self as machine, Argument, Change, Delivery, FeedReply, Finished, Order, Outcome, Receiver,
-    Repeat, Reply, RollbackCause, RowChanges, Shell, Timer, Work,
+    self as machine, Argument, CallCommand, Delivery, FeedReply, Finished, Receiver, Repeat, Reply,
+    RollbackCause, RowChanges, Shell, StateChange, Timer, TurnOutcome, Work,
 };
 
 use crate::encoding::message::{AnyData, Message};
@@ -21,7 +21,7 @@ use crate::entity::api::turn::{Turn, TurnEnd};
 use crate::entity::api::{Entity, commit};
 use crate::entity::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
 use crate::entity::execution::edit::{self, Rewritten};
-use crate::entity::execution::sweep::{Sweep, Tally};
+use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
 use crate::entity::protocol::ShardCaller;
 use crate::instance::current::{Caller, Waiting, run_as};
 use crate::instance::gate::{Effect, Gate};
@@ -58,7 +58,7 @@ impl Shell for NodeShell {
 struct Awake<E> {
     value: Contained<E>,
     cx: Turn<E>,
-    /// Whether a method has run. An entity that only a [`Sweep`] has woken sleeps again.
+    /// Whether a method has run. An entity that only a [`VersionScan`] has woken sleeps again.
     is_used: bool,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct TurnRun<'a> {
 /// Computes a reply that comes after its turn.
 pub(crate) type LaterReply = Contained<BoxFuture<Box<dyn AnyData>>>;
 
-pub(crate) type TurnResult = Result<Outcome<NodeShell>, RollbackCause>;
+pub(crate) type TurnResult = Result<TurnOutcome<NodeShell>, RollbackCause>;
 
 /// [`run`] for one type.
 pub(crate) type TurnFn = for<'r> fn(&'r mut TurnRun<'_>) -> future::BoxFuture<'r, TurnResult>;
@@ -152,14 +152,14 @@ impl<E: Entity> Awake<E> {
         missed: u64,
     ) -> TurnResult {
         let message = Message::Encoded(message.into());
-        if let Some(sweep) = Sweep::from_message(&message) {
-            return Box::pin(self.sweep(run, sweep)).await;
+        if let Some(scan) = VersionScan::from_message(&message) {
+            return Box::pin(self.scan(run, scan)).await;
         }
         self.is_used = true;
         let caller = self.begin(run, missed);
         let (method, offset) = match run.kind.accept(&message) {
             Ok(found) => found,
-            Err(failure) => return Ok(Outcome::Refused(failure)),
+            Err(failure) => return Ok(TurnOutcome::Refused(failure)),
         };
         let handler = &E::METHODS[method];
         let has_caller = matches!(run.turn.work, Work::Call { .. });
@@ -182,7 +182,7 @@ impl<E: Entity> Awake<E> {
             Err(error) => {
                 let what = format!("the arguments for the method {:?}", handler.name);
                 let reason = self.cx.report_undecodable(&what, &error);
-                return Ok(Outcome::Refused(CallFailure::Malformed { reason }));
+                return Ok(TurnOutcome::Refused(CallFailure::Malformed { reason }));
             }
             Ok(reply) if !has_caller => {
                 let reply = match reply {
@@ -212,7 +212,7 @@ impl<E: Entity> Awake<E> {
         match (error.filter(|_| !self.cx.commits_on_error()), reply) {
             (Some(error), Reply::Now(reply)) => {
                 self.take_end(run)?;
-                Ok(Outcome::Erred {
+                Ok(TurnOutcome::Erred {
                     reply,
                     error: shortened(&error),
                     only_reads: handler.only_reads,
@@ -222,25 +222,25 @@ impl<E: Entity> Awake<E> {
         }
     }
 
-    async fn sweep(&mut self, run: &mut TurnRun<'_>, sweep: Sweep) -> TurnResult {
+    async fn scan(&mut self, run: &mut TurnRun<'_>, scan: VersionScan) -> TurnResult {
         self.cx.begin(0);
-        let mut tally = Tally::default();
+        let mut counts = VersionCounts::default();
         let mut has_changed = false;
-        if let Some(mut state) = run.turn.state.clone().filter(|_| sweep.from.is_none()) {
-            if sweep.rewrites {
+        if let Some(mut state) = run.turn.state.clone().filter(|_| scan.from.is_none()) {
+            if scan.rewrites {
                 let rewritten =
                     run.rows.with(Purpose::State, || commit::pack(&mut self.cx, &self.value))?;
                 has_changed = rewritten != state;
                 state = rewritten;
             }
-            tally.add_state(&state, &|| commit::read::<E>(&state, &run.rows).map(drop))?;
+            counts.add_state(&state, &|| commit::read::<E>(&state, &run.rows).map(drop))?;
         }
         let listings = run.rows.list(|| commit::visit(&*self.value))?;
-        has_changed |= sweep.visit_page(&run.rows, listings, &mut tally).await?;
-        if !self.is_used && tally.next.is_none() {
+        has_changed |= scan.visit_page(&run.rows, listings, &mut counts).await?;
+        if !self.is_used && counts.next.is_none() {
             self.cx.go_to_sleep();
         }
-        self.finish(run, has_changed, Reply::Now(encode_reply(&tally)?))
+        self.finish(run, has_changed, Reply::Now(encode_reply(&counts)?))
     }
 
     fn begin(&mut self, run: &mut TurnRun<'_>, missed_periods: u64) -> Caller {
@@ -281,8 +281,8 @@ impl<E: Entity> Awake<E> {
         reply: Reply,
     ) -> TurnResult {
         let end = self.take_end(run)?;
-        let orders = self.cx.take_orders();
-        let starts_job = orders.iter().any(|order| matches!(order, Order::StartJob(_)));
+        let commands = self.cx.take_commands();
+        let starts_job = commands.iter().any(|command| matches!(command, CallCommand::StartJob(_)));
         if starts_job && run.turn.work == Work::Start {
             let reason = "its start hook runs at each wake, so it cannot start a job; start the \
                           job in a method, and it outlasts each sleep";
@@ -293,7 +293,7 @@ impl<E: Entity> Awake<E> {
             Some(TurnEnd::Fail(_)) => unreachable!("`take_end` has returned that failure"),
             Some(TurnEnd::Delete) => {
                 commit::check_deletion(&mut self.cx, &self.value, &run.rows)?;
-                Change::Delete
+                StateChange::Delete
             }
             Some(TurnEnd::Sleep) | None if !may_have_changed => {
                 // A simulation compares states as this release encodes them.
@@ -301,19 +301,19 @@ impl<E: Entity> Awake<E> {
                     let pack = || self.cx.pack(&self.value, false);
                     run.turn.state = run.rows.with(Purpose::State, pack).map_err(unencodable)?;
                 }
-                Change::None
+                StateChange::None
             }
             Some(TurnEnd::Sleep) | None => {
                 let state;
                 (state, rows) = commit::finish(&mut self.cx, &self.value, &run.rows)?;
                 run.turn.state = Some(state.clone());
-                Change::State(state)
+                StateChange::State(state)
             }
         };
-        Ok(Outcome::Finished(Finished {
+        Ok(TurnOutcome::Finished(Finished {
             change,
             rows,
-            orders,
+            commands,
             reply,
             effects: run.gate.take(),
             sleeps: end == Some(TurnEnd::Sleep),
@@ -443,7 +443,7 @@ fn complete(delivery: &Delivery) -> Blob {
 }
 
 /// Appends the reply or the outcome to the other arguments of `call`.
-pub(crate) fn with_argument(call: &machine::StoredCall, argument: Option<&Argument>) -> Blob {
+pub(crate) fn with_argument(call: &machine::EncodedCall, argument: Option<&Argument>) -> Blob {
     let last = match argument {
         None => return call.message.clone(),
         Some(Argument::Encoded(bytes)) => bytes.to_vec(),

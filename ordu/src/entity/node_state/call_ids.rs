@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use ordu_core::WallTime;
-use ordu_shards::{CallId, CallIds};
+use ordu_shards::{CallIds, EntityCallId};
 
 use crate::entity::store::Key;
 use crate::util::locks::lock;
@@ -12,7 +12,7 @@ use crate::util::locks::lock;
 pub(crate) struct OpenId<'a> {
     ids: &'a Mutex<CallIds>,
     key: &'a Key,
-    id: CallId,
+    id: EntityCallId,
 }
 
 impl<'a> OpenId<'a> {
@@ -27,7 +27,7 @@ impl<'a> OpenId<'a> {
         Self { ids, key, id: lock(ids).open(origin, key, wall, min) }
     }
 
-    pub(crate) fn id(&self) -> CallId {
+    pub(crate) fn id(&self) -> EntityCallId {
         self.id
     }
 }

@@ -4,8 +4,8 @@
 pub(crate) mod awaited_reads;
 pub(crate) mod call_ids;
 pub(crate) mod clock;
+pub(crate) mod service_status;
 pub(crate) mod shard_table;
-pub(crate) mod standing;
 pub(crate) mod tails;
 
 use std::any::Any;
@@ -15,13 +15,15 @@ use std::time::Duration;
 
 use ordu_core::internal::Sort as _;
 use ordu_core::{NodeId, Time, WallTime};
-use ordu_shards::{Admission, CallIds, CallState, CallView, ENTITY_BYTES_MAX, Obstacle, Report};
+use ordu_shards::{
+    Admission, CallIds, CallState, CallView, ENTITY_BYTES_MAX, Report, UnavailableReason,
+};
 use tokio::sync::SetOnce;
 
 use crate::entity::node_state::awaited_reads::AwaitedReads;
 use crate::entity::node_state::clock::NodeClock;
+use crate::entity::node_state::service_status::ServiceStatus;
 use crate::entity::node_state::shard_table::ShardTable;
-use crate::entity::node_state::standing::Standing;
 use crate::entity::node_state::tails::Tails;
 use crate::entity::store::{Embedded, Store};
 use crate::entity::telemetry::gauges::EntityGauges;
@@ -40,7 +42,7 @@ pub(crate) trait LocalShards: Any + Send + Sync {
 
     fn queues(&self, now: Time) -> Queues;
 
-    fn store_trouble(&self, now: Time) -> Option<String>;
+    fn store_error(&self, now: Time) -> Option<String>;
 
     fn store_delay(&self, now: Time) -> Duration;
 
@@ -73,7 +75,7 @@ pub(crate) struct EntityStore {
     has_entities: bool,
     embedded: Option<Arc<dyn Embedded>>,
     gauges: EntityGauges,
-    standing: Standing,
+    service_status: ServiceStatus,
     awaited_reads: AwaitedReads,
     shard_table: ShardTable,
     clock: NodeClock,
@@ -101,7 +103,7 @@ impl EntityStore {
             has_entities,
             embedded,
             gauges: EntityGauges::default(),
-            standing: Standing::new(node),
+            service_status: ServiceStatus::new(node),
             awaited_reads: AwaitedReads::default(),
             shard_table: ShardTable::default(),
             clock: NodeClock::default(),
@@ -136,7 +138,7 @@ impl EntityStore {
             self.id.set(id).ok();
         }
         if self.id().is_some_and(|own| own != id) {
-            return Err(self.standing.meet_other_store());
+            return Err(self.service_status.meet_other_store());
         }
         Ok(())
     }
@@ -194,8 +196,8 @@ impl EntityStore {
         &self.tasks
     }
 
-    pub(crate) fn standing(&self) -> &Standing {
-        &self.standing
+    pub(crate) fn service_status(&self) -> &ServiceStatus {
+        &self.service_status
     }
 
     /// Returns whether the node has no entities, but has called some.
@@ -205,32 +207,32 @@ impl EntityStore {
 
     /// Returns why the store keeps this node from being ready.
     pub(crate) fn delay(&self, now: Time) -> Option<String> {
-        let embedded = self.embedded().and_then(|store| store.delay());
+        let embedded = self.embedded().and_then(|store| store.not_ready_reason());
         // A node with entities can also meet the shard of a stranger, which must not take it out.
-        let is_own_fault = !self.has_entities || self.standing.has_wrong_store();
+        let is_own_fault = !self.has_entities || self.service_status.has_wrong_store();
         embedded
-            .or(self.standing.store_mismatch().filter(|_| is_own_fault))
-            .or_else(|| self.obstacle(now))
+            .or(self.service_status.store_mismatch().filter(|_| is_own_fault))
+            .or_else(|| self.unavailable_reason(now))
     }
 
     /// Returns why this node cannot run its shards, with the words of the store if it has some.
-    fn obstacle(&self, now: Time) -> Option<String> {
-        let obstacle = self.standing.obstacle().filter(|_| self.has_entities)?;
-        Some(match self.store_trouble(now) {
-            Some(trouble) if obstacle == Obstacle::FailsAlone => format!("{trouble}; {obstacle}"),
-            Some(trouble) => trouble,
-            None => obstacle.to_string(),
+    fn unavailable_reason(&self, now: Time) -> Option<String> {
+        let reason = self.service_status.unavailable_reason().filter(|_| self.has_entities)?;
+        Some(match self.store_error(now) {
+            Some(error) if reason == UnavailableReason::FailsAlone => format!("{error}; {reason}"),
+            Some(error) => error,
+            None => reason.to_string(),
         })
     }
 
     /// Returns why the release keeps this node from being ready.
     pub(crate) fn decoding_doubt(&self) -> Option<String> {
-        self.standing.decoding_doubt().filter(|_| self.has_entities)
+        self.service_status.decoding_doubt().filter(|_| self.has_entities)
     }
 
     /// Returns why an operation of the store does not finish.
-    pub(crate) fn store_trouble(&self, now: Time) -> Option<String> {
-        self.local_shards()?.store_trouble(now).or_else(|| self.gauges.check_failure())
+    pub(crate) fn store_error(&self, now: Time) -> Option<String> {
+        self.local_shards()?.store_error(now).or_else(|| self.gauges.check_failure())
     }
 
     /// Returns the kinds to which the shards of this node have sent messages.
@@ -257,20 +259,23 @@ impl EntityStore {
         now: Time,
         wall: WallTime,
     ) -> impl Iterator<Item = Problem> {
-        let trouble = self.store_trouble(now).map(|trouble| self.obstacle(now).unwrap_or(trouble));
-        let trouble = trouble.or_else(|| self.standing.store_mismatch());
-        let trouble = trouble.or_else(|| self.obstacle(now)).or(self.standing.trial_failure());
+        let error =
+            self.store_error(now).map(|error| self.unavailable_reason(now).unwrap_or(error));
+        let error = error.or_else(|| self.service_status.store_mismatch());
+        let error = error
+            .or_else(|| self.unavailable_reason(now))
+            .or(self.service_status.preflight_failure());
         let report = self.report();
         let stuck = self.with_stranded(report.stuck, wall);
         let degradation =
-            self.embedded().and_then(|store| store.problem().or_else(|| store.delay()));
+            self.embedded().and_then(|store| store.problem().or_else(|| store.not_ready_reason()));
         let store = self.store();
         let partitioned = store.as_deref().and_then(Store::partitioned);
         let degradation = degradation.or_else(|| partitioned?.problem());
         let mut halted = Vec::from_iter(report.halted.iter().map(ToString::to_string));
         halted.extend(partitioned.into_iter().flat_map(|store| store.losses()));
         let problems = [
-            trouble.map(|reason| Problem::StoreUnavailable { reason }),
+            error.map(|reason| Problem::StoreUnavailable { reason }),
             stuck.first().map(|first| Problem::CallsStuck {
                 count: stuck.len(),
                 first: Box::new(first.clone()),
@@ -290,7 +295,7 @@ impl EntityStore {
             }),
             degradation.map(|reason| Problem::StoreDegraded { reason }),
         ];
-        self.standing.problems().into_iter().chain(problems.into_iter().flatten())
+        self.service_status.problems().into_iter().chain(problems.into_iter().flatten())
     }
 
     pub(crate) fn set_local_shards(&self, shards: Weak<dyn LocalShards>) {

@@ -22,7 +22,7 @@ const ENTRY_BYTES: usize = 32;
 pub(crate) type LogName = (Name, Blob);
 
 /// Consecutive entries of a log.
-pub(crate) type Page = VecDeque<(Position, Blob)>;
+pub(crate) type TailPage = VecDeque<(Position, Blob)>;
 
 #[derive(Default)]
 pub(crate) struct Tails(Mutex<Map<LogName, Arc<Tail>>>);
@@ -42,7 +42,7 @@ struct TailState {
     /// The position that the entries follow; `None` if the tail does not know how the log
     /// continues.
     start: Option<Position>,
-    entries: Page,
+    entries: TailPage,
     bytes: usize,
     /// When the last call began, and why it has failed.
     failure: Option<(Time, EntityError)>,
@@ -80,7 +80,7 @@ impl Tails {
 
 impl Tail {
     /// Returns the version, and the entries that follow `after`; `None` if the tail cannot tell.
-    pub(crate) fn read(&self, after: Position) -> (u64, Option<Page>) {
+    pub(crate) fn read(&self, after: Position) -> (u64, Option<TailPage>) {
         let state = lock(&self.state);
         let Some(start) = state.start.filter(|start| start.log() == after.log()) else {
             return (state.version, None);
@@ -112,7 +112,7 @@ impl Tail {
     }
 
     /// Adds the `entries` that follow `after`. Older ones go unless they end there.
-    pub(crate) fn push(&self, after: Position, entries: Page) {
+    pub(crate) fn push(&self, after: Position, entries: TailPage) {
         let mut state = lock(&self.state);
         let end = state.entries.back().map(|(position, _)| *position).or(state.start);
         let continues = end.is_some_and(|end| end.is_same_entry(after));

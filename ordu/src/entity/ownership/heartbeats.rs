@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use ordu_core::placement::Fitness;
 use ordu_core::{Input, Time};
-use ordu_shards::{Obstacle, Probe, StoreWatch};
+use ordu_shards::{StoreProbe, StoreWatch, UnavailableReason};
 use tokio::select;
 
 use crate::engine::mail::Mail;
 use crate::entity::cluster::placement::{has_fit_heir, members_up, runs_shards};
 use crate::entity::driver::ShardDriver;
 use crate::entity::node_state::LocalShards;
-use crate::entity::store::Heartbeat;
+use crate::entity::store::HeartbeatUpdate;
 use crate::entity::store_calls;
 use crate::node::Node;
 use crate::node::shard_kind::ShardKind;
@@ -21,12 +21,12 @@ use crate::node::shard_kind::ShardKind;
 pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'static str]) {
     let runtime = node.runtime();
     let store = node.entity_store();
-    let standing = store.standing();
+    let service_status = store.service_status();
     let mut announced = Vec::new();
     node.lifecycle().joined().await;
-    while !standing.has_left() {
+    while !service_status.has_left() {
         let overdue = driver.overdue_operations(runtime.now());
-        standing.with_watch(|watch| {
+        service_status.with_watch(|watch| {
             for (server, count) in overdue {
                 watch.set_overdue(server, count);
             }
@@ -37,7 +37,9 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
             begin_probe(node, driver);
         }
         let mut fitness = Vec::from_iter(
-            kinds.iter().map(|kind| (ShardKind::of(kind).to_string(), standing.fitness(kind))),
+            kinds
+                .iter()
+                .map(|kind| (ShardKind::of(kind).to_string(), service_status.fitness(kind))),
         );
         fitness.retain(|(_, fitness)| *fitness != Fitness::Fit);
         // Nodes that recover together each believe that the others still doubt. Each would start
@@ -61,44 +63,47 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
 
 /// Returns whether a moving shard should not wait for its turns, which cannot commit here.
 pub(crate) fn must_hurry(node: &Node) -> bool {
-    let obstacle = node.entity_store().standing().obstacle();
-    matches!(obstacle, Some(Obstacle::OutOfReach | Obstacle::FailsAlone)) && has_fit_heir(node)
+    let unavailable_reason = node.entity_store().service_status().unavailable_reason();
+    matches!(
+        unavailable_reason,
+        Some(UnavailableReason::OutOfReach | UnavailableReason::FailsAlone)
+    ) && has_fit_heir(node)
 }
 
 fn begin_probe(node: &Node, driver: &Arc<ShardDriver>) {
     let own = node.identity().key().0;
     let up = members_up(node);
-    let standing = node.entity_store().standing();
-    let is_able = runs_shards(node) && !standing.has_unreadable_kind();
-    let probe = standing.with_watch(|watch| watch.poll_probe(own, &up, is_able));
+    let service_status = node.entity_store().service_status();
+    let is_able = runs_shards(node) && !service_status.has_unreadable_kind();
+    let probe = service_status.with_watch(|watch| watch.poll_probe(own, &up, is_able));
     if let Some(probe) = probe {
         node.runtime().spawn(Box::pin(send(node.clone(), Arc::clone(driver), probe)));
     }
 }
 
-async fn send(node: Node, driver: Arc<ShardDriver>, probe: Probe) {
+async fn send(node: Node, driver: Arc<ShardDriver>, probe: StoreProbe) {
     let store = node.entity_store();
     let began = node.runtime().now();
     let deadline = began + probe.timeout();
     let heartbeat = ShardDriver::store(&driver).heartbeat(probe.heartbeat());
-    let notes = store_calls::limited(&node, deadline, heartbeat).await;
-    if notes.is_ok() {
+    let records = store_calls::limited(&node, deadline, heartbeat).await;
+    if records.is_ok() {
         let latency = node.runtime().now().since(began);
-        store.standing().with_watch(|watch| watch.handle_success(latency));
-        driver.follow_store_room();
+        store.service_status().with_watch(|watch| watch.handle_success(latency));
+        driver.follow_store_capacity();
     }
-    store.gauges().set_check_failure(notes.as_ref().err().map(ToString::to_string));
-    store.standing().with_watch(|watch| watch.handle_probe(probe, notes.ok()));
-    if !store.standing().may_own() {
+    store.gauges().set_check_failure(records.as_ref().err().map(ToString::to_string));
+    store.service_status().with_watch(|watch| watch.handle_probe(probe, records.ok()));
+    if !store.service_status().may_own() {
         driver.release_all();
     }
 }
 
 /// Removes the note of a leaving node, so that the next start need not wait until it is stale.
 pub(crate) async fn end(node: &Node, deadline: Time) {
-    node.entity_store().standing().leave();
+    node.entity_store().service_status().leave();
     let Some(store) = node.entity_store().store() else { return };
-    let heartbeat = Heartbeat { note: None, removed: vec![node.identity().key().0] };
+    let heartbeat = HeartbeatUpdate { record: None, removed: vec![node.identity().key().0] };
     let deadline = deadline.min(node.runtime().now() + StoreWatch::PERIOD);
     store_calls::limited(node, deadline, store.heartbeat(&heartbeat)).await.ok();
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ordu_core::{Blob, Name, Time};
-use ordu_shards::{Arrival, CallId, Control, Input, Request, Response, ShardId};
+use ordu_shards::{Control, EntityCallId, IncomingRequest, Input, Request, Response, ShardId};
 use tokio::sync::Semaphore;
 
 use crate::entity::call::deadlock::VISITS_MAX;
@@ -12,7 +12,7 @@ use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::encode_reply;
 use crate::entity::node_state::shard_table::LocalShard;
 use crate::entity::protocol::{
-    EntityPlace, KeysPage, KeysQuery, SeenCommit, ShardCaller, ShardRequest,
+    EntityLocation, KeysPage, KeysQuery, SeenCommit, ShardCaller, ShardRequest,
 };
 use crate::entity::store::{Key, Shard};
 use crate::entity::store_calls;
@@ -82,9 +82,9 @@ impl RequestHandler {
         let seen = (request.store_id == Some(self.store_id)).then(|| self.seen.clone());
         let method = self.kind.method_of(&request.action);
         // A follower waits on purpose.
-        let is_metered = method.is_some() && request.id != CallId::FOLLOWER;
+        let is_metered = method.is_some() && request.id != EntityCallId::SUBSCRIBER;
         let metered = is_metered.then(|| self.kind.meter().begin_call(node.runtime(), at));
-        let arrival = Arrival {
+        let arrival = IncomingRequest {
             method: method.unwrap_or(u16::MAX),
             fingerprint: self.kind.fingerprint_of(node, &request.action),
             request,
@@ -125,7 +125,7 @@ impl RequestHandler {
         }
         let Some(presence) = self.driver.presence(self.id, &key) else { return Response::NotOwner };
         let node = self.local.node().id().clone();
-        let place = EntityPlace { node, shard: self.shard.number(), presence };
+        let place = EntityLocation { node, shard: self.shard.number(), presence };
         encode_reply(&place).map_or_else(Response::RolledBack, Response::Reply)
     }
 

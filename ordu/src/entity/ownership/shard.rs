@@ -73,7 +73,7 @@ impl ShardChild {
             |(number, id): &(u32, u64)| number < count && store.id().is_none_or(|own| own == *id);
         let Some((number, store_id)) = decode_own(&local.instance().args()).ok().filter(is_ours)
         else {
-            return Err(store.standing().meet_other_store());
+            return Err(store.service_status().meet_other_store());
         };
         let shard = Shard::new(kind.name(), number, *count);
         Ok(Self {
@@ -100,7 +100,7 @@ impl ShardChild {
 
     /// Owns the shard until its release. Returns `None` if the node has yielded it to a rival.
     async fn serve(&self) -> Option<ProcessEvent> {
-        let standing = self.local.node().entity_store().standing();
+        let service_status = self.local.node().entity_store().service_status();
         let ownership = self.driver.own(&self.local, &self.kind, self.shard.clone(), self.store_id);
         let table = self.local.node().entity_store().shard_table();
         let handler = RequestHandler {
@@ -121,7 +121,7 @@ impl ShardChild {
                 biased;
                 () = &mut released => {
                     let exit = ProcessEvent::Exited { failure: None };
-                    return end.or(standing.may_own().then_some(exit));
+                    return end.or(service_status.may_own().then_some(exit));
                 }
                 next = self.local.instance().next() => match next {
                     Ok(Incoming::Stop(reason)) => {
@@ -144,7 +144,7 @@ impl ShardChild {
         let mut admitted = pin!(async {
             let id = store.wait_for_id().await;
             wait_until_settled(self.local.node()).await;
-            store.standing().wait_until_may_own().await;
+            store.service_status().wait_until_may_own().await;
             id
         });
         let id = loop {
@@ -158,7 +158,7 @@ impl ShardChild {
         };
         if id != self.store_id {
             return Err(ProcessEvent::Exited {
-                failure: Some(store.standing().meet_other_store()),
+                failure: Some(store.service_status().meet_other_store()),
             });
         }
         Ok(())

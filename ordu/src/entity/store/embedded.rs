@@ -29,10 +29,10 @@ pub trait Embedded: Send + Sync + 'static {
 
     /// Answers a [`Peers::call`] with up to [`PEER_BYTES_MAX`] bytes. The node drops this future
     /// at the deadline of the call.
-    async fn answer(&self, from: &NodeId, request: &[u8]) -> Vec<u8>;
+    async fn handle_request(&self, from: &NodeId, request: &[u8]) -> Vec<u8>;
 
     /// Returns why the node is not ready yet. After `None`, it stays `None`.
-    fn delay(&self) -> Option<String>;
+    fn not_ready_reason(&self) -> Option<String>;
 
     /// Returns what an operator must mend, although calls may still succeed.
     fn problem(&self) -> Option<String>;
@@ -42,7 +42,7 @@ pub trait Embedded: Send + Sync + 'static {
     fn is_full(&self) -> bool;
 
     /// Hands over the duties of a leaving node, after its shards have moved.
-    async fn hand_over(&self);
+    async fn transfer_leadership(&self);
 }
 
 /// The way from an [`Embedded`] store to the same store on other nodes.
@@ -51,8 +51,8 @@ pub trait Peers: Send + Sync + 'static {
     /// Returns all members, or `None` while the node is still joining.
     fn members(&self) -> Option<Vec<NodeId>>;
 
-    /// Returns the [answer](Embedded::answer) of another node. Returns `None` at once if there is
-    /// no session or no store. After any other failure, the request may have taken effect.
+    /// Returns the [answer](Embedded::handle_request) of another node. Returns `None` at once if
+    /// there is no session or no store. After any other failure, the request may have taken effect.
     async fn call(&self, to: &NodeId, request: &[u8], timeout: Duration) -> Option<Payload>;
 }
 

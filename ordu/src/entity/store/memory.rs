@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 
 use crate::entity::store::memory::partitions::Partitions;
 use crate::entity::store::{
-    Commit, Due, DueQuery, DueRow, Fence, Heartbeat, Key, Manifest, Page, Partitioned, Read, Row,
-    RowId, Selection, Shard, Store, StoreError,
+    Commit, Due, DueQuery, DueRow, Fence, HeartbeatUpdate, Key, Manifest, Page, Partitioned, Read,
+    Row, RowId, Selection, Shard, Store, StoreError,
 };
 use crate::telemetry::observer::StagedCommit;
 use crate::util::locks::lock;
@@ -29,7 +29,7 @@ pub struct MemoryStore {
     content: Arc<Mutex<MemoryTables>>,
     faults: Option<FaultSource>,
     /// Wakes the relays of a partitioned store.
-    has_parcels: Arc<Notify>,
+    has_entries: Arc<Notify>,
 }
 
 #[derive(Clone)]
@@ -54,7 +54,7 @@ pub enum Fault {
     /// MTU. All other operations succeed at once.
     DropAbove(usize),
     /// The operation fails at once, and takes effect after this time.
-    LoseAnswer(Duration),
+    LoseReply(Duration),
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -74,7 +74,7 @@ struct MemoryTables {
     due: BTreeSet<(Arc<str>, u32, DueRow)>,
     /// The kind and the key of each listed record.
     listed: BTreeSet<(Arc<str>, Key)>,
-    notes: Map<u64, Blob>,
+    heartbeats: Map<u64, Blob>,
     partitions: Option<Partitions>,
 }
 
@@ -104,7 +104,7 @@ impl MemoryStore {
     pub fn restore(&self, backup: &Self) {
         let content = lock(&backup.content).clone();
         *lock(&self.content) = content;
-        self.has_parcels.notify_waiters();
+        self.has_entries.notify_waiters();
     }
 
     async fn run<T: Send + 'static>(
@@ -126,7 +126,7 @@ impl MemoryStore {
         if let Fault::DropAbove(_) = fault {
             return std::future::pending().await;
         }
-        let (Fault::Delay(delay) | Fault::LoseAnswer(delay)) = fault else {
+        let (Fault::Delay(delay) | Fault::LoseReply(delay)) = fault else {
             return Err(StoreError::new("the test has refused the operation"));
         };
         let content = Arc::clone(&self.content);
@@ -147,9 +147,9 @@ impl MemoryStore {
 }
 
 impl MemoryTables {
-    fn commit_all(&mut self, commits: &[Commit], has_parcels: &Notify) -> Vec<bool> {
+    fn commit_all(&mut self, commits: &[Commit], has_entries: &Notify) -> Vec<bool> {
         if self.partitions.is_some() {
-            has_parcels.notify_waiters();
+            has_entries.notify_waiters();
         }
         commits.iter().map(|commit| self.commit(commit)).collect()
     }
@@ -231,12 +231,15 @@ impl MemoryTables {
         found.map(|(.., row)| row.clone()).take(*limit).collect()
     }
 
-    fn heartbeat(&mut self, Heartbeat { note, removed }: Heartbeat) -> Vec<(u64, Blob)> {
-        self.notes.retain(|member, _| !removed.contains(member));
-        if let Some((member, note)) = note {
-            self.notes.insert(member, note);
+    fn heartbeat(
+        &mut self,
+        HeartbeatUpdate { record, removed }: HeartbeatUpdate,
+    ) -> Vec<(u64, Blob)> {
+        self.heartbeats.retain(|member, _| !removed.contains(member));
+        if let Some((member, record)) = record {
+            self.heartbeats.insert(member, record);
         }
-        self.notes.clone().into_iter().collect()
+        self.heartbeats.clone().into_iter().collect()
     }
 
     fn scan(&self, kind: &Arc<str>, after: Option<Key>, limit: usize) -> Vec<Key> {
@@ -282,7 +285,7 @@ impl Store for MemoryStore {
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
         self.reach(commits.iter().map(|commit| &commit.shard)).await;
         if self.faults.is_none() {
-            return Ok(lock(&self.content).commit_all(commits, &self.has_parcels));
+            return Ok(lock(&self.content).commit_all(commits, &self.has_entries));
         }
         // A delayed operation can outlive this call, so it needs a copy.
         let commits = commits.to_vec();
@@ -290,8 +293,8 @@ impl Store for MemoryStore {
         let rows = commits.iter().flat_map(|commit| &commit.writes).flat_map(|(_, row)| row);
         let bytes = rows.map(|row| row.bytes.len()).sum();
         let access = if only_checks { Access::Read } else { Access::Write { bytes } };
-        let has_parcels = Arc::clone(&self.has_parcels);
-        self.run(access, move |content| content.commit_all(&commits, &has_parcels)).await
+        let has_entries = Arc::clone(&self.has_entries);
+        self.run(access, move |content| content.commit_all(&commits, &has_entries)).await
     }
 
     async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
@@ -334,7 +337,7 @@ impl Store for MemoryStore {
         self.run(Access::Read, find).await
     }
 
-    async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
+    async fn heartbeat(&self, heartbeat: &HeartbeatUpdate) -> Result<Vec<(u64, Blob)>, StoreError> {
         let heartbeat = heartbeat.clone();
         self.run(Access::Write { bytes: 0 }, |content| content.heartbeat(heartbeat)).await
     }

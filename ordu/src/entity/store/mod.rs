@@ -18,7 +18,7 @@ use ordu_core::Blob;
 pub use ordu_core::messages::Payload;
 use ordu_shards::store::DEFAULT_CONCURRENCY;
 pub use ordu_shards::store::{
-    Commit, CommitId, Due, DueQuery, DueRow, Fence, Heartbeat, Key, PAGE_BYTES, Page,
+    Commit, CommitId, Due, DueQuery, DueRow, Fence, HeartbeatUpdate, Key, PAGE_BYTES, Page,
     ROW_KEY_BYTES_MAX, Read, Row, RowId, RowRange, Selection, Shard,
 };
 use serde::{Deserialize, Serialize};
@@ -110,7 +110,7 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// A store that only one side of a split can reach may keep no notes, and return none. It must
     /// still fail or hang while the node cannot reach it.
-    async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError>;
+    async fn heartbeat(&self, heartbeat: &HeartbeatUpdate) -> Result<Vec<(u64, Blob)>, StoreError>;
 
     /// Returns how many commits one node may have in flight. Reads have the same number again, so
     /// they never wait for a commit. A higher number gives smaller batches. Default: 2.

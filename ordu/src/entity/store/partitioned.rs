@@ -21,7 +21,7 @@ pub trait Partitioned: Send + Sync {
 
     /// Delivers the pending writes of the shards that this node opens, and passes their rows to
     /// `arrived`. It retries after failures, and never completes. The node drops it when it stops.
-    async fn relay(&self, arrived: &(dyn Fn(Vec<RowId>) + Sync));
+    async fn deliver(&self, arrived: &(dyn Fn(Vec<RowId>) + Sync));
 
     /// Delivers the pending writes of all shards. Call it before an
     /// [export](crate::store::Store::export), which shows only the rows that have arrived.

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use ordu_core::Blob;
 use ordu_core::transport::BoxFuture;
 use ordu_shards::store::Selection;
-use ordu_shards::{EntityRecord, Generation, Rows};
+use ordu_shards::{EntityGeneration, EntityRecord, Rows};
 
 use crate::builder::sandbox;
 use crate::builder::sandbox_rows::SandboxRows;
@@ -54,7 +54,7 @@ fn unpack_with<P: Actor>(
     node: &Node,
     packed: &[u8],
     rows: &SandboxRows,
-    generation: Generation,
+    generation: EntityGeneration,
 ) -> Result<P, String> {
     let rows =
         TurnRows::new(row_source(node, rows), generation, TurnSeed::default(), Some(packed.into()));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ordu_core::{Blob, Name, ProcessId};
-use ordu_shards::{Generation, RollbackCause};
+use ordu_shards::{EntityGeneration, RollbackCause};
 
 use crate::builder::sandbox::{
     NO_VALUE, Sandbox, begin_method, encode_reply, finish, not_started, undecodable,
@@ -27,8 +27,12 @@ pub fn entity_sandbox<E: Entity>(node: &Node, key: Name, env: E::Env) -> Box<dyn
     let kind = kind_of::<E>(env);
     let cx = Turn::new(node.clone(), Arc::clone(&kind), key.clone());
     let store = SandboxRows::default();
-    let rows =
-        TurnRows::new(row_source(node, &store), Generation::default(), TurnSeed::default(), None);
+    let rows = TurnRows::new(
+        row_source(node, &store),
+        EntityGeneration::default(),
+        TurnSeed::default(),
+        None,
+    );
     Box::new(EntitySandbox::<E> {
         kind,
         key,
@@ -57,7 +61,7 @@ impl<E: Entity> EntitySandbox<E> {
     /// Lets the next turn begin from `state`.
     fn set_state(&mut self, state: Option<Blob>) {
         let source = row_source(self.cx.as_ref(), &self.store);
-        self.rows = TurnRows::new(source, Generation::default(), self.seed, state.clone());
+        self.rows = TurnRows::new(source, EntityGeneration::default(), self.seed, state.clone());
         self.state = state;
     }
 

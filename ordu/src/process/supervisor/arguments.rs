@@ -5,7 +5,7 @@ use ordu_core::{CausalToken, ChildId, ChildSpec, Command, StartChildError, Time,
 
 use crate::encoding::parts::is_same_value;
 use crate::process::supervisor::Supervisor;
-use crate::telemetry::repeats::counted;
+use crate::telemetry::log_limiter::counted;
 
 /// Gives the child that `spec` names the arguments of `spec`, if that child exists.
 pub(super) async fn replace(
@@ -41,7 +41,7 @@ pub(super) async fn report_difference(
     if node.reporter().symptoms().add_other_args((scope, child, hash64(&found.args))) {
         let name = found.name.map(|name| name.to_string());
         counted!(
-            node.reporter().repeats(), warn,
+            node.reporter().log_limiter(), warn,
             "a child keeps other arguments than `ensure` was given; see `replace_args`",
             %child, name
         );

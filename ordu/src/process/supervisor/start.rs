@@ -10,7 +10,7 @@ use ordu_core::placement::{Placement, Requirement};
 use ordu_core::resolution::Precedence;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
-    Blob, Budget, ChildId, ChildSpec, Command, Name, NameError, NodeId, Outcome, RequestError,
+    Blob, Budget, ChildId, ChildOutcome, ChildSpec, Command, Name, NameError, NodeId, RequestError,
     Restart, StartChildError, StartedChild,
 };
 use serde::Serialize;
@@ -22,7 +22,7 @@ use crate::node::operation::CHILD_TIMEOUT;
 use crate::process::handle::Handle;
 use crate::process::supervisor::{Supervisor, arguments};
 
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The start of a child. Its methods set how the child is supervised. Await it for the handle `H`.
 #[must_use = "nothing happens before it is awaited"]
@@ -253,9 +253,9 @@ fn start(
         };
         let mut started = match started {
             // The same end could come a moment later. A call creates the child again.
-            Err(StartChildError::Ended { outcome: Outcome::Finished | Outcome::Terminated }) => {
-                None
-            }
+            Err(StartChildError::Ended {
+                outcome: ChildOutcome::Finished | ChildOutcome::Terminated,
+            }) => None,
             started => Some(started?),
         };
         if let Some(started) = started.as_mut().filter(|started| started.found) {
@@ -286,7 +286,7 @@ fn start_with_retries(
                 Err(error) if may_retry(&error, &spec) => {}
                 result => return result,
             }
-            let next_attempt = node.runtime().now() + RETRY_PAUSE;
+            let next_attempt = node.runtime().now() + RETRY_BACKOFF;
             if node.scheduler().until(next_attempt, node.lifecycle().stopped()).await.is_some() {
                 return Err(RequestError::Interrupted.into());
             }

@@ -9,7 +9,7 @@
 use ordu_core::crdt::{Delta, DeltaEntry, Written};
 use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::{
-    Digest, DigestRow, Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message,
+    Digest, DigestRow, Envelope, Heartbeat, HeartbeatRow, Hello, LinkStatus, Message,
 };
 use ordu_core::ring::Ring;
 use ordu_core::wire::ProtocolRange;
@@ -120,7 +120,7 @@ fn heartbeat_row(of: &MemberId, counter: u64) -> Message {
     let member_id = of.key();
     let age_ms = 0;
     let head = 0;
-    let link = Link::Open;
+    let link = LinkStatus::Open;
     let silent_ms = 0;
     let heartbeat_row = HeartbeatRow { member_id, counter, age_ms, head, link, silent_ms };
     Message::Heartbeat(Heartbeat { rows: vec![heartbeat_row], is_table: true })

@@ -7,7 +7,7 @@ use ordu_core::internal::message::Message;
 use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::placement::Cordon;
 use ordu_core::quorum::Quorum;
-use ordu_core::{Budget, Delay, LeaveError, Mode, StateLoss, Voters};
+use ordu_core::{Budget, LeaveError, Mode, StartDelay, StateLoss, Voters};
 use ordu_sim::{Replies, Starting};
 
 use crate::leases::drift::run_until_voters_grant;
@@ -128,7 +128,10 @@ fn next_target_receives_the_state_after_a_target_fails() {
         let children = start_counters(&mut world, "slow", 1);
         let (source, target) = begin_move(&mut world, children[0]);
         world.run_for(millis(200));
-        assert_eq!(world.explain(source, children[0]).unwrap().delay, Some(Delay::AwaitsState));
+        assert_eq!(
+            world.explain(source, children[0]).unwrap().delay,
+            Some(StartDelay::AwaitsState)
+        );
         lose(&mut world, target);
         assert_intact(&world, &children);
     }

@@ -1,7 +1,7 @@
 //! Nested children.
 
 use ordu_core::placement::Requirement;
-use ordu_core::{Budget, Outcome, Restart};
+use ordu_core::{Budget, ChildOutcome, Restart};
 
 use crate::*;
 
@@ -192,7 +192,7 @@ fn start_reports_child_ended_with_its_parent() {
         let spec = nested_spec(parent, "slow-start");
         let start = world.request(N2, start_command(spec));
         assert_eq!(world.terminate(N1, parent), Ok(()));
-        let ended = StartChildError::Ended { outcome: Outcome::ParentEnded { parent } };
+        let ended = StartChildError::Ended { outcome: ChildOutcome::ParentEnded { parent } };
         assert_eq!(world.answer(start), Reply::Start(Err(ended)));
     }
 }

@@ -1,7 +1,7 @@
 //! Where children run: their needs, the capacity of nodes, and the minimum of members.
 
 use ordu_core::placement::{Exclusion, Requirement};
-use ordu_core::{ChildError, Delay, NodeId};
+use ordu_core::{ChildError, NodeId, StartDelay};
 
 use crate::*;
 
@@ -198,7 +198,7 @@ fn waiting_for_members(seed: u64, min_members: usize) -> (World, Vec<ChildId>) {
 fn children_wait_for_enough_members() {
     for seed in seeds(5) {
         let (mut world, children) = waiting_for_members(seed, 3);
-        assert_eq!(world.explain(N1, children[0]).unwrap().delay, Some(Delay::TooFewMembers));
+        assert_eq!(world.explain(N1, children[0]).unwrap().delay, Some(StartDelay::TooFewMembers));
         for host in [N2, N3] {
             assert_eq!(count_processes(&world), 0);
             world.start(host);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu_core::Delay;
+use ordu_core::StartDelay;
 use ordu_core::placement::{Candidate, Choice, Placement, PlacementStrategy};
 use ordu_core::ring::Weight;
 
@@ -92,7 +92,7 @@ fn child_waits_while_strategy_chooses_no_member() {
         let refused = world.start_child(N1, placed_by("second/1"));
         let Err(StartChildError::TimedOut { child }) = refused else { panic!("{refused:?}") };
         let delays = [N1, N3].map(|host| world.explain(host, child).unwrap().delay);
-        assert_eq!(delays.iter().flatten().collect::<Vec<_>>(), [&Delay::NoMemberChosen]);
+        assert_eq!(delays.iter().flatten().collect::<Vec<_>>(), [&StartDelay::NoMemberChosen]);
         world.start(N2);
         world.run_until_converged(LONG);
         assert_eq!(home(&world, child), N2);

@@ -2,7 +2,7 @@
 
 use ordu_core::StartChildError::NoQuorum;
 use ordu_core::quorum::Quorum;
-use ordu_core::{Delay, ExitReason, Mode, Voters};
+use ordu_core::{ExitReason, Mode, StartDelay, Voters};
 
 use crate::*;
 
@@ -96,7 +96,7 @@ fn equal_halves_stop_all_children_until_heal() {
             assert_eq!((view.may_run, view.up, view.of), (false, 2, 4));
             assert!(LONG < view.decision_age, "{view:?}");
             let explanation = world.explain(host, children[0]).unwrap();
-            assert_eq!(explanation.delay, Some(Delay::NoQuorum));
+            assert_eq!(explanation.delay, Some(StartDelay::NoQuorum));
         }
 
         heal(&mut world);

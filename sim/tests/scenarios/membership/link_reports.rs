@@ -1,6 +1,6 @@
 //! How nodes report broken links between members that are all alive.
 
-use ordu_core::{Link, LinkView};
+use ordu_core::{LinkStatus, LinkView};
 
 use crate::*;
 
@@ -48,7 +48,7 @@ fn all_nodes_report_link_broken_one_way() {
         let link = find_link(&world, N1, N3, N2);
         assert!(link.age < secs(1), "{link}");
         assert!(secs(55) < link.silence, "{link}");
-        assert_eq!(link.session, Link::Closed);
+        assert_eq!(link.session, LinkStatus::Closed);
 
         world.heal();
         world.run_for(LONG);

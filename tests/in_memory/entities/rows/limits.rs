@@ -53,9 +53,9 @@ async fn turn_beyond_a_limit_is_discarded_with_the_remedy() {
     assert_eq!(too_long, RollbackCause::KeyTooLong { bytes: 1_009, limit: 1_000 });
     assert_eq!(room.sizes().await, Ok((7, 1)));
 
-    let mut follower = room.messages();
+    let mut subscriber = room.messages();
     for _ in 0..7 {
-        assert_eq!(follower.next().await.unwrap().unwrap().1.len(), limit - 5);
+        assert_eq!(subscriber.next().await.unwrap().unwrap().1.len(), limit - 5);
     }
 }
 

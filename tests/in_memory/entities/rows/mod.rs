@@ -1,10 +1,10 @@
 //! Maps, logs, idempotency keys and deletions, on a store in memory.
 
 mod cleanup;
-mod followers;
 mod limits;
 mod model;
 mod states;
+mod subscribers;
 
 use std::time::Duration;
 

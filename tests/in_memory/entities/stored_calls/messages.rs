@@ -216,7 +216,7 @@ async fn commit_whose_answer_is_lost_sends_once() {
     let (rig, node) = Bank::default().lone_node().await;
     account(&node, "ann").deposit(5).await.unwrap();
     // Each attempt takes effect long after the receiver has handled the message of the first.
-    rig.set_fault(Fault::LoseAnswer(10 * SECOND));
+    rig.set_fault(Fault::LoseReply(10 * SECOND));
     let transfer = tokio::spawn(account(&node, "ann").transfer("bob".into(), 5).into_future());
     pass(1).await;
     rig.set_fault(USUAL_DELAY);

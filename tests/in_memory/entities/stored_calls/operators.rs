@@ -2,7 +2,9 @@
 
 use std::future::pending;
 
-use ordu::admin::{EntityAdmin, EntityAdminError, EntityImport, Entries, EntryKey, Pending};
+use ordu::admin::{
+    BacklogQueue, EntityAdmin, EntityAdminError, EntityImport, EntryKey, EntrySelection,
+};
 use ordu::inspect::KindStats;
 use ordu::store::Fault;
 use ordu::{Blob, EntityError, Log, Node, NotRunCause, Turn};
@@ -111,7 +113,8 @@ async fn entries(admin: &EntityAdmin, key: &str) -> Vec<(Blob, Blob)> {
     let log = state.collections().remove(0);
     let mut all = Vec::<(Blob, Blob)>::new();
     loop {
-        let which = all.last().map_or(Entries::First, |(key, _)| Entries::After(key.clone()));
+        let which =
+            all.last().map_or(EntrySelection::First, |(key, _)| EntrySelection::After(key.clone()));
         let page = admin.entries(&entity.key, &state, &log, which, 1_000).await.unwrap();
         if page.is_empty() {
             return all;
@@ -130,8 +133,8 @@ async fn stuck_entity_shows_its_state_its_turn_and_its_inbox() {
     assert!(entity.state.is_some() && entity.calls[0].call.method == "add", "{entity:?}");
     let (runs, time) = admin.locate("1").await.unwrap().presence.turn.unwrap();
     assert_eq!((&*runs, time.as_secs()), ("the method \"hang\"", 10));
-    assert_eq!(admin.backlog(Pending::Messages).await.unwrap().entities, [(entity.key, 1)]);
-    assert_eq!(admin.backlog(Pending::Jobs).await.unwrap().entities, []);
+    assert_eq!(admin.backlog(BacklogQueue::Messages).await.unwrap().entities, [(entity.key, 1)]);
+    assert_eq!(admin.backlog(BacklogQueue::Jobs).await.unwrap().entities, []);
 }
 
 #[tokio::test(start_paused = true)]

@@ -51,10 +51,10 @@ async fn messages_of_an_unreadable_state_are_counted_when_it_is_dropped() {
         by_new.pay(0, 1).deliver_at_most_once().await.unwrap();
     }
     releases.stop(new).await;
-    assert_eq!(old.dropped_messages(), 0);
+    assert_eq!(old.stats().dropped_messages, 0);
     by_old.as_handle().terminate().await.unwrap();
     pass(30).await;
-    assert_eq!(old.dropped_messages(), 3);
+    assert_eq!(old.stats().dropped_messages, 3);
 }
 
 #[tokio::test(start_paused = true)]

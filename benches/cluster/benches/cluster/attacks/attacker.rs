@@ -8,8 +8,8 @@ use ordu::config::Transport;
 use ordu::{Address, Blob, NodeId, Secret};
 use ordu_core::crdt::{Delta, DeltaLimits, Journal, Write};
 use ordu_core::internal::message::{
-    Digest, DigestRow, Envelope, Excluded, Heartbeat, HeartbeatRow, Hello, Link, Message, Probe,
-    Welcome,
+    Digest, DigestRow, Envelope, Excluded, Heartbeat, HeartbeatRow, Hello, LinkStatus, Message,
+    Probe, Welcome,
 };
 use ordu_core::placement::Requirement;
 use ordu_core::resolution::Origin;
@@ -113,7 +113,7 @@ impl Attacker {
             let member_id = self.me.key();
             let counter = self.round;
             let head = self.sent;
-            let link = Link::Open;
+            let link = LinkStatus::Open;
             let row = HeartbeatRow { member_id, counter, age_ms: 0, head, link, silent_ms: 0 };
             self.send(Message::Heartbeat(Heartbeat { rows: vec![row], is_table: true }));
         }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::disk::SimulatedDisk;
-use crate::protocol::{Command, Identity};
+use crate::protocol::{Command, ReplicaIdentity};
 
 /// Has about `bytes` bytes. The term tells entries with one index apart.
 fn entry(term: u64, index: u64, bytes: usize) -> Entry {
@@ -143,7 +143,7 @@ fn small_log() -> Arc<dyn Volume> {
     let volume = SimulatedDisk::new().attach();
     let directory = Directory::open(Arc::clone(&volume)).unwrap();
     let mut log = Segments::open(&directory).unwrap();
-    let identity = Some(Identity { group_id: 1, replica: 1 });
+    let identity = Some(ReplicaIdentity { group_id: 1, replica: 1 });
     directory.relabel(|label| label.identity = identity).unwrap();
     log.save_vote(&*volume, Vote::new(3.into(), 1)).unwrap();
     log.append(&*volume, &[entry(1, 0, 3), entry(1, 1, 3)]).unwrap();
@@ -188,9 +188,9 @@ fn each_damage_to_each_file_is_noticed() {
 }
 
 #[test]
-fn golden_catalog_and_mark_keep_their_bytes() {
+fn golden_manifest_and_mark_keep_their_bytes() {
     let mut samples = Samples::default();
-    samples.add_variants::<Catalog>("catalog", small_file);
+    samples.add_variants::<LogManifest>("manifest", small_file);
     samples.add("mark", &Mark { segment: 1, entries: 2 }.encode());
     samples.assert_golden("format-1/log.txt");
 }

@@ -10,7 +10,7 @@ use memcomparable::Error;
 use serde::ser::{self, Error as _, Impossible, Serialize, Serializer};
 
 use crate::encoding::fingerprint::is_unordered;
-use crate::encoding::scope::{Form, Scope};
+use crate::encoding::scope::{Form, FormGuard};
 use crate::entity::collections::key::shape::{Shape, Variant, ZERO};
 
 type Label = &'static str;
@@ -23,7 +23,7 @@ pub(super) fn write<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> Re
         return Err(Error::custom("its elements have no fixed order; use a `BTreeSet`"));
     }
     // A `Versioned` type then shows its version, and is refused: keys cannot upgrade in place.
-    let _scope = Scope::enter(Form::Current);
+    let _scope = FormGuard::enter(Form::Current);
     let start = bytes.len();
     let shape = value.serialize(Writer(bytes))?;
     // Serde hides this wrapper, which leaderboards and "newest first" lists rely on.

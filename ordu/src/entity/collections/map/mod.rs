@@ -21,7 +21,7 @@ use crate::entity::collections::key::ordered::OrderedKey;
 use crate::entity::collections::key::{self, EncodedKey, KeyCodec, Shape};
 use crate::entity::collections::listing::EntryCodec;
 pub use crate::entity::collections::map::range::Range;
-use crate::entity::collections::table::{Table, end_of_keys};
+use crate::entity::collections::table::{EntryTable, end_of_keys};
 use crate::entity::collections::turn_rows::{fail, or_discard};
 use crate::entity::collections::value;
 
@@ -72,7 +72,7 @@ const READS_MAX: usize = 128;
 /// # }
 /// ```
 pub struct Map<K, V> {
-    table: Table,
+    table: EntryTable,
     len: u64,
     keys: Shape,
     entry: PhantomData<fn() -> (K, V)>,
@@ -92,7 +92,7 @@ struct MapHeader {
 impl<K, V> Map<K, V> {
     /// Creates an empty map. It takes no room in the store before its first entry.
     pub fn new() -> Self {
-        Self { table: Table::default(), len: 0, keys: Shape::Unused, entry: PhantomData }
+        Self { table: EntryTable::default(), len: 0, keys: Shape::Unused, entry: PhantomData }
     }
 
     /// Returns the number of entries. Reads nothing.
@@ -422,7 +422,7 @@ impl<K: Data, V: Data> Serialize for Map<K, V> {
 impl<'de, K, V> Deserialize<'de> for Map<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let MapHeader { id, len, keys } = MapHeader::deserialize(deserializer)?;
-        Ok(Self { table: Table::stored(id, 0 < len)?, len, keys, entry: PhantomData })
+        Ok(Self { table: EntryTable::stored(id, 0 < len)?, len, keys, entry: PhantomData })
     }
 }
 

@@ -8,8 +8,8 @@ use futures_util::future::{try_join, try_join_all};
 use ordu_core::{Blob, WallTime};
 
 use crate::entity::store::{
-    Commit, CommitId, Due, DueQuery, DueRow, Heartbeat, Key, Manifest, Read, Row, RowId, Shard,
-    Store, StoreError,
+    Commit, CommitId, Due, DueQuery, DueRow, HeartbeatUpdate, Key, Manifest, Read, Row, RowId,
+    Shard, Store, StoreError,
 };
 
 const SHARDS: u32 = 8;
@@ -30,7 +30,7 @@ type Checked<T = ()> = Result<T, StoreError>;
 pub async fn check(a: &dyn Store, b: &dyn Store) -> Result<(), StoreError> {
     assert_eq!(a.export(None, 1).await?, [], "a store needs no manifest for an export");
     one_manifest_wins(a, b).await?;
-    heartbeats_share_their_notes(a, b).await?;
+    heartbeats_share_their_records(a, b).await?;
     export_returns_each_row_once(a, b).await?;
     each_open_gets_its_own_epoch(a, b).await?;
     only_the_current_epoch_commits(a, b).await?;
@@ -113,15 +113,19 @@ async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {
 }
 
 /// One note stays, which no export may show.
-async fn heartbeats_share_their_notes(a: &dyn Store, b: &dyn Store) -> Checked {
-    let beat = |member, note: &Blob, removed: &[u64]| Heartbeat {
-        note: Some((member, note.clone())),
+async fn heartbeats_share_their_records(a: &dyn Store, b: &dyn Store) -> Checked {
+    let beat = |member, record: &Blob, removed: &[u64]| HeartbeatUpdate {
+        record: Some((member, record.clone())),
         removed: removed.to_vec(),
     };
     let short = Blob::from("\0");
     let long = Blob::from(vec![7; 16 << 10]);
     if a.heartbeat(&beat(u64::MAX, &long, &[])).await?.is_empty() {
-        assert_eq!(b.heartbeat(&Heartbeat::default()).await?, [], "it keeps all notes, or none");
+        assert_eq!(
+            b.heartbeat(&HeartbeatUpdate::default()).await?,
+            [],
+            "it keeps all notes, or none"
+        );
         return Ok(());
     }
     let mut both = b.heartbeat(&beat(0, &short, &[5])).await?;
@@ -132,7 +136,7 @@ async fn heartbeats_share_their_notes(a: &dyn Store, b: &dyn Store) -> Checked {
         try_join(a.heartbeat(&first), b.heartbeat(&beat(u64::MAX, &long, &[0]))).await?;
     }
     a.heartbeat(&beat(0, &short, &[])).await?;
-    let farewell = Heartbeat { note: None, removed: vec![u64::MAX] };
+    let farewell = HeartbeatUpdate { record: None, removed: vec![u64::MAX] };
     assert_eq!(b.heartbeat(&farewell).await?, [(0, short)]);
     Ok(())
 }

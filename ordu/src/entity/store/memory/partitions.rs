@@ -12,7 +12,7 @@ use crate::entity::store::memory::{Access, FaultSource, MemoryStore, MemoryTable
 use crate::entity::store::{Commit, Partitioned, Row, RowId, Shard, StoreError};
 use crate::util::locks::lock;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 type Writes = Vec<(RowId, Option<Row>)>;
 
@@ -27,13 +27,13 @@ pub(super) struct Partitions {
 impl Partitions {
     /// Keeps the writes of `commit` to other partitions for later, and returns the rest.
     pub(super) fn post(&mut self, Commit { shard, writes, .. }: &Commit) -> Writes {
-        let mut parcels = BTreeMap::<u32, Writes>::new();
+        let mut entries = BTreeMap::<u32, Writes>::new();
         for write @ (id, _) in writes {
-            parcels.entry(id.key.shard(shard.count())).or_default().push(write.clone());
+            entries.entry(id.key.shard(shard.count())).or_default().push(write.clone());
         }
-        let local = parcels.remove(&shard.number()).unwrap_or_default();
-        for (receiver, parcel) in parcels {
-            self.outboxes.entry((shard.clone(), receiver)).or_default().push_back(parcel);
+        let local = entries.remove(&shard.number()).unwrap_or_default();
+        for (receiver, entry) in entries {
+            self.outboxes.entry((shard.clone(), receiver)).or_default().push_back(entry);
         }
         local
     }
@@ -51,12 +51,12 @@ impl Partitions {
 
     /// Takes the older half of an outbox, so that a busy link falls behind the others.
     fn take(&mut self, link: &(Shard, u32)) -> Writes {
-        let Some(mut parcels) = self.outboxes.remove(link) else { return Vec::new() };
-        let later = parcels.split_off(parcels.len().div_ceil(2));
+        let Some(mut entries) = self.outboxes.remove(link) else { return Vec::new() };
+        let later = entries.split_off(entries.len().div_ceil(2));
         if !later.is_empty() {
             self.outboxes.insert(link.clone(), later);
         }
-        parcels.into_iter().flatten().collect()
+        entries.into_iter().flatten().collect()
     }
 }
 
@@ -98,7 +98,7 @@ impl MemoryStore {
         let frozen = servers.into_iter().collect();
         lock(&self.content).partitions.as_mut().expect("use `MemoryStore::with_servers`").frozen =
             frozen;
-        self.has_parcels.notify_waiters();
+        self.has_entries.notify_waiters();
     }
 
     /// Never completes if one of `shards` lies on a frozen server.
@@ -123,9 +123,9 @@ impl Partitioned for MemoryStore {
         (0..shards).map(|number| number % servers).collect()
     }
 
-    async fn relay(&self, arrived: &(dyn Fn(Vec<RowId>) + Sync)) {
+    async fn deliver(&self, arrived: &(dyn Fn(Vec<RowId>) + Sync)) {
         loop {
-            let posted = self.has_parcels.notified();
+            let posted = self.has_entries.notified();
             if lock(&self.content).open_links().is_empty() {
                 posted.await;
             } else if let Ok(rows) =
@@ -133,7 +133,7 @@ impl Partitioned for MemoryStore {
             {
                 arrived(rows);
             } else if let Some(FaultSource { runtime, .. }) = &self.faults {
-                runtime.sleep_until(runtime.now() + RETRY_PAUSE).await;
+                runtime.sleep_until(runtime.now() + RETRY_BACKOFF).await;
             }
         }
     }

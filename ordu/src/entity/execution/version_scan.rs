@@ -23,16 +23,16 @@ const ROWS_PER_TURN: usize = 1_000;
 /// An upgrade can enlarge each value, so a turn can end before its page.
 const WRITTEN_BYTES_MAX: usize = TURN_BYTES_MAX / 2;
 
-/// Asks an entity for a [`Tally`].
+/// Asks an entity for a [`VersionCounts`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Sweep {
+pub(crate) struct VersionScan {
     /// Whether the entity first writes all in the versions of its node's release.
     pub(crate) rewrites: bool,
     /// The row at which the previous turn has stopped; `None` in the first turn.
     pub(crate) from: Option<Blob>,
 }
 
-impl Sweep {
+impl VersionScan {
     pub(crate) fn to_message(&self, kind: &str) -> Blob {
         let mut message = wire::encode(&(kind, METHOD));
         encode_onto(self, &mut message).expect("a sweep has only plain fields");
@@ -50,7 +50,7 @@ impl Sweep {
         &self,
         rows: &TurnRows,
         mut listings: Vec<Listing>,
-        tally: &mut Tally,
+        counts: &mut VersionCounts,
     ) -> Result<bool, RollbackCause> {
         let from = self.from.clone().unwrap_or_default();
         listings.retain(|listing| from < listing.rows.end);
@@ -61,16 +61,16 @@ impl Sweep {
         let page = rows.read(Selection::Range { range, is_reversed: false, limit }).await;
 
         let next_collection = listings.get(1).map(|listing| listing.rows.start.clone());
-        tally.next = page.rest.map(|rest| rest.start).or(next_collection);
+        counts.next = page.rest.map(|rest| rest.start).or(next_collection);
         let mut written_bytes = 0;
         for (row, stored) in page.found {
             if WRITTEN_BYTES_MAX <= written_bytes {
-                tally.next = Some(row);
+                counts.next = Some(row);
                 break;
             }
             let value =
                 if self.rewrites { rewrite(codec.values, &stored)? } else { stored.clone() };
-            tally.add_values(&|| {
+            counts.add_values(&|| {
                 (codec.read)(&value).map_err(|error| undecodable(ANY_ENTRY, &error))
             })?;
             if value != stored {
@@ -84,7 +84,7 @@ impl Sweep {
 
 /// The versions that one turn has found.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Tally {
+pub(crate) struct VersionCounts {
     /// `None` after the first turn, and if the entity has no stored state.
     pub(crate) state: Option<u32>,
     /// The number of values for each name of a type and each version.
@@ -93,7 +93,7 @@ pub(crate) struct Tally {
     pub(crate) next: Option<Blob>,
 }
 
-impl Tally {
+impl VersionCounts {
     /// Counts a `packed` state, and the values that `unpack` meets in it.
     pub(crate) fn add_state(
         &mut self,

@@ -11,14 +11,14 @@ const FORMAT: u8 = 1;
 pub(crate) type Writes = Vec<(RowId, Option<Row>)>;
 
 /// What one commit writes to one other partition.
-pub(crate) struct Parcel {
+pub(crate) struct OutboxEntry {
     pub(crate) receiver: u32,
     /// Stamps sort like their commits. The empty one precedes all.
     pub(crate) stamp: Blob,
     pub(crate) bytes: Vec<u8>,
 }
 
-impl Parcel {
+impl OutboxEntry {
     pub(crate) fn all_of(commit: &Commit) -> Vec<Self> {
         let mut by_receiver = BTreeMap::<u32, Vec<_>>::new();
         for write @ (id, _) in &commit.writes {

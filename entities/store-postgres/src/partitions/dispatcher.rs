@@ -1,4 +1,4 @@
-//! Decides which [links](super::link) get a round, and runs those rounds.
+//! Decides which [links](super::channel) get a round, and runs those rounds.
 //!
 //! A commit queues the links to which it has added a parcel. An **audit** compares both ends of all
 //! links that leave a partition. It finds the parcels of an earlier owner, and losses on links
@@ -20,7 +20,7 @@ use ordu::store::{Commit, RowId, StoreError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::partitions::link::{Delivery, End, Link};
+use crate::partitions::channel::{ChannelEnd, OutboxChannel, OutboxDelivery};
 use crate::partitions::servers::Servers;
 use crate::partitions::{lock, within};
 
@@ -28,7 +28,7 @@ use crate::partitions::{lock, within};
 const AUDIT_PERIOD: Duration = Duration::from_secs(10);
 
 /// The most links in one round.
-const ROUND_LINKS: usize = 256;
+const ROUND_CHANNELS: usize = 256;
 
 /// Ends a round or an audit whose connection hangs. Either moves only a few megabytes. A slow
 /// server must still make progress, so an attempt that has run into its timeout doubles the next.
@@ -40,23 +40,23 @@ const BACKOFF: Backoff = Backoff { min: Duration::from_millis(50), max: Duration
 pub(super) type Arrived<'a> = &'a (dyn Fn(Vec<RowId>) + Sync);
 
 /// The ids of the sending and the receiving server.
-type Route = (u32, u32);
+type ServerPair = (u32, u32);
 
 #[derive(Default)]
-pub(super) struct Relay {
+pub(super) struct Dispatcher {
     state: Mutex<State>,
     has_work: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    queues: BTreeMap<Route, Work>,
+    queues: BTreeMap<ServerPair, Work>,
     audited_at: BTreeMap<u32, Instant>,
     /// The partition that has gone back, for each blocked link.
-    losses: BTreeMap<Link, u32>,
+    losses: BTreeMap<OutboxChannel, u32>,
     /// The links with a parcel that this build cannot decode.
-    stuck: BTreeSet<Link>,
-    failures: BTreeMap<Route, Failures>,
+    stuck: BTreeSet<OutboxChannel>,
+    failures: BTreeMap<ServerPair, Failures>,
 }
 
 /// The failed attempts on a route since the last success.
@@ -67,25 +67,25 @@ struct Failures {
 }
 
 impl State {
-    fn blocked(&self) -> Vec<Link> {
+    fn blocked(&self) -> Vec<OutboxChannel> {
         self.losses.keys().chain(&self.stuck).cloned().collect()
     }
 
     fn undecodable(&self) -> Option<String> {
         self.stuck
             .first()
-            .map(|link| format!("cannot decode {link}; upgrade Ordu, or restore a backup"))
+            .map(|channel| format!("cannot decode {channel}; upgrade Ordu, or restore a backup"))
     }
 }
 
 #[derive(Default)]
 struct Work {
-    links: BTreeSet<Link>,
+    channels: BTreeSet<OutboxChannel>,
     /// The sending partitions to audit.
     audits: BTreeSet<u32>,
 }
 
-impl Relay {
+impl Dispatcher {
     /// Follows an open, after which no earlier owner adds a parcel.
     pub(super) fn queue_audits(
         &self,
@@ -97,19 +97,19 @@ impl Relay {
         for partition in partitions {
             state.audited_at.insert(partition, Instant::now());
             for receiver in BTreeSet::from_iter(&ids) {
-                let route = (ids[partition as usize], *receiver);
-                state.queues.entry(route).or_default().audits.insert(partition);
+                let pair = (ids[partition as usize], *receiver);
+                state.queues.entry(pair).or_default().audits.insert(partition);
             }
             self.has_work.notify_one();
         }
     }
 
-    fn queue_links(&self, servers: &Servers, links: impl IntoIterator<Item = Link>) {
+    fn queue_channels(&self, servers: &Servers, channels: impl IntoIterator<Item = OutboxChannel>) {
         let ids = servers.ids();
         let mut state = lock(&self.state);
-        for link in links {
-            let route = (ids[link.sender.number() as usize], ids[link.receiver as usize]);
-            state.queues.entry(route).or_default().links.insert(link);
+        for channel in channels {
+            let pair = (ids[channel.sender.number() as usize], ids[channel.receiver as usize]);
+            state.queues.entry(pair).or_default().channels.insert(channel);
             self.has_work.notify_one();
         }
     }
@@ -126,14 +126,15 @@ impl Relay {
         for Commit { shard, writes, .. } in commits {
             let receivers = writes.iter().map(|(id, _)| id.key.shard(shard.count()));
             let others = receivers.filter(|receiver| *receiver != shard.number());
-            work.links.extend(others.map(|receiver| Link { sender: shard.clone(), receiver }));
+            work.channels
+                .extend(others.map(|receiver| OutboxChannel { sender: shard.clone(), receiver }));
             if state.audited_at.get(&shard.number()).is_none_or(|at| AUDIT_PERIOD <= at.elapsed()) {
                 work.audits.insert(shard.number());
             }
         }
-        work.links.retain(|link| !state.losses.contains_key(link));
+        work.channels.retain(|channel| !state.losses.contains_key(channel));
         drop(state);
-        self.queue_links(servers, work.links);
+        self.queue_channels(servers, work.channels);
         self.queue_audits(servers, work.audits);
     }
 
@@ -143,7 +144,7 @@ impl Relay {
         loop {
             sleep(AUDIT_PERIOD / 2).await;
             let blocked = lock(&self.state).blocked();
-            self.queue_links(servers, blocked);
+            self.queue_channels(servers, blocked);
         }
     }
 
@@ -156,8 +157,8 @@ impl Relay {
     }
 
     pub(super) fn losses(&self) -> Vec<String> {
-        let describe = |(link, partition): (&Link, &u32)| {
-            format!("{link} (partition {partition} has lost some)")
+        let describe = |(channel, partition): (&OutboxChannel, &u32)| {
+            format!("{channel} (partition {partition} has lost some)")
         };
         lock(&self.state).losses.iter().map(describe).collect()
     }
@@ -177,17 +178,17 @@ impl Relay {
         let mut busy = BTreeSet::new();
         let mut running = FuturesUnordered::new();
         loop {
-            lock(&self.state).queues.retain(|route, work| {
-                let is_free = busy.insert(*route);
+            lock(&self.state).queues.retain(|pair, work| {
+                let is_free = busy.insert(*pair);
                 if is_free {
-                    running.push(self.serve(servers, *route, mem::take(work), arrived));
+                    running.push(self.serve(servers, *pair, mem::take(work), arrived));
                 }
                 !is_free
             });
             if running.is_empty() {
                 self.has_work.notified().await;
             } else {
-                let ended = async { running.next().await.map(|route| busy.remove(&route)) };
+                let ended = async { running.next().await.map(|pair| busy.remove(&pair)) };
                 select(pin!(ended), pin!(self.has_work.notified())).await;
             }
         }
@@ -197,66 +198,69 @@ impl Relay {
     async fn serve(
         &self,
         servers: &Servers,
-        route: Route,
+        pair: ServerPair,
         mut work: Work,
         arrived: Arrived<'_>,
-    ) -> Route {
+    ) -> ServerPair {
         let (count, timeout) =
-            lock(&self.state).failures.get(&route).map_or((1, TIMEOUT), |earlier| {
+            lock(&self.state).failures.get(&pair).map_or((1, TIMEOUT), |earlier| {
                 (earlier.count.saturating_add(1), earlier.next_timeout)
             });
         let began = Instant::now();
-        if let Err(last_error) = self.attempt(servers, route, &mut work, timeout, arrived).await {
+        if let Err(last_error) = self.attempt(servers, pair, &mut work, timeout, arrived).await {
             let elapsed = began.elapsed();
             let next_timeout =
                 if elapsed < timeout { timeout } else { TIMEOUT_MAX.min(2 * timeout) };
-            lock(&self.state).failures.insert(route, Failures { count, last_error, next_timeout });
-            sleep(BACKOFF.pause(count, &mut Random::new(elapsed.subsec_nanos().into()))).await;
-            self.queue_links(servers, work.links);
+            lock(&self.state).failures.insert(pair, Failures { count, last_error, next_timeout });
+            sleep(BACKOFF.delay(count, &mut Random::new(elapsed.subsec_nanos().into()))).await;
+            self.queue_channels(servers, work.channels);
             // Even without work, the next attempt clears the failure.
-            lock(&self.state).queues.entry(route).or_default().audits.extend(work.audits);
+            lock(&self.state).queues.entry(pair).or_default().audits.extend(work.audits);
         } else {
-            lock(&self.state).failures.remove(&route);
+            lock(&self.state).failures.remove(&pair);
         }
-        route
+        pair
     }
 
     async fn attempt(
         &self,
         servers: &Servers,
-        route: Route,
+        pair: ServerPair,
         work: &mut Work,
         timeout: Duration,
         arrived: Arrived<'_>,
     ) -> Result<(), StoreError> {
-        while !work.links.is_empty() {
-            let links = Vec::from_iter(work.links.iter().take(ROUND_LINKS).cloned());
-            let round = within(timeout, self.round(servers, &links, arrived)).await?;
-            for link in &round.served {
-                work.links.remove(link);
+        while !work.channels.is_empty() {
+            let channels = Vec::from_iter(work.channels.iter().take(ROUND_CHANNELS).cloned());
+            let round = within(timeout, self.round(servers, &channels, arrived)).await?;
+            for channel in &round.served {
+                work.channels.remove(channel);
             }
-            self.queue_links(servers, round.unfinished);
+            self.queue_channels(servers, round.unfinished);
         }
         if !work.audits.is_empty() {
             let senders = Vec::from_iter(work.audits.iter().copied());
-            let receivers = (0..).zip(servers.ids()).filter(|(_, server)| *server == route.1);
+            let receivers = (0..).zip(servers.ids()).filter(|(_, server)| *server == pair.1);
             let receivers = Vec::from_iter(receivers.map(|(partition, _)| partition));
-            self.queue_links(servers, within(timeout, audit(servers, &senders, &receivers)).await?);
+            self.queue_channels(
+                servers,
+                within(timeout, audit(servers, &senders, &receivers)).await?,
+            );
         }
         Ok(())
     }
 
-    /// Fetches, delivers and acknowledges the first parcels of the sorted `links`.
+    /// Fetches, delivers and acknowledges the first parcels of the sorted `channels`.
     async fn round(
         &self,
         servers: &Servers,
-        links: &[Link],
+        channels: &[OutboxChannel],
         arrived: Arrived<'_>,
     ) -> Result<Round, StoreError> {
         let fetched = servers.scatter(
-            links,
-            |link| link.sender.number(),
-            |target, links| async move { target.procedures().fetch(&links).await },
+            channels,
+            |channel| channel.sender.number(),
+            |target, channels| async move { target.procedures().fetch(&channels).await },
         );
         let deliveries = Vec::from_iter(fetched.await?.into_iter().flatten());
         let marks = deliver(servers, &deliveries).await?;
@@ -265,73 +269,77 @@ impl Relay {
         let mut rows = Vec::new();
         let mut advanced = Vec::new();
         let mut losses = BTreeMap::new();
-        for (Delivery { link, old_mark, new_mark, writes, has_more, is_stuck }, mark) in
+        for (OutboxDelivery { channel, old_mark, new_mark, writes, has_more, is_stuck }, mark) in
             deliveries.into_iter().zip(marks)
         {
-            round.served.push(link.clone());
+            round.served.push(channel.clone());
             if is_stuck {
-                lock(&self.state).stuck.insert(link.clone());
+                lock(&self.state).stuck.insert(channel.clone());
             } else {
-                lock(&self.state).stuck.remove(&link);
+                lock(&self.state).stuck.remove(&channel);
             }
             if mark < old_mark {
-                losses.insert(link.clone(), link.receiver);
-                round.repairs.push(Delivery::without_writes(link, mark, old_mark));
+                losses.insert(channel.clone(), channel.receiver);
+                round.repairs.push(OutboxDelivery::without_writes(channel, mark, old_mark));
                 continue;
             }
             // The answer to an earlier delivery may have been lost, so this reports its rows too.
             rows.extend(writes.into_iter().map(|(id, _)| id));
             if (has_more && !is_stuck) || mark != new_mark {
-                round.unfinished.push(link.clone());
+                round.unfinished.push(channel.clone());
             }
             if old_mark < mark {
-                advanced.push((link, mark));
+                advanced.push((channel, mark));
             }
         }
         arrived(rows);
 
         let resumptions = servers.scatter(
             &advanced,
-            |(link, _)| link.sender.number(),
+            |(channel, _)| channel.sender.number(),
             |target, marks| async move { target.procedures().acknowledge(&marks).await },
         );
         let resumptions = resumptions.await?;
-        for ((link, mark), resumption) in advanced.into_iter().zip(resumptions) {
+        for ((channel, mark), resumption) in advanced.into_iter().zip(resumptions) {
             if let Some(resumption) = resumption {
-                losses.insert(link.clone(), link.sender.number());
-                round.repairs.push(Delivery::without_writes(link, mark, resumption));
+                losses.insert(channel.clone(), channel.sender.number());
+                round.repairs.push(OutboxDelivery::without_writes(channel, mark, resumption));
             }
         }
-        round.unfinished.retain(|link| !losses.contains_key(link));
+        round.unfinished.retain(|channel| !losses.contains_key(channel));
         let mut state = lock(&self.state);
-        for link in &round.served {
+        for channel in &round.served {
             // Commits have not queued this link while it was blocked.
-            if state.losses.remove(link).is_some() && !losses.contains_key(link) {
-                round.unfinished.push(link.clone());
+            if state.losses.remove(channel).is_some() && !losses.contains_key(channel) {
+                round.unfinished.push(channel.clone());
             }
         }
         state.losses.extend(losses);
         Ok(round)
     }
 
-    /// Runs rounds until each of `links` is empty or blocked.
-    async fn drain(&self, servers: &Servers, mut links: BTreeSet<Link>) -> Result<(), StoreError> {
-        while !links.is_empty() {
-            let first = Vec::from_iter(links.iter().take(ROUND_LINKS).cloned());
+    /// Runs rounds until each of `channels` is empty or blocked.
+    async fn drain(
+        &self,
+        servers: &Servers,
+        mut channels: BTreeSet<OutboxChannel>,
+    ) -> Result<(), StoreError> {
+        while !channels.is_empty() {
+            let first = Vec::from_iter(channels.iter().take(ROUND_CHANNELS).cloned());
             let round = self.round(servers, &first, &drop).await?;
-            for link in &round.served {
-                links.remove(link);
+            for channel in &round.served {
+                channels.remove(channel);
             }
-            links.extend(round.unfinished);
+            channels.extend(round.unfinished);
         }
         Ok(())
     }
 
     pub(super) async fn flush(&self, servers: &Servers) -> Result<(), StoreError> {
         let all = Vec::from_iter(0..servers.partitions());
-        let mut links = audit(servers, &all, &all).await?;
-        links.extend(lock(&self.state).blocked());
-        self.drain(servers, links).await?;
+        let mut channels = audit(servers, &all, &all).await?;
+        channels.extend(lock(&self.state).blocked());
+        self.drain(servers, channels).await?;
         match self.losses().first() {
             Some(loss) => Err(StoreError::new(format!(
                 "{loss} are blocked; accept that with `ordu accept-lost-writes`"
@@ -347,16 +355,16 @@ impl Relay {
         servers: &Servers,
         partition: u32,
     ) -> Result<(), StoreError> {
-        let mut links = Vec::from_iter(lock(&self.state).losses.keys().cloned());
-        links.retain(|link| link.sender.number() == partition);
-        while !links.is_empty() {
+        let mut channels = Vec::from_iter(lock(&self.state).losses.keys().cloned());
+        channels.retain(|channel| channel.sender.number() == partition);
+        while !channels.is_empty() {
             // The round that has found a loss may have read one end before that loss, and the other
             // one after an earlier repair. Only a new round knows where the link can resume.
-            let Round { served, repairs, .. } = self.round(servers, &links, &drop).await?;
+            let Round { served, repairs, .. } = self.round(servers, &channels, &drop).await?;
             deliver(servers, &repairs).await?;
-            links.retain(|link| !served.contains(link));
-            lock(&self.state).losses.retain(|link, _| !served.contains(link));
-            self.queue_links(servers, served);
+            channels.retain(|channel| !served.contains(channel));
+            lock(&self.state).losses.retain(|channel, _| !served.contains(channel));
+            self.queue_channels(servers, served);
         }
         Ok(())
     }
@@ -365,17 +373,20 @@ impl Relay {
 #[derive(Default)]
 struct Round {
     /// The links that have had room in this round.
-    served: Vec<Link>,
+    served: Vec<OutboxChannel>,
     /// Those of them that need another round.
-    unfinished: Vec<Link>,
+    unfinished: Vec<OutboxChannel>,
     /// What would accept the losses that it has found.
-    repairs: Vec<Delivery>,
+    repairs: Vec<OutboxDelivery>,
 }
 
-async fn deliver(servers: &Servers, deliveries: &[Delivery]) -> Result<Vec<Blob>, StoreError> {
+async fn deliver(
+    servers: &Servers,
+    deliveries: &[OutboxDelivery],
+) -> Result<Vec<Blob>, StoreError> {
     let marks = servers.scatter(
         deliveries,
-        |delivery| delivery.link.receiver,
+        |delivery| delivery.channel.receiver,
         |target, own| async move { target.procedures().deliver(&own).await },
     );
     marks.await
@@ -387,22 +398,22 @@ async fn audit(
     servers: &Servers,
     senders: &[u32],
     receivers: &[u32],
-) -> Result<BTreeSet<Link>, StoreError> {
-    let sent = list(servers, End::Sender, senders, receivers).await?;
-    let received = list(servers, End::Receiver, receivers, senders).await?;
-    Ok(sent.symmetric_difference(&received).map(|(link, _)| link.clone()).collect())
+) -> Result<BTreeSet<OutboxChannel>, StoreError> {
+    let sent = list(servers, ChannelEnd::Sender, senders, receivers).await?;
+    let received = list(servers, ChannelEnd::Receiver, receivers, senders).await?;
+    Ok(sent.symmetric_difference(&received).map(|(channel, _)| channel.clone()).collect())
 }
 
 async fn list(
     servers: &Servers,
-    end: End,
+    end: ChannelEnd,
     own: &[u32],
     others: &[u32],
-) -> Result<BTreeSet<(Link, Option<Blob>)>, StoreError> {
-    let mut links = BTreeSet::new();
+) -> Result<BTreeSet<(OutboxChannel, Option<Blob>)>, StoreError> {
+    let mut channels = BTreeSet::new();
     for target in servers.targets(own.to_vec()) {
-        let listed = target.procedures().list_links(end, others, servers.partitions()).await;
-        links.extend(target.finish(listed).await?);
+        let listed = target.procedures().list_channels(end, others, servers.partitions()).await;
+        channels.extend(target.finish(listed).await?);
     }
-    Ok(links)
+    Ok(channels)
 }

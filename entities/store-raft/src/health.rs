@@ -20,7 +20,7 @@ const CHECKPOINT_HANG_TICKS: u64 = 300;
 const STALLS_IN_A_ROW: u64 = 4;
 
 /// A replica hands the lead over at most once in this time.
-const HAND_OVER_TICKS: u64 = 300;
+const TRANSFER_INTERVAL_TICKS: u64 = 300;
 
 /// A leader without a majority goes on for this time. Then it is quiet and calls by turns, each
 /// for longer than a follower waits before an election.
@@ -29,7 +29,7 @@ const QUIET_TICKS: u64 = 15;
 
 /// How long the jobs of the log have taken lately.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) enum Pace {
+pub(crate) enum DiskSpeed {
     /// It has had no stall. Only such a replica takes the lead from a slow one.
     #[default]
     Fast,
@@ -46,7 +46,7 @@ pub(crate) struct Jobs {
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) enum Standing {
+pub(crate) enum RaftRole {
     Leads,
     LacksMajority,
     /// It has heard a leader or changed its vote since the last tick.
@@ -56,8 +56,8 @@ pub(crate) enum Standing {
 
 /// What a replica does until the next tick.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Conduct {
-    pub(crate) pace: Pace,
+pub(crate) struct ReplicaPolicy {
+    pub(crate) disk_speed: DiskSpeed,
     /// Its disk hangs. It sends and answers nothing, so that the others elect a new leader.
     pub(crate) is_muted: bool,
     /// It sends no entries and no heartbeats. A follower that hears it would vote for no other.
@@ -89,7 +89,7 @@ struct Stall {
 }
 
 #[derive(Default)]
-pub(crate) struct Fitness {
+pub(crate) struct ReplicaHealth {
     now: u64,
     log: JobWatch,
     read: JobWatch,
@@ -100,11 +100,11 @@ pub(crate) struct Fitness {
     waiting_ticks: u64,
     /// For how long it has led without a majority.
     lonely_ticks: u64,
-    handed_over_at: Option<u64>,
+    transferred_at: Option<u64>,
 }
 
-impl Fitness {
-    pub(crate) fn tick(&mut self, jobs: Jobs, standing: Standing) -> Conduct {
+impl ReplicaHealth {
+    pub(crate) fn tick(&mut self, jobs: Jobs, role: RaftRole) -> ReplicaPolicy {
         self.now += 1;
         self.read.tick(jobs.read);
         self.write.tick(jobs.write);
@@ -113,23 +113,23 @@ impl Fitness {
         }
         self.stalls.retain(|stall| self.now < stall.ended_at + MEMORY_TICKS);
         let current = Some(self.log.ticks).filter(|ticks| STALL_TICKS <= *ticks);
-        let is_waiting = current.is_none() && standing != Standing::Follows;
+        let is_waiting = current.is_none() && role != RaftRole::Follows;
         self.waiting_ticks = if is_waiting { self.waiting_ticks + 1 } else { 0 };
-        let is_lonely = standing == Standing::LacksMajority;
+        let is_lonely = role == RaftRole::LacksMajority;
         self.lonely_ticks = if is_lonely { self.lonely_ticks + 1 } else { 0 };
 
         let mut stalls = Vec::from_iter(self.stalls.iter().map(|stall| stall.ticks).chain(current));
         stalls.sort_unstable();
-        let pace = match stalls[..] {
-            [] => Pace::Fast,
-            [_, _, ..] if SLOW_TICKS <= stalls.iter().sum::<u64>() => Pace::Slow,
-            [_, ..] => Pace::Uneven,
+        let disk_speed = match stalls[..] {
+            [] => DiskSpeed::Fast,
+            [_, _, ..] if SLOW_TICKS <= stalls.iter().sum::<u64>() => DiskSpeed::Slow,
+            [_, ..] => DiskSpeed::Uneven,
         };
         // The longest stall can be a hang, which says nothing about the next job.
         let patience = stalls.iter().nth_back(1).map_or(0, |ticks| STALLS_IN_A_ROW * ticks);
         let overtime = self.lonely_ticks.checked_sub(GRACE_TICKS + patience);
-        Conduct {
-            pace,
+        ReplicaPolicy {
+            disk_speed,
             is_muted: HANG_TICKS + patience < self.log.ticks.max(self.read.ticks)
                 || CHECKPOINT_HANG_TICKS < self.write.ticks,
             is_quiet: overtime.is_some_and(|ticks| (ticks / QUIET_TICKS).is_multiple_of(2)),
@@ -138,10 +138,11 @@ impl Fitness {
     }
 
     /// Returns `false` if the last one is too recent.
-    pub(crate) fn begin_hand_over(&mut self) -> bool {
-        let is_allowed = self.handed_over_at.is_none_or(|at| at + HAND_OVER_TICKS <= self.now);
+    pub(crate) fn begin_leadership_transfer(&mut self) -> bool {
+        let is_allowed =
+            self.transferred_at.is_none_or(|at| at + TRANSFER_INTERVAL_TICKS <= self.now);
         if is_allowed {
-            self.handed_over_at = Some(self.now);
+            self.transferred_at = Some(self.now);
         }
         is_allowed
     }

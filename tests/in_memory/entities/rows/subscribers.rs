@@ -6,7 +6,8 @@ use ordu::collections::PositionError;
 use ordu::config::Role;
 use ordu::store::{Commit, Fault, Shard, Store};
 use ordu::{
-    EntityError, FollowError, Follower, Node, NotRunCause, Position, RequestError, UnknownCause,
+    EntityError, LogSubscriber, Node, NotRunCause, Position, RequestError, SubscribeError,
+    UnknownCause,
 };
 use tokio::time::{Instant, timeout};
 
@@ -14,21 +15,21 @@ use crate::entities::rows::{Room, SECOND, lone_room, numbered};
 use crate::harness::{Rig, cluster, codes, pass, started};
 
 /// Takes the messages of [`Room::fill`] with these numbers.
-async fn expect(follower: &mut Follower<String>, numbers: impl IntoIterator<Item = u64>) {
+async fn expect(subscriber: &mut LogSubscriber<String>, numbers: impl IntoIterator<Item = u64>) {
     for number in numbers {
-        let next = timeout(20 * SECOND, follower.next()).await.expect("the entry comes");
+        let next = timeout(20 * SECOND, subscriber.next()).await.expect("the entry comes");
         let (position, message) = next.unwrap().unwrap();
         assert_eq!((position.number(), message.parse()), (number, Ok(number)));
     }
 }
 
-async fn expect_silence(follower: &mut Follower<String>, seconds: u32) {
-    assert_eq!(timeout(seconds * SECOND, follower.next()).await.ok(), None);
+async fn expect_silence(subscriber: &mut LogSubscriber<String>, seconds: u32) {
+    assert_eq!(timeout(seconds * SECOND, subscriber.next()).await.ok(), None);
 }
 
-async fn expect_end(follower: &mut Follower<String>, error: impl Into<FollowError>) {
-    assert_eq!(timeout(SECOND, follower.next()).await, Ok(Some(Err(error.into()))));
-    assert_eq!(follower.next().await, None);
+async fn expect_end(subscriber: &mut LogSubscriber<String>, error: impl Into<SubscribeError>) {
+    assert_eq!(timeout(SECOND, subscriber.next()).await, Ok(Some(Err(error.into()))));
+    assert_eq!(subscriber.next().await, None);
 }
 
 async fn client(rig: &Rig) -> Node {
@@ -58,29 +59,29 @@ async fn stored_entries_come_first_and_then_live_ones_without_a_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn follower_sees_no_entry_before_its_commit_and_reports_an_outage() {
+async fn subscriber_sees_no_entry_before_its_commit_and_reports_an_outage() {
     let (rig, _node, room) = lone_room().await;
     room.fill(1, 0).await.unwrap();
-    let mut follower = room.messages();
-    expect(&mut follower, [1]).await;
+    let mut subscriber = room.messages();
+    expect(&mut subscriber, [1]).await;
     rig.set_fault(Fault::Refuse);
     room.fill(1, 0).await.unwrap_err();
-    let error = follower.next().await.unwrap().unwrap_err();
+    let error = subscriber.next().await.unwrap().unwrap_err();
     assert!(
         matches!(
             error,
-            FollowError::Call(EntityError::Unknown(UnknownCause::StoreUnavailable { .. }))
+            SubscribeError::Call(EntityError::Unknown(UnknownCause::StoreUnavailable { .. }))
         ),
         "{error}"
     );
 
     rig.set_fault(None);
     room.fill(1, 0).timeout(30 * SECOND).await.unwrap();
-    expect(&mut follower, [2, 3]).await;
+    expect(&mut subscriber, [2, 3]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_reply_fails_only_the_followers_that_have_waited_for_it() {
+async fn lost_reply_fails_only_the_subscribers_that_have_waited_for_it() {
     let (rig, node, room) = lone_room().await;
     let client = client(&rig).await;
     room.fill(1, 0).await.unwrap();
@@ -98,7 +99,7 @@ async fn lost_reply_fails_only_the_followers_that_have_waited_for_it() {
     let (failed, ()) = tokio::join!(early.next(), expect_silence(&mut late, 15));
     assert!(matches!(
         failed,
-        Some(Err(FollowError::Call(EntityError::Unknown(UnknownCause::TimedOut { .. }))))
+        Some(Err(SubscribeError::Call(EntityError::Unknown(UnknownCause::TimedOut { .. }))))
     ));
     room.fill(1, 0).await.unwrap();
     expect(&mut early, [2, 3]).await;
@@ -106,23 +107,23 @@ async fn lost_reply_fails_only_the_followers_that_have_waited_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_continue_through_leaves_and_crashes_and_delay_no_leave() {
+async fn subscribers_continue_through_leaves_and_crashes_and_delay_no_leave() {
     let rig = Rig::new();
     let nodes: [Node; 3] =
         cluster(|name| rig.store_node(name).entity::<Room>(()).max_awake_bytes(0)).await;
     let client = client(&rig).await;
     let room = client.entity::<Room>("7");
-    let mut follower = room.messages();
+    let mut subscriber = room.messages();
     let mut nodes = Vec::from(nodes);
     for (number, crashes) in [(1, false), (2, true)] {
         room.fill(1, 0).timeout(30 * SECOND).await.unwrap();
-        expect(&mut follower, [number]).await;
+        expect(&mut subscriber, [number]).await;
         let owner = client.admin().entities("room").locate("7").await.unwrap().node;
         let owner = nodes.remove(nodes.iter().position(|node| *node.id() == owner).unwrap());
         let mut local = owner.entity::<Room>("7").messages();
         expect(&mut local, 1..=number).await;
         expect_silence(&mut local, 1).await;
-        expect_silence(&mut follower, 1).await;
+        expect_silence(&mut subscriber, 1).await;
         if crashes {
             owner.abort().await;
         } else {
@@ -131,17 +132,17 @@ async fn followers_continue_through_leaves_and_crashes_and_delay_no_leave() {
         expect_end(&mut local, EntityError::from(RequestError::Interrupted)).await;
     }
     room.fill(1, 0).timeout(30 * SECOND).await.unwrap();
-    expect(&mut follower, [3]).await;
-    expect_silence(&mut follower, 1).await;
+    expect(&mut subscriber, [3]).await;
+    expect_silence(&mut subscriber, 1).await;
     timeout(2 * SECOND, client.leave()).await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn follower_that_is_no_longer_polled_delays_no_leave() {
+async fn subscriber_that_is_no_longer_polled_delays_no_leave() {
     let (_rig, node, room) = lone_room().await;
     room.fill(1, 0).await.unwrap();
-    let mut follower = room.messages();
-    assert_eq!(follower.next().now_or_never(), None);
+    let mut subscriber = room.messages();
+    assert_eq!(subscriber.next().now_or_never(), None);
     timeout(SECOND, node.leave()).await.unwrap().unwrap();
 }
 
@@ -171,7 +172,7 @@ async fn gap_is_an_error_and_never_a_skip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deletion_ends_a_follower_even_if_the_entity_returns() {
+async fn deletion_ends_a_subscriber_even_if_the_entity_returns() {
     let (_rig, _node, room) = lone_room().await;
     let old = room.fill(1, 0).await.unwrap();
     let mut waiting = room.messages().after(old);
@@ -187,37 +188,37 @@ async fn deletion_ends_a_follower_even_if_the_entity_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn thousand_followers_cost_as_much_as_one_and_a_slow_one_misses_nothing() {
+async fn thousand_subscribers_cost_as_much_as_one_and_a_slow_one_misses_nothing() {
     let (rig, _node, room) = lone_room().await;
     let end = room.fill(1, 0).await.unwrap();
-    let mut followers = Vec::from_iter((0..1_000).map(|_| room.messages().after(end)));
-    join_all(followers.iter_mut().map(|follower| expect_silence(follower, 1))).await;
-    followers.truncate(999);
-    let mut slow = followers.pop().unwrap();
+    let mut subscribers = Vec::from_iter((0..1_000).map(|_| room.messages().after(end)));
+    join_all(subscribers.iter_mut().map(|subscriber| expect_silence(subscriber, 1))).await;
+    subscribers.truncate(999);
+    let mut slow = subscribers.pop().unwrap();
 
     let before = rig.operations();
     room.fill(1, 0).await.unwrap();
-    join_all(followers.iter_mut().map(|follower| expect(follower, [2]))).await;
+    join_all(subscribers.iter_mut().map(|subscriber| expect(subscriber, [2]))).await;
     assert!(rig.operations() - before <= 4);
 
     // These exceed the tail of the node.
-    followers.truncate(1);
+    subscribers.truncate(1);
     for number in 3..20 {
         room.fill(1, 100_000).await.unwrap();
-        expect(&mut followers[0], [number]).await;
+        expect(&mut subscribers[0], [number]).await;
     }
     expect(&mut slow, 2..20).await;
     assert_eq!(slow.next().now_or_never(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn entity_sleeps_once_its_last_follower_is_gone() {
+async fn entity_sleeps_once_its_last_subscriber_is_gone() {
     let (_rig, node, room) = lone_room().await;
     room.fill(1, 0).await.unwrap();
-    let mut follower = room.messages();
-    expect(&mut follower, [1]).await;
-    expect_silence(&mut follower, 100).await;
-    drop(follower);
+    let mut subscriber = room.messages();
+    expect(&mut subscriber, [1]).await;
+    expect_silence(&mut subscriber, 100).await;
+    drop(subscriber);
     pass(90).await;
     assert_eq!(node.stats().entities.awake, 0);
 }
@@ -231,20 +232,20 @@ async fn entry_that_the_store_has_lost_is_an_error() {
     let writes = vec![(rig.rows().await.remove(2).0, None)];
     rig.store.commit(&[Commit::new(shard, epoch, 1, writes)]).await.unwrap();
 
-    let mut follower = room.messages();
-    expect(&mut follower, [1]).await;
-    assert!(matches!(follower.next().await, Some(Err(FollowError::Undecodable { .. }))));
+    let mut subscriber = room.messages();
+    expect(&mut subscriber, [1]).await;
+    assert!(matches!(subscriber.next().await, Some(Err(SubscribeError::Undecodable { .. }))));
     assert!(matches!(room.read(Position::START).await, Err(EntityError::RolledBack { .. })));
     assert_eq!(codes(&node).await, ["undecodable"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_key_ends_a_follower() {
+async fn invalid_key_ends_a_subscriber() {
     let (_rig, node, _) = lone_room().await;
-    let mut follower = node.entity::<Room>("").messages().after(None);
+    let mut subscriber = node.entity::<Room>("").messages().after(None);
     assert!(matches!(
-        follower.next().await,
-        Some(Err(FollowError::Call(EntityError::NotRun(NotRunCause::Undelivered(_)))))
+        subscriber.next().await,
+        Some(Err(SubscribeError::Call(EntityError::NotRun(NotRunCause::Undelivered(_)))))
     ));
-    assert_eq!(follower.next().await, None);
+    assert_eq!(subscriber.next().await, None);
 }

@@ -17,20 +17,20 @@ use crate::turns::gate::{Held, Waiter};
 /// A call gets its reply so long before its deadline, because the reply must still pass the gate.
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
 
-pub(crate) struct Followers<S: Shell> {
+pub(crate) struct WaitingSubscribers<S: Shell> {
     /// These wait for a change of some rows of their entity.
-    waiting: Map<Key, Vec<(RowRange, Follower<S>)>>,
+    waiting: Map<Key, Vec<(RowRange, WaitingSubscriber<S>)>>,
     /// These wait for the store.
-    reading: Map<TurnId, Follower<S>>,
+    reading: Map<TurnId, WaitingSubscriber<S>>,
     count: usize,
 }
 
-pub(crate) struct Follower<S: Shell> {
+pub(crate) struct WaitingSubscriber<S: Shell> {
     pub(crate) waiter: Waiter<S>,
     pub(crate) head: Blob,
 }
 
-impl<S: Shell> Follower<S> {
+impl<S: Shell> WaitingSubscriber<S> {
     fn ends_soon(&self, now: Time) -> bool {
         self.waiter.deadline <= now + REPLY_MARGIN
     }
@@ -41,23 +41,28 @@ impl<S: Shell> Follower<S> {
     }
 }
 
-impl<S: Shell> Followers<S> {
+impl<S: Shell> WaitingSubscribers<S> {
     pub(crate) fn new() -> Self {
         Self { waiting: Map::new(), reading: Map::new(), count: 0 }
     }
 
     pub(crate) fn is_full(&self, bounds: &Bounds) -> bool {
-        bounds.followers <= self.count
+        bounds.subscribers <= self.count
     }
 
-    pub(crate) fn wait_for_write(&mut self, key: &Key, rows: RowRange, follower: Follower<S>) {
+    pub(crate) fn wait_for_write(
+        &mut self,
+        key: &Key,
+        rows: RowRange,
+        subscriber: WaitingSubscriber<S>,
+    ) {
         self.count += 1;
-        self.waiting.get_or_default(key.clone()).push((rows, follower));
+        self.waiting.get_or_default(key.clone()).push((rows, subscriber));
     }
 
-    pub(crate) fn wait_for_rows(&mut self, turn: TurnId, follower: Follower<S>) {
+    pub(crate) fn wait_for_rows(&mut self, turn: TurnId, subscriber: WaitingSubscriber<S>) {
         self.count += 1;
-        self.reading.insert(turn, follower);
+        self.reading.insert(turn, subscriber);
     }
 
     pub(crate) fn is_reading(&self, turn: TurnId) -> bool {
@@ -66,9 +71,9 @@ impl<S: Shell> Followers<S> {
 
     /// Returns the reply for which `turn` has asked, unless its call has expired.
     pub(crate) fn handle_rows(&mut self, turn: TurnId, rows: Vec<(Blob, Blob)>) -> Option<Held<S>> {
-        let follower = self.reading.remove(&turn)?;
+        let subscriber = self.reading.remove(&turn)?;
         self.count -= 1;
-        Some(follower.reply(rows))
+        Some(subscriber.reply(rows))
     }
 
     /// Returns the replies that tell the followers of changed rows of `key` to ask again.
@@ -79,7 +84,7 @@ impl<S: Shell> Followers<S> {
     ) -> Vec<Held<S>> {
         let Some(waiting) = self.waiting.get_mut(key) else { return Vec::new() };
         let woken = waiting.extract_if(.., |(rows, _)| has_changed(rows));
-        let replies = Vec::from_iter(woken.map(|(_, follower)| follower.reply(Vec::new())));
+        let replies = Vec::from_iter(woken.map(|(_, subscriber)| subscriber.reply(Vec::new())));
         if waiting.is_empty() {
             self.waiting.remove(key);
         }
@@ -91,8 +96,8 @@ impl<S: Shell> Followers<S> {
     pub(crate) fn take_quiet(&mut self, now: Time) -> Vec<Held<S>> {
         let mut replies = Vec::new();
         self.waiting.retain(|_, waiting| {
-            let quiet = waiting.extract_if(.., |(_, follower)| follower.ends_soon(now));
-            replies.extend(quiet.map(|(_, follower)| follower.reply(Vec::new())));
+            let quiet = waiting.extract_if(.., |(_, subscriber)| subscriber.ends_soon(now));
+            replies.extend(quiet.map(|(_, subscriber)| subscriber.reply(Vec::new())));
             !waiting.is_empty()
         });
         self.count -= replies.len();
@@ -101,7 +106,7 @@ impl<S: Shell> Followers<S> {
 
     /// Returns the callers that have waited for the store until near their deadlines.
     pub(crate) fn take_late(&mut self, now: Time) -> Vec<S::Caller> {
-        let late = self.reading.iter().filter(|(_, follower)| follower.ends_soon(now));
+        let late = self.reading.iter().filter(|(_, subscriber)| subscriber.ends_soon(now));
         let late = Vec::from_iter(late.map(|(turn, _)| *turn));
         self.count -= late.len();
         late.iter().filter_map(|turn| Some(self.reading.remove(turn)?.waiter.caller)).collect()
@@ -110,8 +115,8 @@ impl<S: Shell> Followers<S> {
     pub(crate) fn take_callers(&mut self) -> impl Iterator<Item = S::Caller> {
         let Self { waiting, reading, .. } = mem::replace(self, Self::new());
         let waiting =
-            waiting.into_iter().flat_map(|(_, waiting)| waiting).map(|(_, follower)| follower);
-        let reading = reading.into_iter().map(|(_, follower)| follower);
-        waiting.chain(reading).map(|follower| follower.waiter.caller)
+            waiting.into_iter().flat_map(|(_, waiting)| waiting).map(|(_, subscriber)| subscriber);
+        let reading = reading.into_iter().map(|(_, subscriber)| subscriber);
+        waiting.chain(reading).map(|subscriber| subscriber.waiter.caller)
     }
 }

@@ -24,20 +24,20 @@ use std::fmt;
 use ordu::Blob;
 use ordu::store::{Shard, StoreError};
 
-use crate::call::Call;
-use crate::parcel::{Parcel, Writes};
+use crate::call::ProcedureCall;
+use crate::outbox_entry::{OutboxEntry, Writes};
 use crate::procedures::{Procedures, Write, blobs, indexes};
 
 /// How many rows of one outbox a round reads.
 const FETCHED_ROWS: usize = 64;
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct Link {
+pub(crate) struct OutboxChannel {
     pub(crate) sender: Shard,
     pub(crate) receiver: u32,
 }
 
-impl fmt::Display for Link {
+impl fmt::Display for OutboxChannel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the messages from {} to partition {}", self.sender, self.receiver)
     }
@@ -45,8 +45,8 @@ impl fmt::Display for Link {
 
 /// Moves the mark of a link, and applies the writes of the parcels that it passes.
 #[derive(Clone)]
-pub(crate) struct Delivery {
-    pub(crate) link: Link,
+pub(crate) struct OutboxDelivery {
+    pub(crate) channel: OutboxChannel,
     pub(crate) old_mark: Blob,
     pub(crate) new_mark: Blob,
     pub(crate) writes: Writes,
@@ -56,48 +56,54 @@ pub(crate) struct Delivery {
     pub(crate) is_stuck: bool,
 }
 
-impl Delivery {
-    pub(crate) fn without_writes(link: Link, old_mark: Blob, new_mark: Blob) -> Self {
-        Self { link, old_mark, new_mark, writes: Vec::new(), has_more: false, is_stuck: false }
+impl OutboxDelivery {
+    pub(crate) fn without_writes(channel: OutboxChannel, old_mark: Blob, new_mark: Blob) -> Self {
+        Self { channel, old_mark, new_mark, writes: Vec::new(), has_more: false, is_stuck: false }
     }
 }
 
 /// One end of a link.
 #[derive(Clone, Copy)]
-pub(crate) enum End {
+pub(crate) enum ChannelEnd {
     Sender,
     Receiver,
 }
 
 /// The procedures of `outbox.sql`. Links must be given in their order, which is that of the locks.
 impl Procedures<'_> {
-    fn call_on_links<'c, I>(
+    fn call_on_channels<'c, I>(
         &'c self,
         procedure: &'static str,
         items: &'c [I],
-        link: fn(&I) -> &Link,
-    ) -> Call<'c> {
+        channel: fn(&I) -> &OutboxChannel,
+    ) -> ProcedureCall<'c> {
         self.call(procedure)
-            .array(items, |item| link(item).sender.kind())
-            .array(items, |item| self.shard(link(item).sender.number()))
-            .array(items, |item| self.shard(link(item).receiver))
+            .array(items, |item| channel(item).sender.kind())
+            .array(items, |item| self.shard(channel(item).sender.number()))
+            .array(items, |item| self.shard(channel(item).receiver))
     }
 
     /// Returns `None` for the links that had no room in the answer. The first one always has.
-    pub(crate) async fn fetch(&self, links: &[Link]) -> Result<Vec<Option<Delivery>>, StoreError> {
-        let call = self.call_on_links("ordu_fetch", links, |link| link).value(FETCHED_ROWS as i64);
+    pub(crate) async fn fetch(
+        &self,
+        channels: &[OutboxChannel],
+    ) -> Result<Vec<Option<OutboxDelivery>>, StoreError> {
+        let call = self
+            .call_on_channels("ordu_fetch", channels, |channel| channel)
+            .value(FETCHED_ROWS as i64);
         let outputs = call.run(5).await?;
 
         let answered = outputs.value::<i32>("answered") as usize;
-        let empty =
-            |link: &Link| Delivery::without_writes(link.clone(), Blob::default(), Blob::default());
-        let mut deliveries = Vec::from_iter(links[..answered].iter().map(empty));
+        let empty = |channel: &OutboxChannel| {
+            OutboxDelivery::without_writes(channel.clone(), Blob::default(), Blob::default())
+        };
+        let mut deliveries = Vec::from_iter(channels[..answered].iter().map(empty));
         deliveries[answered - 1].has_more = outputs.value("is_full");
         let mut counts = vec![0; answered];
-        let rows = blobs(&outputs, "stamps").zip(outputs.array::<Option<&[u8]>>("parcels"));
-        for (index, (stamp, parcel)) in indexes(&outputs).zip(rows) {
+        let rows = blobs(&outputs, "stamps").zip(outputs.array::<Option<&[u8]>>("payloads"));
+        for (index, (stamp, entry)) in indexes(&outputs).zip(rows) {
             let delivery = &mut deliveries[index];
-            match parcel.map(Parcel::unpack) {
+            match entry.map(OutboxEntry::unpack) {
                 Some(Some(writes)) if !delivery.is_stuck => delivery.writes.extend(writes),
                 Some(_) => {
                     delivery.is_stuck = true;
@@ -110,23 +116,26 @@ impl Procedures<'_> {
             delivery.has_more |= counts[index] == FETCHED_ROWS;
         }
         let mut deliveries = Vec::from_iter(deliveries.into_iter().map(Some));
-        deliveries.resize(links.len(), None);
+        deliveries.resize(channels.len(), None);
         Ok(deliveries)
     }
 
     /// Returns the mark that each link has afterwards.
-    pub(crate) async fn deliver(&self, deliveries: &[Delivery]) -> Result<Vec<Blob>, StoreError> {
+    pub(crate) async fn deliver(
+        &self,
+        deliveries: &[OutboxDelivery],
+    ) -> Result<Vec<Blob>, StoreError> {
         let mut writes = Vec::new();
-        for (place, delivery) in (1..).zip(deliveries) {
-            let shard = delivery.link.receiver;
+        for (ordinal, delivery) in (1..).zip(deliveries) {
+            let shard = delivery.channel.receiver;
             for (id, row) in &delivery.writes {
-                writes.push(Write { place, shard, id, row: row.as_ref(), is_expected: false });
+                writes.push(Write { ordinal, shard, id, row: row.as_ref(), is_expected: false });
             }
         }
         // The sort is stable, so the writes to one row keep their order.
         writes.sort_by_key(|write| write.id);
         let call = self
-            .call_on_links("ordu_deliver", deliveries, |delivery| &delivery.link)
+            .call_on_channels("ordu_deliver", deliveries, |delivery| &delivery.channel)
             .array(deliveries, |delivery| delivery.old_mark.as_bytes())
             .array(deliveries, |delivery| delivery.new_mark.as_bytes());
         Ok(blobs(&self.add_writes(call, &writes).run(1).await?, "marks").collect())
@@ -135,10 +144,10 @@ impl Procedures<'_> {
     /// Returns for each mark that its sender has lost the stamp at which the link can resume.
     pub(crate) async fn acknowledge(
         &self,
-        marks: &[(Link, Blob)],
+        marks: &[(OutboxChannel, Blob)],
     ) -> Result<Vec<Option<Blob>>, StoreError> {
         let call = self
-            .call_on_links("ordu_acknowledge", marks, |(link, _)| link)
+            .call_on_channels("ordu_acknowledge", marks, |(channel, _)| channel)
             .array(marks, |(_, mark)| mark.as_bytes());
         let outputs = call.run(1).await?;
         let resumptions = outputs.array::<Option<&[u8]>>("resumptions");
@@ -147,15 +156,15 @@ impl Procedures<'_> {
 
     /// Returns the links that have this `end` in the scope and the other one in `others`, each with
     /// its last stamp at that end. A link with waiting parcels has `None`.
-    pub(crate) async fn list_links(
+    pub(crate) async fn list_channels(
         &self,
-        end: End,
+        end: ChannelEnd,
         others: &[u32],
         shards: u32,
-    ) -> Result<Vec<(Link, Option<Blob>)>, StoreError> {
+    ) -> Result<Vec<(OutboxChannel, Option<Blob>)>, StoreError> {
         let procedure = match end {
-            End::Sender => "ordu_outgoing",
-            End::Receiver => "ordu_incoming",
+            ChannelEnd::Sender => "ordu_outgoing",
+            ChannelEnd::Receiver => "ordu_incoming",
         };
         let outputs =
             self.call(procedure).array(others, |number| self.shard(*number)).run(4).await?;
@@ -163,12 +172,12 @@ impl Procedures<'_> {
         let numbers = BTreeMap::from_iter((0..shards).map(|number| (self.shard(number), number)));
         let [senders, receivers] = ["senders", "receivers"].map(|name| outputs.array::<i64>(name));
         let stamps = outputs.array::<Option<&[u8]>>("stamps");
-        let mut links = Vec::new();
+        let mut channels = Vec::new();
         for (index, kind) in outputs.array::<&str>("kinds").into_iter().enumerate() {
             let sender = Shard::new(kind, numbers[&senders[index]], shards);
-            let link = Link { sender, receiver: numbers[&receivers[index]] };
-            links.push((link, stamps[index].map(Blob::from)));
+            let channel = OutboxChannel { sender, receiver: numbers[&receivers[index]] };
+            channels.push((channel, stamps[index].map(Blob::from)));
         }
-        Ok(links)
+        Ok(channels)
     }
 }

@@ -26,7 +26,7 @@ use crate::encoding::{Data, decode_own, encode_onto};
 use crate::entity::call::route::{self, Query};
 use crate::entity::collections::value::decode_followed;
 use crate::entity::collections::{Cursor, LogHeader, Position, PositionError, entry_number};
-use crate::entity::node_state::tails::{LogName, Page, Tail, TailWriter};
+use crate::entity::node_state::tails::{LogName, Tail, TailPage, TailWriter};
 use crate::node::Node;
 
 /// How long a follower tries to reach its entity before it reports an error.
@@ -46,22 +46,22 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// call, which waits for the next entry. That call runs a turn every 25 s, so it keeps the entity
 /// awake by default.
 #[must_use = "a follower reads nothing before it is polled"]
-pub struct Follower<T> {
+pub struct LogSubscriber<T> {
     state: State,
     entry: PhantomData<fn() -> T>,
 }
 
 enum State {
     Ready(Box<Reader>),
-    Filling(BoxFuture<(Box<Reader>, Result<(), FollowError>)>),
+    Filling(BoxFuture<(Box<Reader>, Result<(), SubscribeError>)>),
     /// The follower has only this error left.
-    Ended(Option<FollowError>),
+    Ended(Option<SubscribeError>),
 }
 
-/// Why a [`Follower`] has no next entry.
+/// Why a [`LogSubscriber`] has no next entry.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-pub enum FollowError {
+pub enum SubscribeError {
     /// The next entry is truncated, or the log is deleted or is another one. The follower ends.
     #[error(transparent)]
     Position(#[from] PositionError),
@@ -78,7 +78,7 @@ pub enum FollowError {
     Call(#[from] EntityError),
 }
 
-impl<T> Follower<T> {
+impl<T> LogSubscriber<T> {
     /// `method` is the encoded message without its cursor.
     pub(crate) fn new(
         node: &Node,
@@ -114,16 +114,16 @@ impl<T> Follower<T> {
     }
 }
 
-impl<T: Data> Follower<T> {
+impl<T: Data> LogSubscriber<T> {
     /// Waits for the next entry. Returns `None` after an error that ends the follower. The future
     /// can be dropped without the loss of an entry.
-    pub async fn next(&mut self) -> Option<Result<(Position, T), FollowError>> {
+    pub async fn next(&mut self) -> Option<Result<(Position, T), SubscribeError>> {
         StreamExt::next(self).await
     }
 }
 
-impl<T: Data> Stream for Follower<T> {
-    type Item = Result<(Position, T), FollowError>;
+impl<T: Data> Stream for LogSubscriber<T> {
+    type Item = Result<(Position, T), SubscribeError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Some(next) = ready!(self.state.poll_entry(context)) else { return Poll::Ready(None) };
@@ -131,23 +131,23 @@ impl<T: Data> Stream for Follower<T> {
             Ok(entry) => Ok((position, entry)),
             Err(error) => {
                 let reason = node.record_undecodable(format!("the entry {position}: {error}"));
-                Err(FollowError::Undecodable { reason })
+                Err(SubscribeError::Undecodable { reason })
             }
         });
-        if entry.as_ref().is_err_and(FollowError::is_final) {
+        if entry.as_ref().is_err_and(SubscribeError::is_final) {
             self.state = State::Ended(None);
         }
         Poll::Ready(Some(entry))
     }
 }
 
-impl<T> fmt::Debug for Follower<T> {
+impl<T> fmt::Debug for LogSubscriber<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Follower").finish_non_exhaustive()
+        f.debug_struct("LogSubscriber").finish_non_exhaustive()
     }
 }
 
-impl FollowError {
+impl SubscribeError {
     fn is_final(&self) -> bool {
         match self {
             Self::Position(_) | Self::Undecodable { .. } => true,
@@ -156,7 +156,7 @@ impl FollowError {
     }
 }
 
-type Entry<'a> = Result<(&'a Node, Position, Blob), FollowError>;
+type Entry<'a> = Result<(&'a Node, Position, Blob), SubscribeError>;
 
 impl State {
     fn poll_entry(&mut self, context: &mut Context<'_>) -> Poll<Option<Entry<'_>>> {
@@ -188,7 +188,7 @@ struct Reader {
     source: Source,
     /// The position that the page follows. `None` until the log has told where it begins.
     after: Option<Position>,
-    page: Page,
+    page: TailPage,
     tail: Option<Arc<Tail>>,
     /// When the entity has last answered a call of this follower.
     answered_at: Time,
@@ -215,7 +215,7 @@ impl Reader {
         (&self.source.node, position, entry)
     }
 
-    async fn fill(&mut self) -> Result<(), FollowError> {
+    async fn fill(&mut self) -> Result<(), SubscribeError> {
         self.has_begun = true;
         if self.has_failed {
             let node = &self.source.node;
@@ -226,7 +226,7 @@ impl Reader {
         result
     }
 
-    async fn wait_for_entries(&mut self) -> Result<(), FollowError> {
+    async fn wait_for_entries(&mut self) -> Result<(), SubscribeError> {
         while self.page.is_empty() {
             let Some((tail, after)) = self.tail.clone().zip(self.after) else {
                 let end = self.read_own_page().await?;
@@ -246,7 +246,7 @@ impl Reader {
     }
 
     /// Asks the entity, and returns the position that the page follows.
-    async fn read_own_page(&mut self) -> Result<Position, FollowError> {
+    async fn read_own_page(&mut self) -> Result<Position, SubscribeError> {
         // The box keeps the future small that a follower allocates for each live entry.
         let read = Box::pin(while_running(&self.source.node, self.source.read(self.after, false)));
         let (after, entries) = read.await??;
@@ -271,7 +271,7 @@ impl Source {
         &self,
         after: Option<Position>,
         waits: bool,
-    ) -> Result<(Position, Page), FollowError> {
+    ) -> Result<(Position, TailPage), SubscribeError> {
         let mut lacking = None;
         loop {
             let (header, rows) = self.call(Cursor { after, waits }).await?;
@@ -288,7 +288,7 @@ impl Source {
             // A truncation has overtaken the read, unless the same entry is missing again.
             if lacking.replace(start) == Some(start) {
                 let reason = format!("the entry after {start}, because the store lacks it");
-                return Err(FollowError::Undecodable {
+                return Err(SubscribeError::Undecodable {
                     reason: self.node.record_undecodable(reason),
                 });
             }
@@ -336,12 +336,12 @@ impl Source {
                     after = Some(entries.back().map_or(start, |(last, _)| *last));
                     tail.push(start, entries);
                 }
-                Err(FollowError::Call(error)) => {
+                Err(SubscribeError::Call(error)) => {
                     tail.fail(began, error);
                     runtime.sleep_until(runtime.now() + PAUSE).await;
                 }
-                Err(FollowError::Position(_)) => after = None,
-                Err(FollowError::Undecodable { .. }) => {
+                Err(SubscribeError::Position(_)) => after = None,
+                Err(SubscribeError::Undecodable { .. }) => {
                     tail.reset();
                     runtime.sleep_until(runtime.now() + PAUSE).await;
                 }

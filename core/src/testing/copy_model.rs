@@ -40,7 +40,7 @@ pub fn visible_entries(journal: &Journal) -> VisibleEntries {
 /// repeated. The copy always shows a state that the owner had. The changes that it reports lead
 /// from each such state to the next. After a [repair](Self::repair), it equals the owner's journal.
 #[derive(Clone, Debug)]
-pub struct Follower {
+pub struct CopyModel {
     member_id: MemberId,
     owner: Journal,
     history: BTreeMap<Version, VisibleEntries>,
@@ -50,7 +50,7 @@ pub struct Follower {
     pub sent: Vec<Delta>,
 }
 
-impl Follower {
+impl CopyModel {
     /// Creates an empty journal of `member_id` and an empty copy.
     pub fn new(member_id: MemberId) -> Self {
         let history = BTreeMap::from([(0, VisibleEntries::new())]);

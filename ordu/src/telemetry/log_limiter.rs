@@ -23,14 +23,14 @@ const TOPICS_MAX: usize = 100;
 
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Logs like the macro `$level` of `tracing`, unless `$repeats` counts the line instead. The text
-/// comes before the fields. With `times`, the line stands for that many equal ones.
+/// Logs like the macro `$level` of `tracing`, unless `$log_limiter` counts the line instead. The
+/// text comes before the fields. With `times`, the line stands for that many equal ones.
 macro_rules! counted {
     (
-        $repeats:expr, times = $times:expr, topic = $topic:expr,
+        $log_limiter:expr, times = $times:expr, topic = $topic:expr,
         $level:ident, $text:literal, $($fields:tt)+
     ) => {
-        $repeats.record(
+        $log_limiter.record(
             $text,
             $times,
             $topic,
@@ -39,8 +39,8 @@ macro_rules! counted {
             |omitted| tracing::$level!(omitted, $text),
         )
     };
-    ($repeats:expr, $level:ident, $text:literal, $($fields:tt)+) => {
-        counted!($repeats, times = 1, topic = 0, $level, $text, $($fields)+)
+    ($log_limiter:expr, $level:ident, $text:literal, $($fields:tt)+) => {
+        counted!($log_limiter, times = 1, topic = 0, $level, $text, $($fields)+)
     };
 }
 
@@ -50,7 +50,7 @@ pub(crate) use counted;
 ///
 /// No line is written under the lock, because a subscriber can block.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Repeats(Arc<Mutex<Periods>>);
+pub(crate) struct LogLimiter(Arc<Mutex<Periods>>);
 
 #[derive(Debug, Default)]
 struct Periods {
@@ -62,7 +62,7 @@ struct Periods {
 
 #[derive(Clone, Debug)]
 struct Period {
-    /// Set by the first [`Repeats::flush`], so that a line needs no clock.
+    /// Set by the first [`LogLimiter::flush`], so that a line needs no clock.
     end: Option<Time>,
     /// The number of lines that were written in full.
     written: u64,
@@ -82,7 +82,7 @@ impl Period {
     }
 }
 
-impl Repeats {
+impl LogLimiter {
     /// Accounts for `times` equal lines, and writes at most one of them. Use [`counted`].
     pub(crate) fn record(
         &self,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu_core::NodeId;
 use ordu_core::internal::Map;
 use ordu_core::placement::Fitness;
-use ordu_shards::{Obstacle, StoreWatch};
+use ordu_shards::{StoreWatch, UnavailableReason};
 use tokio::sync::Notify;
 
 use crate::telemetry::problem::Problem;
@@ -16,7 +16,7 @@ const OTHER_STORE: &str = "the shards of the cluster belong to another store; re
     with that store, or stop all nodes and start them with the same one";
 
 /// What the checks of a node have found about its store and its release.
-pub(crate) struct Standing {
+pub(crate) struct ServiceStatus {
     findings: Mutex<Findings>,
     watch_changed: Notify,
 }
@@ -28,19 +28,19 @@ struct Findings {
     /// Whether the last check has found the shards of the cluster in another store.
     has_wrong_store: bool,
     /// Why the node cannot read its sample of entities.
-    trial_failure: Option<String>,
+    preflight_failure: Option<String>,
     /// The kinds that this release cannot decode; `None` until the node has looked.
     unreadable: Option<Map<&'static str, Problem>>,
     has_left: bool,
 }
 
-impl Standing {
+impl ServiceStatus {
     pub(crate) fn new(node: NodeId) -> Self {
         let findings = Findings {
             watch: StoreWatch::new(node),
             has_met_other_store: false,
             has_wrong_store: false,
-            trial_failure: None,
+            preflight_failure: None,
             unreadable: None,
             has_left: false,
         };
@@ -75,12 +75,12 @@ impl Standing {
         lock(&self.findings).has_wrong_store
     }
 
-    pub(crate) fn set_trial_failure(&self, failure: Option<String>) {
-        lock(&self.findings).trial_failure = failure;
+    pub(crate) fn set_preflight_failure(&self, failure: Option<String>) {
+        lock(&self.findings).preflight_failure = failure;
     }
 
-    pub(crate) fn trial_failure(&self) -> Option<String> {
-        lock(&self.findings).trial_failure.clone()
+    pub(crate) fn preflight_failure(&self) -> Option<String> {
+        lock(&self.findings).preflight_failure.clone()
     }
 
     pub(crate) fn has_unreadable_kind(&self) -> bool {
@@ -100,8 +100,8 @@ impl Standing {
     }
 
     /// Returns whether nodes outside the cluster use the store.
-    pub(crate) fn has_rivals(&self) -> bool {
-        !lock(&self.findings).watch.rivals().is_empty()
+    pub(crate) fn has_partitioned_peers(&self) -> bool {
+        !lock(&self.findings).watch.partitioned_peers().is_empty()
     }
 
     pub(crate) fn may_own(&self) -> bool {
@@ -115,13 +115,14 @@ impl Standing {
 
     pub(crate) async fn wait_until_in_reach(&self) {
         let is_in_reach = |findings: &mut Findings| {
-            (findings.watch.obstacle() != Some(Obstacle::OutOfReach)).then_some(())
+            (findings.watch.unavailable_reason() != Some(UnavailableReason::OutOfReach))
+                .then_some(())
         };
         wait_for(&self.findings, &self.watch_changed, is_in_reach).await;
     }
 
-    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        lock(&self.findings).watch.obstacle()
+    pub(crate) fn unavailable_reason(&self) -> Option<UnavailableReason> {
+        lock(&self.findings).watch.unavailable_reason()
     }
 
     /// Returns why the node is not sure that it can decode its entities.
@@ -145,7 +146,7 @@ impl Standing {
         let findings = lock(&self.findings);
         let mut problems =
             Vec::from_iter(findings.unreadable.iter().flat_map(Map::values).cloned());
-        let nodes = findings.watch.rivals().to_vec();
+        let nodes = findings.watch.partitioned_peers().to_vec();
         if !nodes.is_empty() {
             problems.push(Problem::StoreShared { nodes, keeps_shards: findings.watch.may_own() });
         }

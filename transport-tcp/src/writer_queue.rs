@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 /// What other tasks have for the writer of a connection.
 #[derive(Default)]
-pub(crate) struct Outbox {
+pub(crate) struct WriterQueue {
     lanes: Mutex<Lanes>,
     wake: Notify,
 }
@@ -30,7 +30,7 @@ pub(crate) enum PushError {
     Closed,
 }
 
-impl Outbox {
+impl WriterQueue {
     pub(crate) fn push(&self, lane: Lane, frame: Blob) -> Result<(), PushError> {
         let mut lanes = self.lock();
         if lanes.notice == Some(Notice::Finished) {
@@ -75,7 +75,7 @@ impl Outbox {
         *self.lock() = Lanes { notice: Some(Notice::Finished), ..Lanes::default() };
     }
 
-    /// Ends the current or the next [`Outbox::wait_for_change`].
+    /// Ends the current or the next [`WriterQueue::wait_for_change`].
     pub(crate) fn wake(&self) {
         self.wake.notify_one();
     }
@@ -100,38 +100,42 @@ mod tests {
 
     #[test]
     fn full_lane_does_not_block_the_other() {
-        let outbox = Outbox::default();
+        let writer_queue = WriterQueue::default();
         let frame = Blob::from(vec![0; FRAME_BYTES_MAX]);
         let fit = SendQueue::BULK_BYTES / (FRAME_BYTES_MAX + FRAME_COST_BYTES);
         for _ in 0..fit {
-            assert_eq!(outbox.push(Lane::Bulk, frame.clone()), Ok(()));
+            assert_eq!(writer_queue.push(Lane::Bulk, frame.clone()), Ok(()));
         }
-        assert_eq!(outbox.push(Lane::Bulk, frame.clone()), Err(PushError::Full));
-        assert_eq!(outbox.push(Lane::Control, frame.clone()), Ok(()), "one frame always fits");
-        assert_eq!(outbox.push(Lane::Control, Blob::from("heartbeat")), Err(PushError::Full));
+        assert_eq!(writer_queue.push(Lane::Bulk, frame.clone()), Err(PushError::Full));
+        assert_eq!(
+            writer_queue.push(Lane::Control, frame.clone()),
+            Ok(()),
+            "one frame always fits"
+        );
+        assert_eq!(writer_queue.push(Lane::Control, Blob::from("heartbeat")), Err(PushError::Full));
 
-        assert_eq!(outbox.pop(Lane::Bulk), Some(frame.clone()));
-        assert_eq!(outbox.push(Lane::Bulk, frame), Ok(()));
+        assert_eq!(writer_queue.pop(Lane::Bulk), Some(frame.clone()));
+        assert_eq!(writer_queue.push(Lane::Bulk, frame), Ok(()));
     }
 
     #[test]
     fn number_of_empty_frames_is_limited() {
-        let outbox = Outbox::default();
-        let taken = (0..).take_while(|_| outbox.push(Lane::Control, Blob::default()).is_ok());
+        let writer_queue = WriterQueue::default();
+        let taken = (0..).take_while(|_| writer_queue.push(Lane::Control, Blob::default()).is_ok());
         assert_eq!(taken.count(), FRAME_BYTES_MAX / FRAME_COST_BYTES);
     }
 
     #[test]
     fn finish_keeps_frames_and_close_drops_them() {
-        let outbox = Outbox::default();
-        outbox.push(Lane::Control, Blob::from("a")).unwrap();
-        outbox.push(Lane::Control, Blob::from("b")).unwrap();
-        outbox.post(Notice::Finished);
-        outbox.post(Notice::NeedsSecond);
-        assert_eq!(outbox.push(Lane::Control, Blob::from("c")), Err(PushError::Closed));
-        assert_eq!(outbox.pop(Lane::Control), Some(Blob::from("a")));
-        outbox.close();
-        assert_eq!(outbox.pop(Lane::Control), None);
-        assert_eq!(outbox.take_notices().0, Some(Notice::Finished));
+        let writer_queue = WriterQueue::default();
+        writer_queue.push(Lane::Control, Blob::from("a")).unwrap();
+        writer_queue.push(Lane::Control, Blob::from("b")).unwrap();
+        writer_queue.post(Notice::Finished);
+        writer_queue.post(Notice::NeedsSecond);
+        assert_eq!(writer_queue.push(Lane::Control, Blob::from("c")), Err(PushError::Closed));
+        assert_eq!(writer_queue.pop(Lane::Control), Some(Blob::from("a")));
+        writer_queue.close();
+        assert_eq!(writer_queue.pop(Lane::Control), None);
+        assert_eq!(writer_queue.take_notices().0, Some(Notice::Finished));
     }
 }

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use ordu::NodeId;
 
-use crate::protocol::{DiskState, Names, Presence, list};
+use crate::protocol::{DiskState, NodeNames, NodeReport, list};
 
 /// What a node without a replica does next.
 #[derive(Debug, Eq, PartialEq)]
-pub(crate) enum Founding {
+pub(crate) enum BootstrapStep {
     /// This node founds the store.
     Found,
     /// Another node has founded the store, or will do so.
@@ -22,15 +22,15 @@ pub(crate) enum Founding {
 }
 
 /// Decides for the node `own`, which is one of `named`, by the answers of all nodes to a probe.
-pub(crate) fn check_founder(
+pub(crate) fn check_bootstrap_node(
     own: &NodeId,
-    named: &Names,
-    answers: &BTreeMap<NodeId, Presence>,
-) -> Founding {
+    named: &NodeNames,
+    answers: &BTreeMap<NodeId, NodeReport>,
+) -> BootstrapStep {
     assert!(named.contains(own), "only a named node can found a store");
-    let mut replicas = Names::new();
-    let mut backups = Names::new();
-    let mut dissenters = Names::new();
+    let mut replicas = NodeNames::new();
+    let mut backups = NodeNames::new();
+    let mut dissenters = NodeNames::new();
     let mut missing = named.clone();
     for (node, presence) in answers {
         match presence.disk {
@@ -53,7 +53,7 @@ pub(crate) fn check_founder(
     let obstacle = if !replicas.is_empty() && backups.contains(own) {
         format!("this node has a backup, but {} have a replica; empty one side", list(&replicas))
     } else if !replicas.is_empty() {
-        return Founding::Wait;
+        return BootstrapStep::Wait;
     } else if !missing.is_empty() {
         format!("a new store needs all of {}; start {}", list(named), list(&missing))
     } else if !dissenters.is_empty() {
@@ -62,11 +62,11 @@ pub(crate) fn check_founder(
     } else if 1 < backups.len() || !backups.is_subset(named) {
         format!("{} have a backup; restore it on one of {}", list(&backups), list(named))
     } else if backups.first().or(named.first()) == Some(own) {
-        return Founding::Found;
+        return BootstrapStep::Found;
     } else {
-        return Founding::Wait;
+        return BootstrapStep::Wait;
     };
-    Founding::Blocked(obstacle)
+    BootstrapStep::Blocked(obstacle)
 }
 
 #[cfg(test)]
@@ -76,7 +76,7 @@ mod tests {
     use proptest::sample::subsequence;
 
     use super::*;
-    use crate::protocol::Identity;
+    use crate::protocol::ReplicaIdentity;
 
     const NODES: usize = 4;
 
@@ -84,21 +84,21 @@ mod tests {
         (0..NODES).map(|number| NodeId::new(format!("n{number}")).unwrap()).collect()
     }
 
-    fn any_names() -> impl Strategy<Value = Names> {
-        subsequence(all_nodes(), 1..=NODES).prop_map(Names::from_iter)
+    fn any_names() -> impl Strategy<Value = NodeNames> {
+        subsequence(all_nodes(), 1..=NODES).prop_map(NodeNames::from_iter)
     }
 
     /// Most nodes are empty and agree on the names, so that many clusters have a founder.
-    fn any_cluster() -> impl Strategy<Value = BTreeMap<NodeId, Presence>> {
+    fn any_cluster() -> impl Strategy<Value = BTreeMap<NodeId, NodeReport>> {
         let disk = prop_oneof![
             8 => Just(DiskState::Empty),
             2 => Just(DiskState::Backup),
             1 => Just(DiskState::Unusable),
-            1 => Just(DiskState::Replica(Identity { group_id: 1, replica: 1 })),
+            1 => Just(DiskState::Replica(ReplicaIdentity { group_id: 1, replica: 1 })),
         ];
         let node = (disk, prop::option::weighted(0.3, any_names()));
         (any_names(), vec(node, NODES)).prop_map(|(common, nodes)| {
-            let presences = nodes.into_iter().map(|(disk, own_names)| Presence {
+            let presences = nodes.into_iter().map(|(disk, own_names)| NodeReport {
                 disk,
                 named: own_names.unwrap_or_else(|| common.clone()),
                 leads: false,
@@ -112,15 +112,15 @@ mod tests {
 
         /// Each node hears another part of the cluster.
         #[test]
-        fn founder_ignores_no_data_and_shares_no_node_with_another(
+        fn bootstrap_node_ignores_no_data_and_shares_no_node_with_another(
             cluster in any_cluster(),
             heard in vec(any_names(), NODES),
         ) {
-            let mut claimed = Names::new();
-            for ((own, Presence { named, .. }), heard) in cluster.iter().zip(heard) {
+            let mut claimed = NodeNames::new();
+            for ((own, NodeReport { named, .. }), heard) in cluster.iter().zip(heard) {
                 let mut answers = cluster.clone();
                 answers.retain(|node, _| node == own || heard.contains(node));
-                if !named.contains(own) || check_founder(own, named, &answers) != Founding::Found {
+                if !named.contains(own) || check_bootstrap_node(own, named, &answers) != BootstrapStep::Found {
                     continue;
                 }
                 prop_assert!(claimed.is_disjoint(named));
@@ -137,15 +137,15 @@ mod tests {
         }
 
         #[test]
-        fn nodes_that_agree_have_exactly_one_founder(named in any_names(), backup in 0..=NODES) {
+        fn nodes_that_agree_have_exactly_one_bootstrap_node(named in any_names(), backup in 0..=NODES) {
             let mut answers = BTreeMap::new();
             for (index, node) in named.iter().enumerate() {
                 let disk = if index == backup { DiskState::Backup } else { DiskState::Empty };
-                answers.insert(node.clone(), Presence { disk, named: named.clone(), leads: false });
+                answers.insert(node.clone(), NodeReport { disk, named: named.clone(), leads: false });
             }
-            let decisions = named.iter().map(|own| check_founder(own, &named, &answers));
-            let active = Vec::from_iter(decisions.filter(|decision| *decision != Founding::Wait));
-            prop_assert_eq!(active, [Founding::Found]);
+            let decisions = named.iter().map(|own| check_bootstrap_node(own, &named, &answers));
+            let active = Vec::from_iter(decisions.filter(|decision| *decision != BootstrapStep::Wait));
+            prop_assert_eq!(active, [BootstrapStep::Found]);
         }
     }
 }

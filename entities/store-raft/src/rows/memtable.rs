@@ -7,7 +7,7 @@ use ordu::Blob;
 use ordu::store::{Row, RowId};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
-use crate::engine::{Batch, Order, Tree};
+use crate::engine::{Batch, ScanOrder, Tree};
 use crate::rows::{keys, merge};
 
 /// The memory of a changed row beside its keys and its bytes: nodes of trees, and allocations.
@@ -15,9 +15,9 @@ const CHANGE_BYTES: usize = 384;
 
 /// A clone costs nothing, so a reader takes one and holds no lock.
 #[derive(Clone, Default)]
-pub(crate) struct Changes {
+pub(crate) struct Memtable {
     /// The rows that exist, by their key in the tree.
-    rows: RedBlackTreeMapSync<Blob, Change>,
+    rows: RedBlackTreeMapSync<Blob, MemtableEntry>,
     /// The keys of the removed rows. They stand apart, so that a range read need not pass them.
     removed: RedBlackTreeSetSync<Blob>,
     /// The keys of the existing rows in the index by due time. The index of listed records has the
@@ -28,31 +28,34 @@ pub(crate) struct Changes {
 }
 
 #[derive(Clone)]
-struct Change {
+struct MemtableEntry {
     row: Row,
     /// Its key in the index by due time.
     due_key: Option<Blob>,
     is_record: bool,
 }
 
-impl Change {
+impl MemtableEntry {
     fn is_listed(&self) -> bool {
         self.is_record && self.row.is_listed
     }
 }
 
 /// Estimates the memory of a change. An index and a checkpoint can hold further copies of the key.
-fn change_bytes(key: &[u8], change: Option<&Change>) -> usize {
+fn change_bytes(key: &[u8], change: Option<&MemtableEntry>) -> usize {
     CHANGE_BYTES + 3 * key.len() + change.map_or(0, |change| change.row.bytes.len())
 }
 
-impl Changes {
+impl Memtable {
     /// `shards` is the number of shards of each kind.
     pub(crate) fn write(&mut self, id: &RowId, row: Option<Row>, shards: u32) {
         let key = Blob::from(keys::row(&id.kind, &id.key, &id.row));
         let due_key = |due| keys::due(&id.kind, id.key.shard(shards), due, &id.key, &id.row).into();
-        let new =
-            row.map(|row| Change { due_key: row.due.map(due_key), is_record: id.is_record(), row });
+        let new = row.map(|row| MemtableEntry {
+            due_key: row.due.map(due_key),
+            is_record: id.is_record(),
+            row,
+        });
         let old = self.rows.get_mut(&key);
         update_due_index(&mut self.due, old.as_deref(), new.as_ref());
         self.bytes += change_bytes(&key, new.as_ref());
@@ -90,7 +93,7 @@ impl Changes {
     pub(super) fn rows(
         &self,
         keys: Range<Vec<u8>>,
-        order: Order,
+        order: ScanOrder,
     ) -> impl Iterator<Item = (Vec<u8>, Row)> {
         let changes = self.rows.range(blobs(keys));
         order.arrange(changes.map(|(key, change)| (key.to_vec(), change.row.clone())))
@@ -159,14 +162,14 @@ impl Changes {
         let written = index.chain(rows).chain(timers).map(|(key, value)| Ok((key, Some(value))));
         let removed = removals.into_iter().map(|key| (key, None));
         let head = std::iter::once((keys::HEAD.to_vec(), Some(head)));
-        merge(head, merge(removed, Box::new(written), Order::Rising), Order::Rising)
+        merge(head, merge(removed, Box::new(written), ScanOrder::Ascending), ScanOrder::Ascending)
     }
 }
 
 fn update_due_index(
     index: &mut RedBlackTreeSetSync<Blob>,
-    old: Option<&Change>,
-    new: Option<&Change>,
+    old: Option<&MemtableEntry>,
+    new: Option<&MemtableEntry>,
 ) {
     let [old_due_key, due_key] = [old, new].map(|change| change?.due_key.as_ref());
     if old_due_key != due_key {

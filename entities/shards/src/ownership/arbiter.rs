@@ -16,14 +16,14 @@ use ordu_core::{Blob, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::rows::{decode_row, encode_row};
-use crate::store::Heartbeat;
+use crate::store::HeartbeatUpdate;
 
 /// A note is stale after so many readings without a change. An outage of the store has no readings,
 /// and so ages no note. A writer that is unable for as long does not count either.
 const STALE_READINGS: u32 = 4;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Note {
+struct HeartbeatRecord {
     node: NodeId,
     /// The number of the heartbeat.
     beat: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Progress {
 /// A member with a note.
 #[derive(Debug)]
 struct Writer {
-    note: Note,
+    record: HeartbeatRecord,
     unchanged_readings: u32,
     unable_readings: u32,
     relation: Relation,
@@ -74,23 +74,23 @@ struct Strength {
 }
 
 #[derive(Debug)]
-pub(crate) struct Sides {
+pub(crate) struct Arbiter {
     node: NodeId,
     arrival: Option<u64>,
     writers: Map<u64, Writer>,
-    rivals: Vec<NodeId>,
+    partitioned_peers: Vec<NodeId>,
     /// `None` before the first reading.
     wins: Option<bool>,
     has_ever_won: bool,
 }
 
-impl Sides {
+impl Arbiter {
     pub(crate) fn new(node: NodeId) -> Self {
         Self {
             node,
             arrival: None,
             writers: Map::new(),
-            rivals: Vec::new(),
+            partitioned_peers: Vec::new(),
             wins: None,
             has_ever_won: false,
         }
@@ -104,8 +104,8 @@ impl Sides {
         up: &Set<u64>,
         is_able: bool,
         progress: Map<u32, Progress>,
-    ) -> Heartbeat {
-        let mut note = Note {
+    ) -> HeartbeatUpdate {
+        let mut record = HeartbeatRecord {
             node: self.node.clone(),
             beat,
             is_able,
@@ -119,37 +119,37 @@ impl Sides {
             if writer.is_stale() {
                 removed.push(member);
             } else if up.contains(&member) {
-                note.side = note.side.min(member);
+                record.side = record.side.min(member);
             } else {
-                note.missed.push(member);
+                record.missed.push(member);
             }
         }
-        Heartbeat { note: Some((own, encode_row(&note))), removed }
+        HeartbeatUpdate { record: Some((own, encode_row(&record))), removed }
     }
 
     /// Takes the answer to a heartbeat of `own`. The members `up` are those at its start.
-    pub(crate) fn handle_notes(&mut self, own: u64, up: &Set<u64>, notes: Vec<(u64, Blob)>) {
+    pub(crate) fn handle_records(&mut self, own: u64, up: &Set<u64>, records: Vec<(u64, Blob)>) {
         let mut writers = Map::new();
-        for (member, bytes) in notes {
+        for (member, bytes) in records {
             // A later format has readers of its own, which also remove it.
-            let Ok(note) = decode_row(&bytes) else { continue };
+            let Ok(record) = decode_row(&bytes) else { continue };
             let is_up = member == own || up.contains(&member);
-            writers.insert(member, Writer::new(note, is_up, self.writers.get(&member)));
+            writers.insert(member, Writer::new(record, is_up, self.writers.get(&member)));
         }
         // A store can lose its notes, so those of rivals go only when they are stale.
         for (member, before) in &self.writers {
             if before.relation == Relation::Apart && !before.is_stale() {
-                let unchanged = || Writer::new(before.note.clone(), false, Some(before));
+                let unchanged = || Writer::new(before.record.clone(), false, Some(before));
                 writers.get_or_insert_with(*member, unchanged);
             }
         }
         self.writers = writers;
         // The count puts this node behind each one that has not written its arrival yet.
-        let last = self.writers.values().filter_map(|writer| writer.note.arrival).max();
+        let last = self.writers.values().filter_map(|writer| writer.record.arrival).max();
         let new = last.unwrap_or(0).saturating_add(self.writers.len() as u64);
         // A cluster keeps its arrival through a deploy.
         let side = self.writers.values().filter(|writer| writer.relation == Relation::Up);
-        let arrivals = side.filter_map(|writer| writer.note.arrival);
+        let arrivals = side.filter_map(|writer| writer.record.arrival);
         self.arrival = arrivals.chain([self.arrival.unwrap_or(new)]).min();
         self.judge(own);
     }
@@ -157,24 +157,25 @@ impl Sides {
     fn judge(&mut self, own: u64) {
         let mut own_side = Strength::default();
         let mut other_sides = Map::<u64, Strength>::new();
-        self.rivals.clear();
+        self.partitioned_peers.clear();
         for (&member, writer) in self.writers.iter().filter(|(_, writer)| !writer.is_stale()) {
-            let is_rival = writer.relation == Relation::Apart || writer.note.missed.contains(&own);
+            let is_on_other_side =
+                writer.relation == Relation::Apart || writer.record.missed.contains(&own);
             // A failover must not wait for a note to go stale, but a start can.
-            let may_be_rival = writer.relation == Relation::Missed && !self.has_ever_won;
-            if is_rival {
-                self.rivals.push(writer.note.node.clone());
+            let may_be_on_other_side = writer.relation == Relation::Missed && !self.has_ever_won;
+            if is_on_other_side {
+                self.partitioned_peers.push(writer.record.node.clone());
             }
             if STALE_READINGS <= writer.unable_readings {
                 continue;
             }
-            if is_rival || may_be_rival {
-                other_sides.get_or_default(writer.note.side).add(member, &writer.note);
+            if is_on_other_side || may_be_on_other_side {
+                other_sides.get_or_default(writer.record.side).add(member, &writer.record);
             } else if writer.relation == Relation::Up {
-                own_side.add(member, &writer.note);
+                own_side.add(member, &writer.record);
             }
         }
-        self.rivals.order();
+        self.partitioned_peers.order();
         let wins = other_sides.values().all(|other| *other < own_side);
         self.wins = Some(wins);
         self.has_ever_won |= wins;
@@ -189,20 +190,22 @@ impl Sides {
     pub(crate) fn peers(&self, server: u32) -> impl Iterator<Item = (u64, Progress)> {
         self.writers
             .iter()
-            .filter(|(_, writer)| writer.relation == Relation::Up && writer.note.node != self.node)
+            .filter(|(_, writer)| {
+                writer.relation == Relation::Up && writer.record.node != self.node
+            })
             .filter_map(move |(member, writer)| {
-                Some((*member, *writer.note.progress.get(&server)?))
+                Some((*member, *writer.record.progress.get(&server)?))
             })
     }
 
-    pub(crate) fn rivals(&self) -> &[NodeId] {
-        &self.rivals
+    pub(crate) fn partitioned_peers(&self) -> &[NodeId] {
+        &self.partitioned_peers
     }
 }
 
 impl Writer {
-    fn new(note: Note, is_up: bool, before: Option<&Self>) -> Self {
-        let unchanged = before.filter(|before| before.note.beat == note.beat);
+    fn new(record: HeartbeatRecord, is_up: bool, before: Option<&Self>) -> Self {
+        let unchanged = before.filter(|before| before.record.beat == record.beat);
         let relation = match before.map(|before| before.relation) {
             _ if is_up => Relation::Up,
             None | Some(Relation::Up) => Relation::Missed,
@@ -211,9 +214,9 @@ impl Writer {
         };
         let unchanged_readings =
             unchanged.map_or(0, |before| before.unchanged_readings.saturating_add(1));
-        let unable = before.filter(|_| !note.is_able);
+        let unable = before.filter(|_| !record.is_able);
         let unable_readings = unable.map_or(0, |before| before.unable_readings.saturating_add(1));
-        Self { note, unchanged_readings, unable_readings, relation }
+        Self { record, unchanged_readings, unable_readings, relation }
     }
 
     fn is_stale(&self) -> bool {
@@ -222,9 +225,9 @@ impl Writer {
 }
 
 impl Strength {
-    fn add(&mut self, member: u64, note: &Note) {
+    fn add(&mut self, member: u64, record: &HeartbeatRecord) {
         self.writers += 1;
-        let own = note.arrival.map(|arrival| Reverse((arrival, note.node.clone(), member)));
+        let own = record.arrival.map(|arrival| Reverse((arrival, record.node.clone(), member)));
         self.oldest = self.oldest.take().max(own);
     }
 }
@@ -236,9 +239,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_note_keeps_its_bytes() {
+    fn golden_heartbeat_keeps_its_bytes() {
         let mut samples = Samples::default();
-        samples.add_variants("note", |note: &Note| encode_row(note).to_vec());
-        samples.assert_golden("note-1.txt");
+        samples.add_variants("heartbeat", |record: &HeartbeatRecord| encode_row(record).to_vec());
+        samples.assert_golden("heartbeat-1.txt");
     }
 }

@@ -36,7 +36,7 @@ const FAILURES_MIN: usize = 2;
 /// The timeout for one kind doubles up to its maximum, so that a slow store gets through.
 const TIMEOUT_MIN: Duration = Duration::from_secs(3);
 const TIMEOUT_MAX: Duration = Duration::from_secs(96);
-const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+const FAILURE_BACKOFF: Duration = Duration::from_millis(500);
 
 /// How often a node looks whether an operator has repaired an unreadable kind.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ pub(crate) async fn run(node: &Node, store: &dyn Store, kinds: &[Arc<EntityKind>
             }
         }
         doubtful.retain(|kind| unreadable.contains_key(&kind.name()));
-        node.entity_store().standing().set_unreadable(unreadable);
+        node.entity_store().service_status().set_unreadable(unreadable);
         if doubtful.is_empty() {
             return;
         }
@@ -69,18 +69,18 @@ async fn judge(node: &Node, store: &dyn Store, kind: &EntityKind) -> Option<Prob
         let sample = decode_sample(node, store, kind);
         let result = store_calls::limited(node, runtime.now() + timeout, sample).await;
         let failure = result.as_ref().err().map(ToString::to_string);
-        node.entity_store().standing().set_trial_failure(failure);
+        node.entity_store().service_status().set_preflight_failure(failure);
         if let Ok(problem) = result {
             return problem;
         }
         // The sample may lie on a sick server, which must not keep this node from serving the
         // others.
         if store.partitioned().is_some_and(|store| store.problem().is_some()) {
-            node.entity_store().standing().set_trial_failure(None);
+            node.entity_store().service_status().set_preflight_failure(None);
             return None;
         }
         timeout = TIMEOUT_MAX.min(2 * timeout);
-        runtime.sleep_until(runtime.now() + FAILURE_PAUSE).await;
+        runtime.sleep_until(runtime.now() + FAILURE_BACKOFF).await;
     }
 }
 

@@ -1,5 +1,5 @@
-//! Works out what the [orders](Order) of a turn do to the stored calls of its entity. That can
-//! fail, so it changes nothing yet (rule 5).
+//! Works out what the [orders](CallCommand) of a turn do to the stored calls of its entity. That
+//! can fail, so it changes nothing yet (rule 5).
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -9,16 +9,16 @@ use ordu_core::{Blob, WallTime};
 use serde::Serialize;
 
 use crate::commits::pinned_rows::PinnedRows;
-use crate::interface::Order;
+use crate::interface::CallCommand;
 use crate::interface::event::Routine;
 use crate::records::entity_record::{EntityRecord, UsedRows};
 use crate::rollback::RollbackCause;
-use crate::rows::{ENTRY_KEY_BYTES_MAX, Generation, JOBS, TIMERS};
+use crate::rows::{ENTRY_KEY_BYTES_MAX, EntityGeneration, JOBS, TIMERS};
 use crate::store::Key;
-use crate::stored_calls::call::Identity;
+use crate::stored_calls::call::CallIdentity;
 use crate::stored_calls::job::NewJob;
 use crate::stored_calls::message::{EntityName, Message};
-use crate::stored_calls::row::{CallRow, Role};
+use crate::stored_calls::row::{CallRow, RoleData};
 use crate::stored_calls::timer::{Repeat, Timer};
 
 /// What a stored call costs beside its arguments and its keys.
@@ -29,9 +29,9 @@ pub(super) const CALL_BYTES: usize = 128;
 pub(super) struct Plan {
     /// By the keys of their rows. `None` removes a timer.
     pub(super) rows: Map<Blob, Option<CallRow>>,
-    pub(super) messages: Vec<(Message, Identity)>,
+    pub(super) messages: Vec<(Message, CallIdentity)>,
     /// The jobs that were cancelled before they had a row.
-    pub(super) cancelled: Vec<(NewJob, Identity)>,
+    pub(super) cancelled: Vec<(NewJob, CallIdentity)>,
     pub(super) used: UsedRows,
     /// Whether something will come back to the entity. It must then exist, so that a deletion can
     /// end this life of it.
@@ -46,55 +46,63 @@ impl Plan {
     }
 }
 
-/// Returns the row that the shard must read before it can apply `order`.
-pub(super) fn row_to_read(order: &Order, record: &EntityRecord, routine: Routine) -> Option<Blob> {
+/// Returns the row that the shard must read before it can apply `command`.
+pub(super) fn row_to_read(
+    command: &CallCommand,
+    record: &EntityRecord,
+    routine: Routine,
+) -> Option<Blob> {
     // A hook runs at each wake, and usually finds its timers as it wants them.
     let is_hook = matches!(routine, Routine::Start | Routine::Stop);
     let used = record.used();
-    let (tag, name, is_needed) = match order {
-        Order::Send(_) => return None,
-        Order::SetTimer(Timer { name, repeat, .. }) => {
+    let (tag, name, is_needed) = match command {
+        CallCommand::Send(_) => return None,
+        CallCommand::SetTimer(Timer { name, repeat, .. }) => {
             (TIMERS, name, used.timers && (is_hook || *repeat != Repeat::Never))
         }
-        Order::CancelTimer(name) => (TIMERS, name, used.timers && is_hook),
-        Order::StartJob(NewJob { name, .. }) | Order::CancelJob(name) => (JOBS, name, used.jobs),
+        CallCommand::CancelTimer(name) => (TIMERS, name, used.timers && is_hook),
+        CallCommand::StartJob(NewJob { name, .. }) | CallCommand::CancelJob(name) => {
+            (JOBS, name, used.jobs)
+        }
     };
     (is_needed && name.len() <= ENTRY_KEY_BYTES_MAX).then(|| record.generation().row(tag, name))
 }
 
-/// Returns about what `order` counts against [`TURN_BYTES_MAX`](crate::TURN_BYTES_MAX).
-pub(super) fn bytes_of(order: &Order, own: &Key) -> usize {
+/// Returns about what `command` counts against [`TURN_BYTES_MAX`](crate::TURN_BYTES_MAX).
+pub(super) fn bytes_of(command: &CallCommand, own: &Key) -> usize {
     CALL_BYTES
-        + match order {
-            Order::Send(Message { to, call, reply_to }) => {
+        + match command {
+            CallCommand::Send(Message { to, call, reply_to }) => {
                 let keys = to.key.bytes().len() + 2 * own.bytes().len();
                 let ask =
                     reply_to.as_ref().map_or(0, |reply_to| CALL_BYTES + reply_to.message.len());
                 keys + call.message.len() + ask
             }
-            Order::SetTimer(timer) => {
+            CallCommand::SetTimer(timer) => {
                 own.bytes().len() + timer.name.len() + timer.call.message.len()
             }
-            Order::StartJob(job) => {
+            CallCommand::StartJob(job) => {
                 own.bytes().len()
                     + job.name.len()
                     + job.call.message.len()
                     + job.reply_to.message.len()
             }
-            Order::CancelTimer(name) | Order::CancelJob(name) => own.bytes().len() + name.len(),
+            CallCommand::CancelTimer(name) | CallCommand::CancelJob(name) => {
+                own.bytes().len() + name.len()
+            }
         }
 }
 
 pub(super) struct Planner<'a> {
     pinned: &'a PinnedRows,
     entity: &'a EntityName,
-    generation: Generation,
+    generation: EntityGeneration,
     routine: Routine,
     now: WallTime,
     /// That of the turn.
-    identity: Identity,
+    identity: CallIdentity,
     /// How many calls with each label the turn has stored.
-    labels: Map<Identity, u32>,
+    labels: Map<CallIdentity, u32>,
     /// Whether the turn handles a message of the entity to itself, or the outcome of its job.
     is_loop: bool,
     plan: Plan,
@@ -107,7 +115,7 @@ impl<'a> Planner<'a> {
         record: &EntityRecord,
         routine: Routine,
         now: WallTime,
-        identity: Identity,
+        identity: CallIdentity,
     ) -> Self {
         let plan = Plan { used: record.used(), ..Plan::default() };
         Self {
@@ -129,22 +137,22 @@ impl<'a> Planner<'a> {
 
     /// Removes the timer that has fired, or moves it to its `next` due time.
     pub(super) fn advance_timer(&mut self, row: Blob, fired: &CallRow, next: Option<WallTime>) {
-        let Role::Timer { repeat, .. } = &fired.role else { panic!("a timer has fired") };
+        let RoleData::Timer { repeat, .. } = &fired.role else { panic!("a timer has fired") };
         let next = next.map(|due| {
-            let role = Role::Timer { due, repeat: repeat.clone() };
+            let role = RoleData::Timer { due, repeat: repeat.clone() };
             CallRow::new(fired.created, fired.identity, fired.call.clone(), role)
         });
         self.plan.rows.insert(row, next);
     }
 
-    pub(super) fn finish(mut self, orders: Vec<Order>) -> Result<Plan, RollbackCause> {
-        for order in orders {
-            match order {
-                Order::Send(message) => self.send(message),
-                Order::SetTimer(timer) => self.set_timer(timer)?,
-                Order::CancelTimer(name) => self.cancel_timer(&name)?,
-                Order::StartJob(job) => self.start_job(job)?,
-                Order::CancelJob(name) => self.cancel_job(&name)?,
+    pub(super) fn finish(mut self, commands: Vec<CallCommand>) -> Result<Plan, RollbackCause> {
+        for command in commands {
+            match command {
+                CallCommand::Send(message) => self.send(message),
+                CallCommand::SetTimer(timer) => self.set_timer(timer)?,
+                CallCommand::CancelTimer(name) => self.cancel_timer(&name)?,
+                CallCommand::StartJob(job) => self.start_job(job)?,
+                CallCommand::CancelJob(name) => self.cancel_job(&name)?,
             }
         }
         Ok(self.plan)
@@ -161,7 +169,7 @@ impl<'a> Planner<'a> {
         let row = self.row(TIMERS, &name)?;
         // A new timer replaces a damaged one.
         if let Ok(Some(old)) = self.current(&row)
-            && let Role::Timer { due: old_due, repeat: old_repeat } = &old.role
+            && let RoleData::Timer { due: old_due, repeat: old_repeat } = &old.role
         {
             let repeats_alike = repeat == *old_repeat && repeat != Repeat::Never;
             // The start hook must not postpone the timer that has woken the entity.
@@ -170,8 +178,11 @@ impl<'a> Planner<'a> {
                 || is_waking
                 || (due, &repeat) == (*old_due, old_repeat) && call == old.call
             {
-                let kept =
-                    CallRow { call, role: Role::Timer { due: *old_due, repeat }, ..old.clone() };
+                let kept = CallRow {
+                    call,
+                    role: RoleData::Timer { due: *old_due, repeat },
+                    ..old.clone()
+                };
                 if kept != old {
                     self.plan.rows.insert(row, Some(kept));
                 }
@@ -184,9 +195,10 @@ impl<'a> Planner<'a> {
         let identity = self.identify(("timer", &name, &call.method, round));
         self.plan.used.timers = true;
         self.plan.needs_entity = true;
-        self.plan
-            .rows
-            .insert(row, Some(CallRow::new(self.now, identity, call, Role::Timer { due, repeat })));
+        self.plan.rows.insert(
+            row,
+            Some(CallRow::new(self.now, identity, call, RoleData::Timer { due, repeat })),
+        );
         Ok(())
     }
 
@@ -233,7 +245,7 @@ impl<'a> Planner<'a> {
 
     /// Returns the identity of a new call. It does not depend on the calls with other labels, so it
     /// stays the same if the turn also does other things when it runs again.
-    fn identify(&mut self, label: impl Serialize) -> Identity {
+    fn identify(&mut self, label: impl Serialize) -> CallIdentity {
         let first = self.identity.derive(label);
         let count = self.labels.get_or_default(first);
         *count = count.saturating_add(1);
