@@ -154,7 +154,7 @@ mod tests {
 
     #[tokio::test]
     async fn secret_that_the_transport_would_ignore_is_refused() {
-        let secret = Secret::new([7; 32]).unwrap();
+        let secret = Secret::from_bytes(Vec::from_iter(1..=32)).unwrap();
         let error = crate::test::node().secret(secret).start().await.unwrap_err();
         assert_eq!(error.to_string(), "invalid credentials");
     }

@@ -12,6 +12,7 @@ pub(crate) mod events;
 #[cfg(feature = "flight")]
 pub(crate) mod flight;
 pub(crate) mod log;
+pub(crate) mod log_limiter;
 #[cfg(not(feature = "flight"))]
 pub(crate) mod no_flight;
 #[cfg(not(feature = "opentelemetry"))]
@@ -21,7 +22,6 @@ pub(crate) mod problem;
 #[cfg(feature = "opentelemetry")]
 mod propagation;
 pub(crate) mod queues;
-pub(crate) mod repeats;
 pub(crate) mod reporter;
 pub(crate) mod spans;
 pub(crate) mod symptoms;

@@ -88,7 +88,7 @@ async fn wait_outlasts_a_failover_and_a_long_outage() {
         let faults = async {
             diary.write(1).await.unwrap();
             nodes[dead].abort().await;
-            rig.set_fault(Fault::Hang);
+            rig.set_fault(Fault::Refuse);
             pass(100).await;
             rig.set_fault(None);
             diary.write(2).timeout(MINUTE).await.unwrap();

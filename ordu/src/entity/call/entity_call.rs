@@ -9,14 +9,14 @@ use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, Name, NameError, RequestError};
 use ordu_shards::{
-    self as machine, Action, EntityError, EntityName, NotRunCause, StoredCall, UnknownCause,
+    self as machine, Action, EncodedCall, EntityError, EntityName, NotRunCause, UnknownCause,
 };
 
 use crate::call::options::CallOptions;
 use crate::call::simulate;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
-use crate::entity::call::fence::{JobFence, Origin, check_write};
+use crate::entity::call::fence::{CallOrigin, JobFence, check_write};
 use crate::entity::call::route::{self, Query};
 use crate::entity::store::Key;
 use crate::node::Node;
@@ -54,7 +54,7 @@ struct UntypedEntityCall {
     idempotency_key: Option<Result<Name, NameError>>,
     only_reads: bool,
     ignores_error: bool,
-    origin: Origin,
+    origin: CallOrigin,
     fence: Option<Arc<JobFence>>,
 }
 
@@ -74,7 +74,7 @@ impl<E, R> EntityCall<E, R> {
             idempotency_key: None,
             only_reads: false,
             ignores_error: false,
-            origin: Origin::Outside,
+            origin: CallOrigin::Outside,
             fence: None,
         };
         Self { untyped, types: PhantomData }
@@ -83,7 +83,7 @@ impl<E, R> EntityCall<E, R> {
     /// Records why code that can run twice may make this call.
     pub(crate) fn with_guards(
         mut self,
-        origin: Origin,
+        origin: CallOrigin,
         only_reads: bool,
         fence: Option<Arc<JobFence>>,
     ) -> Self {
@@ -146,7 +146,7 @@ impl<E, R> EntityCall<E, R> {
     }
 
     /// Returns the stored call, if it goes to the entity `own`.
-    pub(crate) fn into_timer(self, own: &Name) -> Result<StoredCall, String> {
+    pub(crate) fn into_timer(self, own: &Name) -> Result<EncodedCall, String> {
         if self.untyped.key.as_ref() != Ok(own) {
             return Err("a timer calls its own entity; use `cx.handle()`".into());
         }
@@ -176,10 +176,10 @@ impl UntypedEntityCall {
         Box::pin(simulate(self.node.clone(), watch, spans::around_call(span, run(self))))
     }
 
-    fn stored_call(&self) -> Result<StoredCall, RequestError> {
+    fn stored_call(&self) -> Result<EncodedCall, RequestError> {
         let message = encode_for_store(&self.node, &self.message)?;
         let trace = spans::current_trace();
-        Ok(StoredCall {
+        Ok(EncodedCall {
             method: self.message.method().into(),
             message,
             trace,
@@ -188,7 +188,7 @@ impl UntypedEntityCall {
     }
 
     /// Returns the call that a turn stores. Fails for an option that would be ignored.
-    fn for_turn(&self) -> Result<StoredCall, String> {
+    fn for_turn(&self) -> Result<EncodedCall, String> {
         if self.idempotency_key.is_some() {
             return Err("a stored call takes effect once; remove its idempotency key".into());
         }

@@ -9,7 +9,7 @@ use ordu_core::internal::Map;
 use ordu_core::internal::publications::Author;
 use ordu_core::transport::BoxFuture;
 use ordu_shards::store::Selection;
-use ordu_shards::{Finished, Input, Outcome, Reply, Rows, Turn, TurnId, Work};
+use ordu_shards::{Finished, Input, Reply, Rows, Turn, TurnId, TurnOutcome, Work};
 use tokio::select;
 use tokio::sync::SetOnce;
 use tracing::Span;
@@ -17,7 +17,7 @@ use tracing::Span;
 use crate::encoding::message::Message;
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
 use crate::entity::driver::combiner::submit;
-use crate::entity::driver::{Duty, ShardDriver, ShardProcess, turn_facts};
+use crate::entity::driver::{ResolvedOutput, ShardDriver, ShardProcess, turn_facts};
 use crate::entity::execution::turn::{
     LaterReply, NodeShell, TurnRun, encode_reply, panicked, seed_of,
 };
@@ -74,26 +74,26 @@ impl TurnTask {
         let span = spans::are_enabled().then(|| span_of(&self.turn));
         let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate, Arc::clone(&rows));
         let outcome = if is_late {
-            Outcome::TooLate
+            TurnOutcome::TooLate
         } else {
             let mut code = Contained::new(spans::around(span.as_ref(), kind.run()(&mut run)));
             match self.signals.guard(deadline, rows.run(code.as_mut())).await {
-                Ok(result) => result.and_then(|result| result).unwrap_or_else(Outcome::Failed),
-                Err(Interruption::Panic(message)) => Outcome::Failed(panicked(&message)),
+                Ok(result) => result.and_then(|result| result).unwrap_or_else(TurnOutcome::Failed),
+                Err(Interruption::Panic(message)) => TurnOutcome::Failed(panicked(&message)),
                 // The machine ignores the outcome of a turn that it has cancelled.
-                Err(Interruption::Deadline | Interruption::Cancel) => Outcome::TimedOut,
+                Err(Interruption::Deadline | Interruption::Cancel) => TurnOutcome::TimedOut,
             }
         };
         let (later, watch) = run.into_rest();
         if driver.node.observer().is_some() {
             turn_facts::note(&watch, &self.turn, &outcome, driver.node.cluster_time());
             if !self.signals.cancelled.initialized()
-                && !matches!(outcome, Outcome::Refused(_) | Outcome::TooLate)
+                && !matches!(outcome, TurnOutcome::Refused(_) | TurnOutcome::TooLate)
             {
                 driver.ending_turns.add(&self.turn, watch);
             }
         }
-        let later = later.filter(|_| matches!(outcome, Outcome::Finished(_)));
+        let later = later.filter(|_| matches!(outcome, TurnOutcome::Finished(_)));
         let later =
             later.map(|later| Contained::new(spans::around(span.as_ref(), later.into_inner())));
         if let Some(span) = span {
@@ -101,14 +101,14 @@ impl TurnTask {
         }
         let mut next = None;
         let value = self.turn.value.take();
-        for duty in submit(driver, Some(Input::TurnEnded { turn: id, value, outcome })) {
-            match duty {
-                Duty::Run(task) if next.is_none() && later.is_none() => next = Some(task),
-                Duty::Run(_)
-                | Duty::Job(_)
-                | Duty::Released(_)
-                | Duty::Settled(_)
-                | Duty::Plain(_) => driver.carry_out(duty),
+        for resolved in submit(driver, Some(Input::TurnEnded { turn: id, value, outcome })) {
+            match resolved {
+                ResolvedOutput::Run(task) if next.is_none() && later.is_none() => next = Some(task),
+                ResolvedOutput::Run(_)
+                | ResolvedOutput::Job(_)
+                | ResolvedOutput::Released(_)
+                | ResolvedOutput::Settled(_)
+                | ResolvedOutput::Plain(_) => driver.carry_out(resolved),
             }
         }
         if let Some(later) = later {
@@ -157,14 +157,14 @@ fn span_of(turn: &Turn<NodeShell>) -> Span {
     spans::turn(turn.entity.shard.kind(), turn.entity.key.bytes(), method, cause)
 }
 
-fn end_span(span: &Span, outcome: &Outcome<NodeShell>) {
+fn end_span(span: &Span, outcome: &TurnOutcome<NodeShell>) {
     match outcome {
-        Outcome::Finished(_) => (),
-        Outcome::Erred { error, .. } => spans::fail(span, error),
-        Outcome::Failed(cause) => spans::fail(span, cause),
-        Outcome::Refused(failure) => spans::fail(span, failure),
-        Outcome::TimedOut => spans::fail(span, &"the turn timed out or was cancelled"),
-        Outcome::TooLate => spans::fail(span, &"the call was refused because of overload"),
+        TurnOutcome::Finished(_) => (),
+        TurnOutcome::Erred { error, .. } => spans::fail(span, error),
+        TurnOutcome::Failed(cause) => spans::fail(span, cause),
+        TurnOutcome::Refused(failure) => spans::fail(span, failure),
+        TurnOutcome::TimedOut => spans::fail(span, &"the turn timed out or was cancelled"),
+        TurnOutcome::TooLate => spans::fail(span, &"the call was refused because of overload"),
     }
 }
 
@@ -172,7 +172,7 @@ fn end_span(span: &Span, outcome: &Outcome<NodeShell>) {
 pub(super) fn finished_by(input: &Input<NodeShell>) -> Option<TurnId> {
     if let Input::TurnEnded { turn, outcome, .. } = input {
         let replies_later =
-            matches!(outcome, Outcome::Finished(Finished { reply: Reply::Later, .. }));
+            matches!(outcome, TurnOutcome::Finished(Finished { reply: Reply::Later, .. }));
         return (!replies_later).then_some(*turn);
     }
     if let Input::Replied { turn, .. } = input { Some(*turn) } else { None }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 
 use ordu_core::{Blob, Name, NameError, WallTime};
-use ordu_shards::{Order, StoredCall};
+use ordu_shards::{CallCommand, EncodedCall};
 
 use crate::builder::test::node;
 use crate::encoding::codec::Codec;
@@ -73,8 +73,8 @@ impl<E: Entity> TestTurn<E> {
     #[track_caller]
     pub fn messages(&self) -> Vec<RecordedCall> {
         let mut messages = Vec::new();
-        for order in self.recorded() {
-            if let Order::Send(message) = order {
+        for command in self.recorded() {
+            if let CallCommand::Send(message) = command {
                 messages.push(RecordedCall::stored(message.to.key.bytes(), &message.call));
             }
         }
@@ -84,21 +84,21 @@ impl<E: Entity> TestTurn<E> {
     /// Returns the due time and the call of the timer `name`, if it was set and not cancelled.
     #[track_caller]
     pub fn timer(&self, name: &str) -> Option<(WallTime, RecordedCall)> {
-        let Order::SetTimer(timer) = self.last_timer_order(name)? else { return None };
+        let CallCommand::SetTimer(timer) = self.last_timer_command(name)? else { return None };
         Some((timer.due, RecordedCall::stored(self.key().as_bytes(), &timer.call)))
     }
 
     /// Returns whether the timer `name` was cancelled and not set again.
     #[track_caller]
     pub fn is_timer_cancelled(&self, name: &str) -> bool {
-        matches!(self.last_timer_order(name), Some(Order::CancelTimer(_)))
+        matches!(self.last_timer_command(name), Some(CallCommand::CancelTimer(_)))
     }
 
     /// Returns the job that was started as `name`.
     #[track_caller]
     pub fn job(&self, name: &str) -> Option<RecordedCall> {
-        self.recorded().iter().rev().find_map(|order| {
-            let Order::StartJob(job) = order else { return None };
+        self.recorded().iter().rev().find_map(|command| {
+            let CallCommand::StartJob(job) = command else { return None };
             (job.name == name).then(|| RecordedCall::stored(self.key().as_bytes(), &job.call))
         })
     }
@@ -106,7 +106,9 @@ impl<E: Entity> TestTurn<E> {
     /// Returns whether [`Turn::cancel_job`] was called for `name`.
     #[track_caller]
     pub fn is_job_cancelled(&self, name: &str) -> bool {
-        self.recorded().iter().any(|order| matches!(order, Order::CancelJob(job) if job == name))
+        self.recorded()
+            .iter()
+            .any(|command| matches!(command, CallCommand::CancelJob(job) if job == name))
     }
 
     /// Returns whether [`Turn::delete`] was called.
@@ -119,20 +121,20 @@ impl<E: Entity> TestTurn<E> {
     /// Returns the reason if the method has called [`Turn::fail`] or has misused its context, for
     /// example by sending a message with a timeout.
     pub fn failure(&self) -> Option<String> {
-        self.0.orders().err()
+        self.0.commands().err()
     }
 
     #[track_caller]
-    fn recorded(&self) -> &[Order] {
-        self.0.orders().expect("the turn would be rolled back")
+    fn recorded(&self) -> &[CallCommand] {
+        self.0.commands().expect("the turn would be rolled back")
     }
 
     #[track_caller]
-    fn last_timer_order(&self, name: &str) -> Option<&Order> {
-        self.recorded().iter().rfind(|order| match order {
-            Order::SetTimer(timer) => timer.name == name,
-            Order::CancelTimer(timer) => timer == name,
-            Order::Send(_) | Order::StartJob(_) | Order::CancelJob(_) => false,
+    fn last_timer_command(&self, name: &str) -> Option<&CallCommand> {
+        self.recorded().iter().rfind(|command| match command {
+            CallCommand::SetTimer(timer) => timer.name == name,
+            CallCommand::CancelTimer(timer) => timer == name,
+            CallCommand::Send(_) | CallCommand::StartJob(_) | CallCommand::CancelJob(_) => false,
         })
     }
 }
@@ -166,7 +168,7 @@ pub struct RecordedCall {
 }
 
 impl RecordedCall {
-    fn stored(key: &[u8], call: &StoredCall) -> Self {
+    fn stored(key: &[u8], call: &EncodedCall) -> Self {
         Self::new(key, &Message::Encoded(call.message.clone().into()))
     }
 

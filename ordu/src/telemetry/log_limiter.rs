@@ -30,10 +30,10 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// call, whose kind and key would mislead.
 macro_rules! counted {
     (
-        $repeats:expr, times = $times:expr, topic = $topic:expr,
+        $log_limiter:expr, times = $times:expr, topic = $topic:expr,
         $level:ident, $text:literal, $($fields:tt)+
     ) => {
-        $repeats.record(
+        $log_limiter.record(
             $text,
             $times,
             $topic,
@@ -42,8 +42,8 @@ macro_rules! counted {
             |omitted| tracing::$level!(parent: None, omitted, $text),
         )
     };
-    ($repeats:expr, $level:ident, $text:literal, $($fields:tt)+) => {
-        counted!($repeats, times = 1, topic = 0, $level, $text, $($fields)+)
+    ($log_limiter:expr, $level:ident, $text:literal, $($fields:tt)+) => {
+        counted!($log_limiter, times = 1, topic = 0, $level, $text, $($fields)+)
     };
 }
 
@@ -53,7 +53,7 @@ pub(crate) use counted;
 ///
 /// No line is written under the lock, because a subscriber can block.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Repeats(Arc<Mutex<Periods>>);
+pub(crate) struct LogLimiter(Arc<Mutex<Periods>>);
 
 #[derive(Debug, Default)]
 struct Periods {
@@ -65,7 +65,7 @@ struct Periods {
 
 #[derive(Clone, Debug)]
 struct Period {
-    /// Set by the first [`Repeats::flush`], so that a line needs no clock.
+    /// Set by the first [`LogLimiter::flush`], so that a line needs no clock.
     end: Option<Time>,
     /// The number of lines that were written in full.
     written: u64,
@@ -85,7 +85,7 @@ impl Period {
     }
 }
 
-impl Repeats {
+impl LogLimiter {
     /// Accounts for `times` equal lines, and writes at most one of them. Use [`counted`].
     pub(crate) fn record(
         &self,
