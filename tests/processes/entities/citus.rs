@@ -342,6 +342,36 @@ fn standby_that_lags_is_noticed_and_no_later_message_is_skipped() {
     wait_for("good health", TIMEOUT, || problems(&nodes, "writes-lost").is_empty().then_some(()));
 }
 
+#[test]
+fn worker_with_a_synchronous_standby_loses_nothing_in_a_failover() {
+    let Some(server) = TestServer::start_citus(2, &[]) else { return };
+    let (client, nodes) = start(&server);
+    let worker = &server.workers()[1];
+    let standby = worker.start_standby();
+    worker.make_synchronous();
+    client.send_rounds(0..2);
+
+    standby.cut_link();
+    thread::scope(|scope| {
+        let round = scope.spawn(|| client.try_round(2));
+        // A cancelled wait makes its commit visible, although the standby lacks it.
+        while !round.is_finished() {
+            worker.sql(
+                "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+            );
+            thread::sleep(SECOND / 10);
+        }
+        round.join().unwrap().expect_err("no write is acknowledged without the standby");
+    });
+    worker.crash();
+    standby.promote();
+    replace_worker(&server, worker, &standby);
+
+    client.send_rounds(2..5);
+    client.assert_arrival(0..5);
+    assert_eq!(problems(&nodes, "writes-lost"), "");
+}
+
 /// Runs the recipe of the guide. Standbys that stop at the restore point stand for the archives.
 #[test]
 fn restore_point_under_load_is_consistent() {
