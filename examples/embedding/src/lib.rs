@@ -16,10 +16,10 @@ use std::time::Duration;
 use ordu_core::driver::Response;
 use ordu_core::{Address, Blob, CallFailure, Event, Start, VoterRecord};
 
-/// The tag of a request: the channel that takes its response.
+/// A request's tag: the channel on which the caller waits for the response.
 pub type Caller = Sender<Response>;
 
-/// The application of a node. Its methods run in the loop of the node, so they must be short.
+/// Your application. Its methods run in the node's loop, so they must return quickly.
 pub trait App: Send + 'static {
     /// A running process.
     type Process: Send;
@@ -33,7 +33,7 @@ pub trait App: Send + 'static {
     fn merge(process: &mut Self::Process, state: &[u8]) -> bool;
     /// Stops a process, and returns its final state.
     fn stop(process: Self::Process) -> Blob;
-    /// Stores the record of a voter durably, and returns whether that has succeeded.
+    /// Saves this voter's record durably. Returns `true` on success.
     fn persist(&self, record: &VoterRecord) -> bool;
     /// Logs an event.
     fn report(&self, event: Event);
@@ -43,31 +43,31 @@ pub trait App: Send + 'static {
 pub struct Message<'a> {
     /// The payload.
     pub bytes: &'a [u8],
-    /// Whether it went to a group of the process.
+    /// Whether the message was published to a group that the process has joined.
     pub is_published: bool,
 }
 
-/// What a process has made of a message.
+/// The result of passing a message to a process.
 pub enum Answer {
-    /// It has handled the message.
+    /// The process handled the message, and this is its reply.
     Reply(Blob),
-    /// It does not understand the message, and keeps running.
+    /// The process did not understand the message, but keeps running.
     Refuse(CallFailure),
-    /// It has failed with this error, and ends.
+    /// The process failed with this error, and ends.
     Fail(String),
 }
 
-/// The connections of a node. No method waits; the results become inputs of the shell.
+/// A node's connections. These methods never block: their results reach the shell later, as inputs.
 pub trait Network {
     /// Connects to `address`.
     fn dial(&mut self, address: Address, timeout: Duration);
-    /// Queues bytes.
+    /// Queues bytes for sending.
     fn send(&mut self, connection: u64, bytes: Vec<u8>);
     /// Closes a connection.
     fn disconnect(&mut self, connection: u64);
 }
 
-/// Returns the seed for one start of a node. The keys of its sessions follow from it.
+/// Returns a fresh seed for starting a node. The encryption keys are derived from it.
 pub fn random_seed() -> [u8; 32] {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).expect("the system has random numbers");

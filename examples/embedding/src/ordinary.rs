@@ -17,7 +17,7 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
 
 use crate::greeter::Greeter;
 
-/// Returns the builder of a node that runs on smol, and listens at `listen`.
+/// Returns a builder for a node that runs on smol and listens on the given address.
 pub async fn on_smol(
     name: &str,
     listen: SocketAddr,

@@ -11,7 +11,7 @@ pub struct Shell<A: App> {
     driver: Driver<Caller>,
     origin: Instant,
     app: A,
-    /// The processes by their numbers, each with the end of its lease.
+    /// Maps a process's number to the process and the time when its lease expires.
     processes: BTreeMap<u64, (A::Process, Option<Time>)>,
 }
 
@@ -20,7 +20,7 @@ fn now(origin: Instant) -> Now {
 }
 
 impl<A: App> Shell<A> {
-    /// Creates a node, unless a setting is invalid.
+    /// Creates a node. Fails if a setting is invalid.
     pub fn new(
         config: Config,
         access: Access,
@@ -105,7 +105,7 @@ impl<A: App> Shell<A> {
         }
     }
 
-    /// Returns a process and the time left on its lease. If there is none left, the process ends.
+    /// Returns a process and the time left on its lease, or ends it if the lease has expired.
     fn runnable(&mut self, number: u64) -> Option<(&mut A::Process, Option<Duration>)> {
         let lease_left = self.time_until(self.processes.get(&number)?.1);
         if lease_left == Some(Duration::ZERO) {

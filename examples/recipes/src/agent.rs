@@ -41,7 +41,7 @@ struct Answer {
 
 #[ordu::entity(kind = "answer", env = Box<dyn Model>)]
 impl Answer {
-    /// Only the first prompt counts, so a caller can repeat this call.
+    /// Only the first prompt counts, so this call is safe to retry.
     fn ask(&mut self, prompt: String, cx: &mut Turn<Self>) {
         if !self.is_asked {
             self.is_asked = true;
@@ -108,7 +108,7 @@ async fn watch(
 fn to_event(entry: Result<(Position, Part), SubscribeError>) -> Result<Event, BoxError> {
     match entry {
         Ok((position, part)) => Ok(Event::default().id(position.to_string()).json_data(part)?),
-        // The stream ends here. The empty id makes the browser start anew.
+        // The stream ends here. The empty id makes the browser start over when it reconnects.
         Err(SubscribeError::Position(error)) => {
             Ok(Event::default().id("").event("reset").data(error.to_string()))
         }

@@ -15,13 +15,13 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Report {
     number: u64,
-    /// The report covers the sales of this time.
+    /// The report covers the sales in this period.
     period: Range<WallTime>,
 }
 
 #[async_trait]
 trait Mailer: Send + Sync {
-    /// Sends one mail for each `id`, however often the request arrives.
+    /// Sends only one email per `id`, even if the request is retried.
     async fn send(&self, id: JobId, report: Report) -> Result<(), BoxError>;
 }
 
@@ -40,7 +40,7 @@ impl Reporter {
     }
 
     fn begin(&mut self, cx: &mut Turn<Self>) {
-        // A clock can step back.
+        // Use `max` because the clock can jump backwards.
         let period = self.covered_until..cx.wall_time().max(self.covered_until);
         self.covered_until = period.end;
         self.last_number += 1;
@@ -62,7 +62,7 @@ impl Reporter {
     }
 }
 
-/// Each node does this at each start. The timeout leaves the cluster time to form.
+/// Every node calls this at startup. The timeout is long because the cluster may still be forming.
 async fn plan_reports(node: &Node, cron: &str) -> Result<(), Box<dyn Error>> {
     let schedule = Schedule::cron(cron, "Europe/Berlin")?;
     Ok(node.entity::<Reporter>("sales").plan(schedule).timeout(300 * SECOND).await?)
@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    /// A day lasts 20 s here, so that the faults meet several reports.
+    /// Report every 20 s instead of daily, so that faults hit several reports in one run.
     const CRON: &str = "*/20 * * * * *";
 
     #[derive(Clone, Default, PartialEq)]
@@ -129,7 +129,7 @@ mod tests {
             // These calls race with the timer, and overload the entity.
             .client(5 * SECOND, async |client| plan_reports(client.node(), CRON).await)
             .expect(eventually("the periods join", periods_join))
-            // The repaired cluster must mail another report.
+            // Once the faults have ended, the cluster must send another report.
             .finally(async |clients| {
                 let count = || clients[0].fake::<Inbox>().state().0.len();
                 let before = count();

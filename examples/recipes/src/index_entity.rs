@@ -36,7 +36,7 @@ impl User {
 #[derive(Default, Serialize, Deserialize)]
 struct City {
     users: Map<String, ()>,
-    /// The number of users after each of the latest changes.
+    /// The recent history of the user count, with one entry per change.
     sizes: Log<u64>,
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     for user in ["cid", "ann", "bob"] {
         node.entity::<User>(user).move_to("oslo".into()).await?;
     }
-    // The index follows a moment later, so wait until it has caught up.
+    // The index is updated a moment later, so wait until it has caught up.
     let oslo = node.entity::<City>("oslo");
     let mut sizes = oslo.sizes();
     sizes.wait_for(|size| *size == 3).await?;

@@ -15,10 +15,10 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[async_trait]
 trait Hotel: Send + Sync {
-    /// Returns whether the hotel holds a room under `id`. A repetition gets the same answer.
+    /// Tries to reserve a room under `id`, and returns `true` on success. A retry returns the same.
     async fn reserve(&self, id: JobId) -> Result<bool, BoxError>;
 
-    /// Frees the room of `id`. If that reservation arrives later, the hotel refuses it.
+    /// Frees the room reserved under `id`. If that reservation arrives later, the hotel refuses it.
     async fn release(&self, id: JobId) -> Result<(), BoxError>;
 }
 
@@ -36,7 +36,7 @@ enum Status {
 #[derive(Default, Serialize, Deserialize)]
 struct Booking {
     status: Status,
-    /// The id under which the hotel may hold a room, unless a job is releasing it.
+    /// The id under which the hotel may hold a room. `None` while a job is releasing the room.
     reservation: Option<JobId>,
     history: Log<Status>,
 }
@@ -98,7 +98,7 @@ impl Booking {
         if outcome == JobOutcome::Done(()) {
             self.set_status(Status::Cancelled);
         } else {
-            // An operator has stopped the job, for example. The next `cancel` starts it again.
+            // Perhaps an operator stopped the job. Keep the id, so the next `cancel` can retry.
             self.reservation = Some(id);
         }
     }
@@ -197,7 +197,7 @@ mod tests {
         let booking = client.node().entity::<Booking>(client.id());
         booking.book().await?;
         for _ in 0..client.below(3) {
-            // Pauses from 1 ms to 10 s meet the booking in each of its steps.
+            // Wait between 1 ms and 10 s, so that cancellations hit every stage of a booking.
             client.sleep(Duration::from_millis(10_u64.pow(client.below(5) as u32))).await;
             booking.cancel().await?;
             client.shared::<Cancellations>().lock().unwrap().insert(client.id());

@@ -66,7 +66,7 @@ fn follow(node: &Node, room: &str, headers: &HeaderMap) -> LogSubscriber<String>
 fn to_event(entry: Result<(Position, String), SubscribeError>) -> Result<Event, BoxError> {
     match entry {
         Ok((position, text)) => Ok(Event::default().id(position.to_string()).json_data(text)?),
-        // The stream ends here. The empty id makes the browser start anew.
+        // The stream ends here. The empty id makes the browser start over when it reconnects.
         Err(SubscribeError::Position(error)) => {
             Ok(Event::default().id("").event("reset").data(error.to_string()))
         }
@@ -121,7 +121,7 @@ mod tests {
         Ok(())
     }
 
-    /// Moves the one browser to the node of `client`, and reads until the room falls silent.
+    /// Reconnects the shared browser to this client's node, and reads until the room goes quiet.
     async fn reconnect(client: &Client) -> Result<(), Box<dyn Error>> {
         let browser = client.shared::<Mutex<Browser>>();
         browser.lock().unwrap().connections += 1;
@@ -133,7 +133,7 @@ mod tests {
                 break;
             }
             let (position, text) = match entry {
-                // The follower tries again, and misses nothing.
+                // The subscription retries by itself, and misses nothing.
                 Err(SubscribeError::Call(_)) => continue,
                 entry => entry?,
             };

@@ -37,7 +37,7 @@ impl Billing {
 
     async fn bill(&mut self, cx: &mut Context<Self>) {
         if let Err(error) = self.write_invoice(cx).await {
-            // The write may still arrive. The next process has a higher token, which stops it.
+            // The write may still be in flight. Restart, so that a higher token fences it off.
             cx.fail(error.to_string());
         }
     }
@@ -57,7 +57,7 @@ impl Billing {
     }
 }
 
-/// Each node does this at each start.
+/// Every node calls this at startup.
 async fn ensure_billing(node: &Node) -> Result<(), Box<dyn Error>> {
     node.supervisor("workers").ensure::<Billing>("billing", ()).keep_trying().await?;
     Ok(())
@@ -169,7 +169,7 @@ mod tests {
                 let mut invoices = (1..).zip(moment.fake::<Tables>().invoices);
                 invoices.try_for_each(|(expected, invoice)| equal(invoice.number, expected))
             }))
-            // The repaired cluster must write further invoices.
+            // Once the faults have ended, the cluster must write more invoices.
             .finally(async |clients| {
                 let count = || clients[0].fake::<Tables>().state().invoices.len();
                 let goal = count() + 5;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 struct Account {
     is_open: bool,
     balance: u64,
-    /// The money that has left the balance, and that no receiver has accepted or refused yet.
+    /// Money that has been sent, but not yet accepted or refused by its receiver.
     pending: u64,
     last_transfer: u64,
     /// The numbers of the transfers that were accepted or refused.

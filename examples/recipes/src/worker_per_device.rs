@@ -9,12 +9,12 @@ use tokio::time::{sleep, timeout};
 type BoxError = Box<dyn Error + Send + Sync>;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// A service reads this list from its configuration or its database.
+/// A real service would read this list from its configuration or its database.
 const DEVICES: [&str; 3] = ["attic", "garage", "kitchen"];
 
 #[async_trait]
 trait Meters: Send + Sync {
-    /// Returns the kilowatt-hours that the device has counted. They never decrease.
+    /// Returns the device's meter reading in kilowatt-hours, which never decreases.
     async fn read(&self, device: &str) -> Result<u64, BoxError>;
 }
 
@@ -35,7 +35,7 @@ impl Poller {
         cx.send_every(2 * SECOND, cx.handle().poll());
     }
 
-    /// A device that does not answer keeps its last reading.
+    /// If the device does not respond, the poller keeps the last reading.
     async fn poll(&mut self, cx: &mut Context<Self>) {
         if let Ok(Ok(reading)) = timeout(SECOND, cx.env().read(&self.device)).await {
             self.reading = Some(reading);
@@ -52,7 +52,7 @@ impl Poller {
     }
 }
 
-/// Each node does this at each start.
+/// Every node calls this at startup.
 async fn ensure_pollers(node: &Node) -> Result<(), Box<dyn Error>> {
     for device in DEVICES {
         node.supervisor("default").ensure::<Poller>(device, device.into()).keep_trying().await?;

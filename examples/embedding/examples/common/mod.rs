@@ -33,7 +33,7 @@ pub(crate) fn from_arguments() -> Result<(Shell<impl App>, TcpListener), Box<dyn
     Ok((Shell::new(config, access, random_seed(), app)?, listener))
 }
 
-/// Calls each greeter once a second, and starts one that does not answer. Ends with the node.
+/// Calls each greeter once a second, and starts any that don't reply. Returns when the node stops.
 pub(crate) fn call_all(submit: impl Fn(Request, Caller)) -> Result<(), Box<dyn Error>> {
     let scope = Scope::named("default");
     let timeout = Duration::from_secs(1);
@@ -52,7 +52,7 @@ pub(crate) fn call_all(submit: impl Fn(Request, Caller)) -> Result<(), Box<dyn E
                 println!("{greeter}: hello from {node}, I have been on {visited:?}");
             } else {
                 println!("{greeter}: {response:?}");
-                // A start changes nothing if the child exists.
+                // Starting a child that already exists has no effect.
                 let spec = greeter::spec(name);
                 ask(Request::Command { command: Command::Start { scope, spec }, timeout })?;
             }
