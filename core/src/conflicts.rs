@@ -37,7 +37,7 @@ use crate::wire::message::{
     ChunkId, ClaimKey, ConflictNotice, LoserState, Message, StateChunk, StateId,
 };
 
-/// The maximum size of [`Conflicts::notified`]. After a split, a node can win tens of thousands of
+/// The maximum size of [`Conflicts::notified`]. After a network partition, a node can win tens of thousands of
 /// conflicts. Their notices and the answers would otherwise fill the queues at each heartbeat.
 const NOTIFIED_MAX: usize = 1_024;
 
@@ -73,7 +73,7 @@ pub(crate) struct Conflicts {
     /// with the value of `heartbeats` at that time.
     notified: Map<ClaimKey, u64>,
     heartbeats: u64,
-    /// The number of the process at which the repetition of offers continues.
+    /// The number of the process at which resending offers continues.
     next_offer: u64,
 }
 

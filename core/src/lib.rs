@@ -19,7 +19,7 @@
 //! |---|---|---|
 //! | [`crdt`] | What do replicas show after they merge their writes? | [`crdt::SharedEntry`] |
 //! | [`ring`] | Which member owns a key? | [`ring::Ring`] |
-//! | [`quorum`] | Which side of a split may continue? | [`quorum::Quorum`] |
+//! | [`quorum`] | Which side of a network partition may continue? | [`quorum::Quorum`] |
 //! | [`resolution`] | Which of several processes keeps a name? | [`resolution::Rule`] |
 //!
 //! Each has a module `laws`, with functions that check its promises on given values. The feature

@@ -1,19 +1,20 @@
-//! A distributed supervisor and a distributed registry for any Rust program.
+//! A distributed supervisor and registry, and durable entities, for any Rust program.
 //!
 //! * A [`Node`] is one member of a cluster. [`Node::builder`] configures and starts a node.
 //! * A [`Supervisor`] keeps children running somewhere in the cluster. Each child runs a
 //!   [`macro@process`]: a struct with methods, which any node calls through a [`Handle`].
-//! * An [`macro@entity`] is a struct with methods and a key, which never loses what it has
-//!   answered. Its state is in a [`store`], and can hold a [`Map`] or a [`Log`] of any size.
-//!   Entities need the Cargo feature `entities`, which the crates of the stores enable.
+//! * An [`macro@entity`] is a struct with methods and a key, which never loses an acknowledged
+//!   change. Its state is in a [`store`], and can hold a [`Map`] or a [`Log`] of any size. Entities
+//!   need the Cargo feature `entities`, which the store crates enable.
 //! * A [`Registry`] holds further names that processes register.
 //! * [`Groups`] publish values to subscribers on all nodes.
 //! * [`Node::health`] shows how a node is doing, and [`Node::admin`] operates the cluster.
 //!
-//! If a node leaves, its children continue on other nodes with their states. If a node fails, other
-//! nodes restart its children from their arguments. Entities survive that. A [`Mode`] defines
-//! what happens to children when the network splits. If two processes claim the same child or name,
-//! a [conflict rule](NodeBuilder::conflict_rule) decides which process continues.
+//! When a node shuts down gracefully, its children continue on other nodes with their state. When a
+//! node crashes, other nodes restart its children from their arguments, whereas entities keep their
+//! state even then. A [`Mode`] defines what happens to children during a network partition. If two
+//! processes claim the same child or name, a [conflict rule](NodeBuilder::conflict_rule) decides
+//! which one continues.
 //!
 //! ```
 //! use ordu::Node;
@@ -47,12 +48,12 @@
 //!
 //! # Architecture
 //!
-//! Each node has a state machine ([`ordu_core::Node`]), which handles requests of users, messages
-//! of peers and events of processes, one at a time. The task that makes a request runs the state
-//! machine itself, unless another task does so at that moment. A background task fires timers, and
-//! sends changes to the other nodes. By default, this task has a thread of its own. If processes
-//! block all threads of the runtime, the node stays a member. Calls to its processes wait, and so
-//! do new children that belong on this node.
+//! Each node has a state machine ([`ordu_core::Node`]), which handles user requests, peer messages
+//! and process events, one at a time. The task that makes a request runs the state machine itself,
+//! unless another task does so at that moment. A background task fires timers, and sends changes to
+//! the other nodes. By default, this task has a thread of its own. If processes block all threads
+//! of the runtime, the node stays a member. Calls to its processes wait, and so do new children
+//! that belong on this node.
 //!
 //! Synchronous methods read a local view of the cluster, which the state machine updates.
 //! [`Registry::lookup`] takes no lock. Other methods, such as [`Supervisor::children`] and
@@ -233,9 +234,9 @@ pub mod inspect {
     pub use crate::telemetry::queues::QueueView;
 }
 
-/// The traits behind [`macro@process`] and [`macro@entity`], for a generic type or one without the
-/// attribute. An entity differs from this process in three types: it implements [`Entity`], and has
-/// a [`Turn`] and an [`EntityHandle`].
+/// The traits behind [`macro@process`] and [`macro@entity`], which you can implement by hand, for
+/// example for a generic type. An entity differs from the process below in three ways: it
+/// implements [`Entity`], and has a [`Turn`] and an [`EntityHandle`].
 ///
 /// ```
 /// use ordu::manual::{Actor, Handler, Method, State};
@@ -307,8 +308,9 @@ pub use ordu_core::{
     ExitReason, FencingToken, LeaveError, Mode, Name, NodeId, ProcessId, Replicas, RequestError,
     Restart, StartChildError, StartReason, StopReason, Time, WaitError, WallTime, WriteError,
 };
-/// Implements `Serialize` and `Deserialize` for a type that has versions or removed fields. It is
-/// for each value that is no whole state: in a map, in a log, within a state, or in a message.
+/// Implements `Serialize` and `Deserialize` for a type that has versions or removed fields. Use it
+/// for any value other than a whole state: an entry of a map or log, a field of a state, or an
+/// argument.
 ///
 /// ```
 /// #[derive(serde::Serialize, serde::Deserialize)]
@@ -396,18 +398,18 @@ pub use ordu_macros::Versioned;
 /// | `env = Shop` | The type of the [environment](Turn::env). Default: `()`. |
 /// | `version`, `oldest`, `removed` | The [earlier forms](#versions) of the state. |
 ///
-/// These functions are hooks, and no messages. All are optional.
+/// These functions are hooks rather than messages. All are optional.
 ///
 /// | hook | runs |
 /// |---|---|
 /// | `#[ordu(start)] fn(&mut self)` | Each time that the entity [wakes](Entity::start). |
 /// | `#[ordu(stop)] fn(&mut self)` | Before it [sleeps](Entity::stop). |
 ///
-/// The first two can be `async` and take the turn. The first can return a `Result` with a
+/// Both hooks can be `async` and take the turn. The start hook can return a `Result` with a
 /// [`StartError`].
 ///
-/// No caller can await the next two. `#[ordu(name = "..")]` keeps their stored names, as for a
-/// method.
+/// Reply methods and jobs are run by Ordu, so callers cannot await them. Their names are stored, so
+/// if you rename one, keep the old name with `#[ordu(name = "..")]`.
 ///
 /// | function | the handle returns |
 /// |---|---|
@@ -422,14 +424,15 @@ pub use ordu_macros::Versioned;
 /// | `oldest = 2` | The code refuses earlier versions, and needs no types for them. Default: 1. |
 /// | `removed = ["token"]` | The next write drops these fields, if the type lacks them. |
 ///
-/// A missing conversion is an error of the compiler. Raise `oldest` only after
+/// A missing conversion is a compile error. Raise `oldest` only after
 /// [`EntityAdmin::count_versions`](admin::EntityAdmin::count_versions) has found no earlier
 /// version.
 ///
-/// A removed field has a path of stored names, such as `"lines.note"`. A list or an `Option` adds
-/// no name to the path. `*` stands for each key of a map, and for each variant of an enum. The
-/// paths apply to all versions. They do not reach the values of a [`Versioned`](macro@Versioned)
-/// type in an earlier version, nor those in the rows of a map or a log.
+/// A removed field is identified by a path of stored names, such as `"lines.note"`. A list or an
+/// `Option` adds no name to the path. `*` stands for each key of a map, and for each variant of an
+/// enum. The paths apply to all versions. They do not reach the values of a
+/// [`Versioned`](macro@Versioned) type in an earlier version, nor those in the rows of a map or a
+/// log.
 #[cfg(feature = "entities")]
 pub use ordu_macros::entity;
 /// Makes a type an entity. This needs the feature `entities`, which is off in this build.
@@ -438,9 +441,9 @@ pub use ordu_macros::entity_without_feature as entity;
 /// Implements [`OrderedKey`](collections::OrderedKey) for a struct or an enum, so that a [`Map`]
 /// with such keys has ranges.
 ///
-/// The type must derive `PartialOrd` and both traits of serde below this attribute, and its fields
-/// must be ordered keys themselves. Explicit discriminants and serde options that could change the
-/// stored order do not compile.
+/// The type must derive `PartialOrd`, `Serialize` and `Deserialize` below this attribute, and its
+/// fields must be ordered keys themselves. Explicit discriminants and serde options that could
+/// change the stored order do not compile.
 ///
 /// ```
 /// use std::cmp::Reverse;
@@ -503,7 +506,7 @@ pub use ordu_macros::ordered_key;
 /// | `stateless` | The value is no [state](manual::Actor::STATE), and needs no serde. |
 /// | `version`, `oldest`, `removed` | The [earlier forms](macro@entity#versions) of the state. |
 ///
-/// These functions are hooks, and no messages. All are optional.
+/// These functions are hooks rather than messages. All are optional.
 ///
 /// | hook | runs |
 /// |---|---|

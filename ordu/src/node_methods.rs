@@ -100,9 +100,9 @@ impl Node {
     /// Waits until `process` has ended, on any node. There is no timeout.
     ///
     /// The reason is [`EndReason::NodeDown`] if this node considers the node of the process down.
-    /// After a network split, the process can still run. The reason is also `NodeDown` if this node
-    /// has stopped, because it then learns nothing of other nodes. If the process had ended before
-    /// the call, the reason is [`EndReason::Unknown`](crate::EndReason::Unknown).
+    /// After a network partition, the process can still run. The reason is also `NodeDown` if this
+    /// node has stopped, because it then learns nothing of other nodes. If the process had ended
+    /// before the call, the reason is [`EndReason::Unknown`](crate::EndReason::Unknown).
     ///
     /// ```no_run
     /// # async fn example(node: ordu::Node, worker: ordu::ProcessId) {
@@ -140,7 +140,7 @@ impl Node {
     /// wait for that time.
     ///
     /// A node with entities is ready only while it can serve them. It must reach the store of its
-    /// cluster, decode a sample of each kind, and be on the side of a split that keeps the shards.
+    /// cluster, decode a sample of each kind, and be on the side of a network partition that keeps the shards.
     /// It also waits for up to 2 s until the shards that it creates have started.
     ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
@@ -206,8 +206,9 @@ impl Node {
         self.lifecycle().stopped().await
     }
 
-    /// Hands over all children, and leaves the cluster permanently. Default timeout: 30 s. The
-    /// timeout restarts whenever a child has moved, so a leave with many children can take longer.
+    /// Shuts the node down gracefully: it hands its children and shards to other members, and then
+    /// leaves the cluster. Default timeout: 30 s. The timeout restarts whenever a child has moved,
+    /// so a leave with many children can take longer.
     ///
     /// Each child stops on this node, and then starts on another node with its
     /// [state](crate::manual::Actor::STATE). Up to
@@ -219,11 +220,11 @@ impl Node {
     /// it.
     ///
     /// A child first finishes its current method, and a transient or temporary function may run to
-    /// its end. Work that is still running after nine tenths of the timeout without any move is cut
-    /// off, and the leave returns [`LeaveError::StateLost`].
+    /// its end. If 90 % of the timeout passes without any child moving, work that is still running
+    /// is cut off, and the leave returns [`LeaveError::StateLost`].
     ///
-    /// The node begins no further [job](crate::Job), and tells the running ones. It waits for them
-    /// while their shards move, and drops them after half of the timeout. They then begin again on
+    /// The node starts no new [jobs](crate::Job), and notifies the running ones. It waits for them
+    /// while their shards move, and drops them after half of the timeout. They then restart on
     /// other nodes. The last node with a kind of entity keeps its shards until its jobs have ended.
     ///
     /// A shard moves once its running turns and its stop hooks have committed. After three quarters
@@ -329,8 +330,8 @@ impl Node {
     /// other nodes. Default timeout: 5 s, after which the report contains
     /// [`Problem::Unresponsive`](crate::inspect::Problem::Unresponsive).
     ///
-    /// A problem disappears with its cause. A refusal disappears 30 s after the last attempt at the
-    /// latest. Nodes compare their clocks every 20 heartbeats.
+    /// A problem is cleared automatically once its cause is gone. A rejected connection is cleared
+    /// at most 30 s after the last attempt, and clocks are compared every 20 heartbeats.
     pub fn health(&self) -> Operation<Health> {
         let node = self.clone();
         Operation::new((), TIMEOUT, |(), timeout| async move {
@@ -338,8 +339,9 @@ impl Node {
         })
     }
 
-    /// Returns the current numbers of the node. Neither runs the state machine nor waits for it, so
-    /// [`Stats::machine`] dates from the previous call. [`Node::fresh_stats`] waits for new values.
+    /// Returns the node's current statistics. This neither runs the state machine nor waits for it,
+    /// so [`Stats::machine`] dates from the previous call. [`Node::fresh_stats`] waits for new
+    /// values.
     ///
     /// Takes time proportional to the children of the cluster and the processes of this node. Like
     /// [`Supervisor::children`](crate::Supervisor::children), it delays the state machine while it

@@ -269,7 +269,7 @@ fn golden_records_are_decoded_and_encoded_again() {
     }
 }
 
-/// Followers of other releases send the cursor, and the store keeps the others for ever.
+/// Followers of other releases send the cursor, and the store keeps the others forever.
 #[test]
 fn collections_match_their_golden_file() {
     let id = "0123456789abcdef";

@@ -21,7 +21,7 @@ pub use crate::api::error::node::*;
 /// The requested registry or process group namespace is not declared on this node. The name
 /// probably has a typo.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
-#[error("{name:?} is not declared on this node; declared are {}", declared.join(", "))]
+#[error("{name:?} is not declared on this node; the declared names are {}", declared.join(", "))]
 pub struct UnknownRegistry {
     /// The requested name.
     pub name: String,
@@ -234,7 +234,10 @@ pub enum CallError {
     /// The called process could never reply, because it is itself waiting for this call, directly
     /// or through other processes. Nothing was delivered. Make the call in a separate task, and do
     /// not wait for that task in the message handler.
-    #[error("process {process} waits for this call, and cannot reply to it")]
+    #[error(
+        "this call would deadlock, because process {process} is itself waiting for the caller; \
+         send a one-way message instead"
+    )]
     WouldDeadlock {
         /// The called process.
         process: ProcessId,

@@ -65,7 +65,7 @@ pub fn check_write(writes: &[HeldWrite], writer: &MemberId) -> Result<(), LawVio
     )
 }
 
-/// Checks a new [`JournalCopy`] that receives `deltas`. They can have gaps and repetitions, and any
+/// Checks a new [`JournalCopy`] that receives `deltas`. They can have gaps and duplicates, and any
 /// order. `history` has the states of their journal, oldest first: at least each state from which a
 /// delta was taken.
 ///

@@ -263,7 +263,7 @@ pub enum Request {
     /// Sends a message that arrives at most once. Gets [`Response::Sent`] at once.
     ///
     /// It fails with [`CallFailure::Overloaded`] while 768 earlier messages are on their way to a
-    /// process of another node, or wait for room in its mailbox. Send it again later.
+    /// process of another node, or wait for capacity in its mailbox. Send it again later.
     Send {
         /// The receiver.
         to: Target,

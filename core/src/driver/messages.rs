@@ -66,7 +66,7 @@ impl<T> Driver<T> {
         self.route(routed, CONGESTED_BYTES);
     }
 
-    /// Passes `input` to the router. A peer has room while less than `bytes_max` wait for it.
+    /// Passes `input` to the router. A peer has capacity while less than `bytes_max` wait for it.
     pub(super) fn route(&mut self, input: RouterInput<u64>, bytes_max: usize) {
         let has_capacity = |peer: &NodeId| {
             self.connections.queued_bytes(peer) + self.relay.queued_bytes(peer) < bytes_max
@@ -148,7 +148,7 @@ impl<T> Driver<T> {
     }
 
     fn handle_capacity(&mut self, process: ProcessId, answer: &Result<Payload, CallError>) {
-        // After any other error, the messages may still be in the mailbox. The next sweep asks
+        // After any other error, the messages may still be in the mailbox. The next scan asks
         // again.
         let is_gone =
             matches!(answer, Err(CallError::Failed { failure: CallFailure::NoProcess, .. }))
@@ -182,7 +182,7 @@ impl<T> Driver<T> {
     fn deliver_publication(&mut self, number: u64, stamped: Payload) {
         self.outputs.push_back(match stamped.skip(PUBLICATION_HEADER_BYTES) {
             Some(payload) => Output::Deliver { number, payload, call: None, is_published: true },
-            // The publisher sends an empty message in place of those for which it had no room.
+            // The publisher sends an empty message in place of those for which it had no capacity.
             None => {
                 Output::Event(Event::MessageDropped { number, failure: CallFailure::Overloaded })
             }

@@ -88,11 +88,11 @@ use crate::types::{Map, NodeId, Time, WallTime};
 pub use crate::driver::access::Access;
 pub use crate::driver::interface::{Direction, Input, Now, Output, Request, Response};
 
-/// With so many bytes in the queue to a peer, new messages to its processes fail as overloaded.
+/// Once this many bytes are queued for a peer, new messages to its processes fail as overloaded.
 const CONGESTED_BYTES: usize = 4 << 20;
-/// With so many bytes, an error takes the place of each further reply.
+/// Once this many bytes are queued, further replies are replaced by errors.
 const REPLY_BYTES_MAX: usize = 32 << 20;
-/// Other frames cannot fail like that. With so many bytes, the session ends.
+/// Other frames cannot be refused like that, so at this many queued bytes the session ends.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The least change of the wall clock that the node learns, in milliseconds.
 const WALL_STEP_MS: u64 = 50;
@@ -229,8 +229,8 @@ impl<T> Driver<T> {
         self.handle_input(input);
         self.settle();
         self.drain();
-        if self.phase != Phase::Stopped && self.unanswered.next_sweep() <= self.now {
-            self.sweep();
+        if self.phase != Phase::Stopped && self.unanswered.next_scan() <= self.now {
+            self.scan();
             self.flush();
         }
     }
@@ -248,14 +248,14 @@ impl<T> Driver<T> {
     /// has stopped. The time can already have passed. Inputs that wait then still come first, and
     /// [`Input::Tick`] after them.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let sweep = Some(self.unanswered.next_sweep());
+        let scan = Some(self.unanswered.next_scan());
         let drain = if let Phase::Draining(until) = self.phase { Some(until) } else { None };
         let timers = [
             self.planes.poll_timeout(),
             self.connections.poll_timeout(),
             self.relay.poll_timeout(self.now),
             self.lag.poll_timeout(),
-            sweep,
+            scan,
             drain,
         ];
         timers.into_iter().flatten().min().filter(|_| self.phase != Phase::Stopped)
@@ -395,7 +395,7 @@ impl<T> Driver<T> {
         true
     }
 
-    fn sweep(&mut self) {
+    fn scan(&mut self) {
         if !self.lag.current().is_zero() {
             self.relay.ping(self.now);
         }
@@ -403,7 +403,7 @@ impl<T> Driver<T> {
         for process in self.credits.unasked() {
             self.ask_for_capacity(process);
         }
-        for overdue in self.unanswered.sweep(self.now) {
+        for overdue in self.unanswered.scan(self.now) {
             self.report(overdue.report());
             match overdue {
                 Awaited::Dial(address) => self.handle_dial_failed(address, false),

@@ -164,7 +164,7 @@ impl<T: Clone + Ord> Planes<T> {
             }
             Output::View(change) => {
                 let mut change = change.clone();
-                // The view would keep the loss of each name for ever.
+                // The view would keep the loss of each name forever.
                 if let ViewChange::Name { loss, .. } = &mut change {
                     *loss = None;
                 }

@@ -7,8 +7,8 @@ use core::time::Duration;
 use crate::api::{Duty, Event};
 use crate::types::{Address, Map, Time};
 
-/// So many late sweeps in a row are no longer a pause of the machine.
-const LATE_SWEEPS_MAX: usize = 4;
+/// This many consecutive late scans can no longer be explained by a pause of the machine.
+const LATE_SCANS_MAX: usize = 4;
 
 /// An output that needs an answer. A number is that of its connection, process or record.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -45,20 +45,20 @@ impl Awaited {
 
 /// The outputs that wait for an answer.
 ///
-/// Their time runs only by one interval in each sweep. So a pause of the whole machine, in which
+/// Their time runs only by one interval in each scan. So a pause of the whole machine, in which
 /// the shell cannot answer, does not count.
 #[derive(Debug)]
 pub(super) struct Unanswered {
     time_left: Map<Awaited, Duration>,
     interval: Duration,
-    next_sweep: Time,
-    /// How many sweeps in a row were more than an interval late.
-    late_sweeps: usize,
+    next_scan: Time,
+    /// How many scans in a row were more than an interval late.
+    late_scans: usize,
 }
 
 impl Unanswered {
     pub(super) fn new(now: Time, interval: Duration) -> Self {
-        Self { time_left: Map::new(), interval, next_sweep: now + interval, late_sweeps: 0 }
+        Self { time_left: Map::new(), interval, next_scan: now + interval, late_scans: 0 }
     }
 
     /// Expects an answer `within` this time. An earlier output of the same name keeps its time.
@@ -70,18 +70,18 @@ impl Unanswered {
         self.time_left.remove(output);
     }
 
-    pub(super) const fn next_sweep(&self) -> Time {
-        self.next_sweep
+    pub(super) const fn next_scan(&self) -> Time {
+        self.next_scan
     }
 
     /// Removes and returns the outputs that have run out of time. Takes O(n) time for n outputs.
-    pub(super) fn sweep(&mut self, now: Time) -> Vec<Awaited> {
-        assert!(self.next_sweep <= now, "a sweep stands for a whole interval");
-        let is_late = self.interval < now.since(self.next_sweep);
-        self.late_sweeps = if is_late { self.late_sweeps + 1 } else { 0 };
-        self.next_sweep = now + self.interval;
+    pub(super) fn scan(&mut self, now: Time) -> Vec<Awaited> {
+        assert!(self.next_scan <= now, "a sweep stands for a whole interval");
+        let is_late = self.interval < now.since(self.next_scan);
+        self.late_scans = if is_late { self.late_scans + 1 } else { 0 };
+        self.next_scan = now + self.interval;
         let mut overdue = Vec::new();
-        if self.late_sweeps == LATE_SWEEPS_MAX {
+        if self.late_scans == LATE_SCANS_MAX {
             overdue.push(Awaited::Tick);
         }
         self.time_left.retain(|output, time_left| {

@@ -17,7 +17,7 @@ use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Set, Time};
 use crate::wire::message::CallFailure;
 
-/// Tells whether the queue to a peer has room for a new message.
+/// Tells whether the queue to a peer has capacity for a new message.
 pub(crate) type CapacityCheck<'a> = &'a dyn Fn(&NodeId) -> bool;
 
 /// Routes messages to and from the users and processes of a node.

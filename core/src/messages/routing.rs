@@ -215,7 +215,7 @@ fn deliver_or_count(to: &mut impl Mailboxes, number: u64, payload: Payload, by: 
 /// Why a sender may repeat a message without the risk that a process handles it twice.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Resend<'a> {
-    /// The mailbox of this process is full. A call does not wait for room.
+    /// The mailbox of this process is full. A call does not wait for capacity.
     Full(&'a ProcessId),
     /// No process has received the message. A child may get another process.
     Undelivered,

@@ -25,16 +25,16 @@ pub const ASK_MAILBOX: &[u8] = b"\xffordu/mailbox";
 /// Asks for the state of the process, as text.
 pub const ASK_STATE: &[u8] = b"\xffordu/state";
 
-/// Asks for an answer once the mailbox has room again, which returns the [`CREDITS`] of all earlier
+/// Asks for an answer once the mailbox has capacity again, which returns the [`CREDITS`] of all earlier
 /// messages. A process that stops refuses the question.
 pub const ASK_CAPACITY: &[u8] = b"\xffordu/room";
 
-/// When a question for room is repeated, because it or its answer may be lost.
+/// When a question for capacity is repeated, because it or its answer may be lost.
 pub const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many one-way messages a node may send to one process of a peer before it must know that the
-/// mailbox has room. A mailbox accepts this many from each peer beyond its capacity.
+/// mailbox has capacity. A mailbox accepts this many from each peer beyond its capacity.
 pub const CREDITS: usize = 768;
 
-/// After so many one-way messages, the sender asks for room.
+/// After this many one-way messages, the sender asks for capacity.
 pub const CREDIT_BATCH: usize = CREDITS / 3;

@@ -25,7 +25,7 @@
 //! | `View`, `Children`, `SharedEntries` | The claims, children and values in the journals. |
 //! | `PlacementView`, `Quorums` | The candidates for children, and the quorums. |
 //! | `Announcement`, `Readiness`, `Departure` | This member's entry, bootstrap and leave. |
-//! | `Requests` | Open requests. `Admission` checks a request, and `Answers` builds its reply. |
+//! | `Requests` | Open requests. `RequestValidator` checks them, `Answers` builds their replies. |
 //! | `ConvergenceCheck`, `Creator` | The probes for convergence, and the ids of new children. |
 //! | `Joins` | The running nodes that requests dial, and why a dial has failed. |
 //! | `Adoption`, `Cleanup` | The entries to copy from stopped members, and those to delete. |
@@ -38,7 +38,7 @@
 //! A local write returns as a change of the own journal, and is handled like any other change. So
 //! the registration of a name only writes an entry:
 //!
-//! 1. `admission.rs` checks the request, and returns an `Order`.
+//! 1. `admission.rs` checks the request, and returns a `RequestAction`.
 //! 2. `inputs.rs` passes the order to the `Registry`. That checks that the name is free, and
 //!    returns `Effect::Put`.
 //! 3. `effects.rs` carries out the effect.
@@ -563,7 +563,7 @@ impl Node {
     /// the state have restarted or were removed, and then reports
     /// [`Event::StateMissing`](crate::Event::StateMissing).
     ///
-    /// A node that founds a cluster is ready immediately. A node can rejoin as a new incarnation,
+    /// A node that bootstraps a cluster is ready immediately. A node can rejoin as a new incarnation,
     /// for example after the other members have forgotten it. The node is then not ready until it
     /// has copied their state again.
     pub fn is_ready(&self) -> bool {
@@ -577,7 +577,7 @@ impl Node {
         self.readiness.progress(&cluster!(self))
     }
 
-    /// Returns whether the node has founded its own cluster and is still alone. A node founds such
+    /// Returns whether the node has bootstrapped its own cluster and is still alone. A node bootstraps such
     /// a cluster if no seed answers. The node is alone until it connects to a peer. The seeds may
     /// belong to a separate cluster, which may run the same children as this node.
     pub fn is_alone(&self) -> bool {

@@ -11,7 +11,7 @@ use crate::types::{LawViolation, NodeId};
 ///
 /// * `exclusive`: at most one side has a quorum.
 /// * `available`: under [`Quorum::Uniform`], one side has a quorum if the rule counts any members,
-///   and all of them were up before the split.
+///   and all of them were up before the partition.
 ///
 /// # Errors
 ///

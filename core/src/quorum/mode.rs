@@ -29,7 +29,7 @@ pub enum Mode {
     /// has a quorum again.
     ///
     /// Two nodes can still run the same child. If the network splits in two, duplicates last until
-    /// the side without a quorum detects the split and stops its processes. If only some links
+    /// the side without a quorum detects the partition and stops its processes. If only some links
     /// fail, or only in one direction, duplicates can last as long as the fault.
     Quorum(Quorum),
     /// A child runs only under a lease, which more than half of the [voters](crate::Voters) must

@@ -62,7 +62,7 @@ impl Observation {
     /// The member has been silent for so long that it may soon be down. It is still up.
     pub const SUSPECT: Self = Self { is_suspect: true, ..Self::ALIVE };
 
-    /// The member has failed, or is on the other side of a split.
+    /// The member has failed, or is on the other side of a network partition.
     pub const DOWN: Self = Self::ALIVE.down();
 
     /// Marks the member as down, and keeps its other marks.

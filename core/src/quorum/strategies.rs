@@ -45,7 +45,7 @@ pub fn voters() -> impl Strategy<Value = Voters> {
     subsequence(nodes(), 1..=NODES).prop_map(Voters::new)
 }
 
-/// Generates the nodes on one side of a split.
+/// Generates the nodes on one side of a network partition.
 pub fn sides() -> impl Strategy<Value = Vec<NodeId>> {
     subsequence(nodes(), 1..NODES)
 }

@@ -8,7 +8,7 @@
 //! Nodes that have not heard from each other can create one child at the same time. The child then
 //! has several active generations, but it is still one child: it has one claim key and one lease,
 //! and its processes merge. An end names the generations that its node knows. It therefore never
-//! ends a generation on the other side of a split, whatever the clocks show.
+//! ends a generation on the other side of a network partition, whatever the clocks show.
 //!
 //! A member creates a child again only after its own earlier generations of that child have ended.
 //! An end therefore also covers the earlier generations of the same creator, and a journal needs

@@ -18,7 +18,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Returns the pause after so many `failures` in a row, counted from 1.
+    /// Returns the backoff after the given number of consecutive `failures`, counted from 1.
     pub fn delay(self, failures: u32, random: &mut Random) -> Duration {
         let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
         let length = self.min.saturating_mul(factor).min(self.max);

@@ -6,13 +6,13 @@
 
 use ordu_core::internal::Random;
 
-/// The size from which a commit, or an operation with several commits, takes no more.
+/// Once a commit, or a batch of commits, reaches this size, nothing more is added to it.
 pub(crate) const BATCH_BYTES: usize = 2 << 20;
 
 /// The default of [`Bounds::epoch_history`].
 pub(crate) const EPOCHS_MAX: usize = 16;
 
-/// How many shards share an operation of the store.
+/// The maximum number of shards in one store operation.
 pub(crate) const SHARDS_MAX: usize = 4_096;
 
 /// Internal bounds that only simulations change. Not a part of the stable API.
@@ -38,7 +38,7 @@ pub struct Bounds {
     pub(crate) inbox_cursors: usize,
     /// How many inboxes read or handle a page at once, not counting those behind a slow turn.
     pub(crate) active_inboxes: usize,
-    /// How many inboxes hints can open. The poll has its own room, so neither starves the other.
+    /// How many inboxes hints can open. The poll has its own limit, so neither starves the other.
     pub(crate) hinted_inboxes: usize,
     /// How many timers of one entity, and how many rows for maintenance, a shard reads at once.
     pub(crate) read_ahead: usize,
@@ -48,10 +48,10 @@ pub struct Bounds {
     pub(crate) stop_hooks: usize,
     /// How many idle entities of a kind go to sleep at once.
     pub(crate) sleeps: usize,
-    /// How many calls wait for new log entries in one shard. The followers of a log on one node
+    /// How many calls wait for new log entries in one shard. The subscribers of a log on one node
     /// share a call.
     pub(crate) subscribers: usize,
-    /// With so many ranges of garbage, an entity refuses the turns that add one.
+    /// An entity with this many ranges of garbage rolls back turns that would add another.
     pub(crate) garbage_ranges: usize,
     /// For how many of its last epochs with writes a shard can tell which commits it lacks.
     pub(crate) epoch_history: usize,
@@ -62,7 +62,7 @@ impl Bounds {
     /// one tiny bound can keep the load from ever reaching the next.
     ///
     /// The limits that the guide promises keep their defaults too, because a correct program may
-    /// rely on them. For example, it may follow four logs of one shard.
+    /// rely on them. For example, it may subscribe to four logs of one shard.
     pub fn tiny(seed: u64) -> Self {
         let Self { subscribers, garbage_ranges, epoch_history, .. } = Self::default();
         Self { subscribers, garbage_ranges, epoch_history, ..Self::tiny_with_limits(seed) }

@@ -1,4 +1,7 @@
-//! The date and time by which entities run, and which one wrong wall clock cannot move.
+//! The wall time that entities use, which is agreed among several nodes.
+//!
+//! If each node trusted its own clock, a node that jumped a day ahead would fire a day's timers
+//! early. Comparing clocks lets the majority outvote it.
 //!
 //! The stamps of journals and the check of certificates use the node's own clock instead.
 
@@ -14,11 +17,11 @@ use serde::{Deserialize, Serialize};
 /// How many peers a node asks. Among five clocks, two can be wrong.
 const PEERS_MAX: usize = 4;
 
-/// The time between two rounds, and that while the clock has not settled.
+/// The interval between rounds, and the shorter interval until the clock has settled.
 const PERIOD: Duration = Duration::from_secs(1);
 const FIRST_PERIOD: Duration = Duration::from_millis(50);
 
-/// How long a reading counts.
+/// How long a peer's clock reading stays valid.
 const READING_LIFE: Duration = Duration::from_millis(2_500);
 
 /// How long a new node waits for a second clock that agrees.
@@ -26,17 +29,18 @@ const SETTLE_MAX: Duration = Duration::from_secs(3);
 
 /// The time of a cluster, as one node knows it. Pass it to [`Shards`](crate::Shards) as wall time.
 ///
-/// It advances with the monotonic clock. It steps only as far as most wall clocks demand, of this
-/// node and of up to four peers, and a step needs at least two of them. So a node that is cut off
-/// keeps its time, and so do two nodes that begin to disagree. A node without peers follows its
-/// wall clock. A new node takes the time of a peer, if several clocks have confirmed that time.
+/// The cluster time normally advances with the monotonic clock. It jumps only when a majority of
+/// the sampled wall clocks (this node's and those of up to four peers) say that it is off, and that
+/// majority must have at least two clocks. An isolated node therefore keeps its time, as do two
+/// nodes that start to disagree. A node without any peers follows its own wall clock, and a new
+/// node adopts a peer's time if several clocks have confirmed it.
 ///
 /// A shell [begins a round](Self::begin_round) at each [timeout](Self::poll_timeout), once its node
 /// knows the members. Before it owns a shard, it begins another one, and waits until the clock
 /// [has settled](Self::is_settled).
 ///
 /// Each reading is an interval, as in Marzullo and Owicki, "Maintaining the Time in a Distributed
-/// System", 1983. So a slow answer moves nothing.
+/// System", 1983. A slow response only widens the interval, so it cannot move the time.
 #[derive(Debug)]
 pub struct ClusterClock {
     own: NodeId,

@@ -1,10 +1,10 @@
-//! Entities as a state machine: values with methods that never lose what they have answered.
+//! The state machine behind Ordu's entities, which never lose a write that they have acknowledged.
 //!
-//! [`Shards`] runs the shards that one node owns, and [`Retries`] repeats the call of one caller.
+//! [`Shards`] runs the shards that one node owns, and [`Retries`] decides when a caller retries.
 //! [`Admission`] limits the open calls of a node, and [`StoreWatch`] tells whether it should own
-//! shards. None needs a [`Node`](ordu_core::Node). A shell runs the code of users and the
-//! operations of the store, and decides nothing.
-//! `entities/shards/examples/entity.rs` is such a shell, without a runtime.
+//! shards. None of them does I/O or needs a [`Node`](ordu_core::Node). The surrounding code, called
+//! the shell, runs user methods and store operations, but makes no decisions.
+//! `entities/shards/examples/entity.rs` is a minimal shell without a runtime.
 //!
 //! **This crate's API is unstable.** It exists for the crate `ordu`, and can change in any release.
 //! Only the items that `ordu` re-exports follow semantic versioning. If you write a shell of your
@@ -17,33 +17,35 @@
 //!   inbox ─────────┘
 //! ```
 //!
-//! # Why nothing that was answered is lost
+//! # Why no acknowledged write is lost
 //!
 //! Any number of nodes may believe that they own a shard. Each begins by raising the **epoch** of
 //! the shard in the store. The store accepts only commits of the latest epoch, and applies each
 //! sequence number once. An owner that learns of a later epoch is **fenced**, and drops all that it
 //! has in memory. The machine keeps five rules, and asserts them by these numbers:
 //!
-//! 1. **A turn continues from the latest record.** An epoch reads a record only after its open, and
-//!    only while it has no unconfirmed write of that entity. An entity runs one turn at a time. A
-//!    read of other rows counts only if the store still has that epoch. The writes that were
-//!    unconfirmed at its start are applied on top of its result.
-//! 2. **Commits form one sequence.** A shard has one commit on its way. The node repeats that
-//!    commit unchanged until it knows the outcome. So the store always has a prefix of the turns.
-//! 3. **Outputs pass the gate.** A reply, a send or an awaited call leaves only after the store has
-//!    accepted a commit that began after it was made. That commit follows all turns that the output
-//!    can reveal, and proves that no other owner has written since the request arrived. If the
-//!    entity has no unconfirmed write, a reply needs only the second part. Any read or check of the
-//!    shard proves that, if it began after the request had arrived.
-//! 4. **A call commits with its id.** A repetition finds the id in the dedup table, and gets the
-//!    same reply. To forget an id raises the low watermark, below which the entity refuses calls.
-//!    An idempotency key commits in the same way, as a row. Nothing else writes the record while a
+//! 1. **A turn continues from the latest record.** An epoch reads a record only after it has opened
+//!    the shard, and only while it has no unconfirmed write of that entity. An entity runs one turn
+//!    at a time. A read of other rows counts only if the store still has that epoch. The writes
+//!    that were unconfirmed at its start are applied on top of its result.
+//! 2. **Commits form one sequence.** A shard has at most one commit in flight. The node retries
+//!    that commit unchanged until it knows the outcome. So the store always has a prefix of the
+//!    turns.
+//! 3. **Outputs pass the gate.** A reply, a send or an awaited call is released only after the
+//!    store has accepted a commit that began after it was made. That commit follows all turns that
+//!    the output can reveal, and proves that no other owner has written since the request arrived.
+//!    If the entity has no unconfirmed write, a reply needs only the second part. Any read or check
+//!    of the shard proves that, if it began after the request had arrived.
+//! 4. **A call commits with its id.** A retry finds the id in the dedup table, and gets the same
+//!    reply. Forgetting an id raises the low watermark, below which the entity refuses calls. An
+//!    idempotency key commits in the same way, as a row. Nothing else writes the record while a
 //!    turn runs, so no watermark can pass its call. Messages from outside have a table of their
 //!    own.
-//! 5. **A rollback stages nothing of the turn.** Its value goes, and the record gives the next one.
-//!    If the method has returned an `Err`, that answer commits by rule 4.
+//! 5. **A rollback stages nothing of the turn.** The in-memory value is dropped, and the next turn
+//!    decodes it from the record again. If the method has returned an `Err`, that reply commits by
+//!    rule 4.
 //!
-//! By rules 1 and 2, the committed turns of all epochs form one history. By rule 3, each answer
+//! By rules 1 and 2, the committed turns of all epochs form one history. By rule 3, each reply
 //! belongs to that history, at a moment within its call. By rules 4 and 5, a call occurs in it at
 //! most once. So calls are linearizable. No rule mentions a clock: clocks decide only when a timer
 //! fires, and how long anything waits.
@@ -57,31 +59,35 @@
 //! 6. **The commit of the sending turn inserts the row, and that of the handling turn removes it.**
 //!    The sender's epoch fences the first, and the receiver's epoch the second. The store refuses
 //!    the second if it has lost the first.
-//! 7. **A repeated commit inserts nothing again**, by rule 2. The row may be gone by then.
-//! 8. **A hint says only "read".** A hint with the message could overtake others, or repeat one.
-//! 9. **A read lacks each row that was handled.** It begins after the last message of the previous
-//!    page is staged, and the unconfirmed removals are applied on top of its result (rule 1).
+//! 7. **A retried commit inserts nothing again**, by rule 2. The row may be gone by then.
+//! 8. **A hint says only "read".** If it carried the message itself, it could reorder or duplicate
+//!    messages.
+//! 9. **A read never returns a message that was handled.** It begins after the last message of the
+//!    previous page is staged, and the unconfirmed removals are applied on top of its result (rule
+//!    1).
 //! 10. **Stamps order the messages of a sender.** A stamp has the era of its shard, which rises
-//!     with each epoch that sends, and a counter. No clock takes part.
+//!     with each epoch that sends, and a counter. No clock is involved.
 //!
 //! Timers and jobs are rows of the same kind. The commit of a timer's turn removes or advances its
 //! row. The commit that removes a job inserts its outcome as a message, so the entity learns that
 //! outcome once. A deletion begins a new generation, which no timer, reply or own message of an
 //! earlier one reaches.
 //!
-//! # Why a store that goes back is noticed
+//! # Why lost writes are detected
 //!
-//! A store can break its contract, and return to an earlier moment: a standby lags when it is
-//! promoted, or a backup is restored. Only a node that has seen a lost commit can know that.
+//! A store can break its contract and lose its latest writes, for example when a lagging standby is
+//! promoted or a backup is restored. Only a node that has seen one of the lost commits can detect
+//! this.
 //!
-//! 11. **An epoch never continues behind a gap.** The store refuses a commit that skips a sequence,
+//! 11. **An epoch never continues after a gap.** The store refuses a commit that skips a sequence,
 //!     and a page counts only if it has each commit that was confirmed before the read. An open
 //!     raises the epoch by a random step, so that no owner gets the number of a lost epoch.
 //! 12. **The first write of an epoch records from which commit it continues.** So a later owner can
 //!     tell whether the history has a given commit. It checks the commits that its node has seen,
 //!     and the one that each request names, before it serves that request.
-//! 13. **A missing commit halts the shard**, by a mark in its own record. The owner first opens
-//!     with a leap over the lost epochs. So an acceptance covers all commits below its own.
+//! 13. **A missing commit halts the shard**, which is recorded in the shard's record. The owner
+//!     first reopens with an epoch far above the lost ones, so that an operator's acceptance of the
+//!     loss covers every earlier commit.
 //!
 //! The epochs follow Temporal's history shards, and the gate follows Cloudflare's Durable Objects.
 //! The dedup table follows RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low

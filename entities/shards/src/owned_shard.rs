@@ -1,4 +1,5 @@
-//! A shard that this node should run, in one epoch after another.
+//! A shard that the cluster has assigned to this node. Whenever its epoch is fenced, it backs off
+//! and then opens a new one.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -18,12 +19,13 @@ use crate::stored_calls::suspects::Failover;
 use crate::turns::context::Context;
 use crate::turns::gate::Held;
 
-/// About how long a fenced owner leaves the shard to the other one. The time doubles while the two
-/// take turns, so that each side gets enough time to commit.
+/// How long a fenced owner waits before it takes the shard back. Two nodes that both believe they
+/// own a shard would otherwise fence each other so fast that neither could commit. The backoff
+/// doubles for as long as they keep alternating.
 const BACKOFF: Backoff =
     Backoff { min: Duration::from_millis(56), max: Duration::from_millis(900) };
 
-/// An owner that has kept its shard for this long had no rival.
+/// An owner that has kept its shard this long is considered undisputed, which resets its backoff.
 const UNDISPUTED: Duration = Duration::from_secs(10);
 
 pub(crate) struct OwnedShard<S: Shell> {

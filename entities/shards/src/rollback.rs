@@ -1,13 +1,13 @@
-//! Why a turn of an entity has not committed.
+//! The reasons for rolling back a turn.
 
 use alloc::string::String;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a turn was rolled back. The state, the rows and the stored calls of its entity are as
-/// before, and nothing that the turn has sent leaves. A rollback only undoes changes to the entity:
-/// if the method has already sent an HTTP request, that request has still happened.
+/// Why a turn was rolled back. The state, the rows and the stored calls of its entity are
+/// unchanged, and none of the turn's messages are sent. A rollback only undoes changes to the
+/// entity: if the method has already sent an HTTP request, that request has still happened.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum RollbackCause {
@@ -37,15 +37,18 @@ pub enum RollbackCause {
         reason: String,
     },
     /// The turn has taken longer than its kind allows.
-    #[error("its turn did not end within {timeout:?}")]
+    #[error(
+        "its turn did not end within {timeout:?}; move slow work into a job, or raise \
+         `turn_timeout`"
+    )]
     TimedOut {
         /// The turn timeout of the kind.
         timeout: Duration,
     },
     /// The turn has left more state than a record holds.
     #[error(
-        "its state has {bytes} bytes, over the limit of {limit}; keep what grows in a `Map` or a \
-         `Log`"
+        "its state has {bytes} bytes, over the limit of {limit}; move growing data into a `Map` \
+         or a `Log`"
     )]
     StateTooLarge {
         /// The encoded size.
@@ -82,13 +85,16 @@ pub enum RollbackCause {
         limit: usize,
     },
     /// The turn drops a map or a log, but too many earlier ones have not left the store yet.
-    #[error("{ranges} of its dropped maps and logs have not left the store yet; try again later")]
+    #[error(
+        "{ranges} of its dropped maps and logs are still being removed from the store; try again \
+         later"
+    )]
     CleanupBehind {
         /// The number of those collections, and of truncated parts of logs.
         ranges: usize,
     },
     /// The reply does not fit into a message.
-    #[error("its reply has {bytes} bytes, over the limit of {limit}")]
+    #[error("its reply has {bytes} bytes, over the limit of {limit}; return the data in pages")]
     ReplyTooLarge {
         /// The encoded size.
         bytes: usize,
@@ -96,7 +102,9 @@ pub enum RollbackCause {
         limit: usize,
     },
     /// The turn sends to a child or a group, but too many earlier such messages have not left yet.
-    #[error("{unsent} of its earlier messages have not left yet; their receivers are too slow")]
+    #[error(
+        "{unsent} of its earlier messages are still unsent, because their receivers are too slow"
+    )]
     Backlog {
         /// The number of those messages.
         unsent: usize,
@@ -132,7 +140,7 @@ pub enum RollbackCause {
         /// The name of both jobs.
         name: String,
     },
-    /// The turn or the sent message would add data, but the store has no room left. Reads,
+    /// The turn or the sent message would add data, but the store has no space left. Reads,
     /// deletions and turns that add nothing still work.
     #[error("the store is full; delete data or enlarge its disks, and see the health of this node")]
     StoreFull,

@@ -1,4 +1,5 @@
-//! The rows of an entity beside its record: where they lie, and how a turn reads and writes them.
+//! The rows that an entity has in addition to its record: their key layout, and how a turn reads
+//! and writes them.
 //!
 //! | key of the row | content |
 //! |---|---|
@@ -16,14 +17,14 @@
 //! The store keeps the rows in order, and knows nothing of their meaning. `queue.rs` says which
 //! rows have a due time.
 //!
-//! * **A collection** is a random id and a few numbers in the state. An id that has left the state
-//!   makes its rows **garbage**.
-//! * **A read** goes through the machine. The machine lays the unconfirmed writes over the page,
-//!   and ends the epoch if the page has another one.
+//! * **A collection** is a random id and a few numbers in the state. Once the state no longer
+//!   contains the id, its rows are **garbage**.
+//! * **A read** goes through the machine. The machine overlays its unconfirmed writes on the page,
+//!   and ends the epoch if the page reports a different epoch.
 //! * **An idempotency key** is read while its call waits in the mailbox. It expires by the clock of
 //!   its shard (`shard_record.rs`).
-//! * **A deletion** raises the generation of the entity, so that its next rows lie beside the old
-//!   ones.
+//! * **A deletion** raises the generation of the entity, so that its next rows cannot collide with
+//!   the old ones.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -53,14 +54,15 @@ const REPLIES: u8 = 9;
 /// The longest key within a [`Collection`], and the longest name of a timer or a job.
 pub const ENTRY_KEY_BYTES_MAX: usize = 1_000;
 
-/// The largest value in a [`Collection`]. With a full page before it, it fits into a reply.
+/// The maximum size of a value in a [`Collection`], chosen so that it fits into a reply after a
+/// full page.
 pub const ENTRY_BYTES_MAX: usize = 512 << 10;
 
-/// The most that one turn writes to its collections, and sends. Each row counts its key and 64
-/// bytes more.
+/// The most that one turn can write to collections and send. Each row also counts its key and 64
+/// bytes of overhead.
 pub const TURN_BYTES_MAX: usize = 4 << 20;
 
-/// What a write costs beside its key and its bytes.
+/// The overhead of a write, in addition to its key and value.
 pub(crate) const WRITE_BYTES: usize = 64;
 
 /// One life of an entity, from its creation to its deletion. No later life has the same generation,

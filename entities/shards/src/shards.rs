@@ -3,10 +3,10 @@
 //! The state of the machine has five levels:
 //!
 //! * **The node** has `Shards`: a `StoreClient` for each of the `ServerQueues`, the `EffectQueues`,
-//!   the `Attempts` of jobs, and the budgets of memory.
+//!   the `Attempts` of jobs, and the memory budgets.
 //! * **A kind** has a `KindState`: the settings, the idle entities, and the `Permits` for timers
 //!   and for jobs.
-//! * **A shard** has an `OwnedShard`: its current epoch, and the pause after it was fenced.
+//! * **A shard** has an `OwnedShard`: its current epoch, and the backoff after it was fenced.
 //! * **An epoch** has a `ShardEpoch`: the `Mailboxes`, the running turns, the `CommitQueue`, and
 //!   the `PinnedRows`. For stored calls, it has a `Scanner` for each queue, the `DueTimers`, the
 //!   `Inboxes` and the `Suspects`. It also has the `WaitingSubscribers`, the `ShardRecord` and a
@@ -49,17 +49,17 @@ use crate::turns::waiting_requests::MailboxBudget;
 /// How often idle shards check their epochs, all in one operation.
 const EPOCH_CHECK_PERIOD: Duration = Duration::from_secs(3);
 
-/// The pause between two batches of idle entities that go to sleep.
+/// The interval between batches of idle entities that go to sleep.
 const SLEEP_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The state machine of the shards that one node owns. [The module](super) says why it is safe.
+/// The state shard machine that one node owns. [The module](super) says why it is safe.
 ///
 /// After each [input](Self::handle), a shell takes all [outputs](Self::poll_output). It can carry
 /// them out concurrently. It passes [`Input::Flush`] once it has no other input and the machine
 /// [needs one](Self::needs_flush), and [`Input::Tick`] at the [timeout](Self::poll_timeout).
 ///
-/// Costs belong to the node: all shards share one budget of memory, and their requests to the store
-/// share operations. An input takes logarithmic time for each entity that it concerns, and copies
+/// Resources are managed per node: all shards share one memory budget, and their store requests are
+/// batched together. An input takes logarithmic time for each entity that it concerns, and copies
 /// each record that it reads or writes. One tick a second visits all shards.
 pub struct Shards<S: Shell> {
     config: Config,

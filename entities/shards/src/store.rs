@@ -1,10 +1,10 @@
-//! What the machine asks of a store.
+//! The operations that the shard machine needs from a store.
 //!
 //! A store keeps ordered **rows**. Each row belongs to one entity, and has a key within it. The row
-//! with the empty key is the **record** of the entity. The store knows no other meaning of a key.
+//! with the empty key is the **record** of the entity. All other keys are opaque to the store.
 //!
 //! Each operation must be linearizable. It can fail or hang at any point, and can still take effect
-//! afterwards. The machine repeats it.
+//! afterwards. The machine retries it.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 /// The longest [key of a row](RowId::row).
 pub const ROW_KEY_BYTES_MAX: usize = 1_024;
 
-/// A [`Page`] ends with the row by which its keys and its bytes reach this size.
+/// A [`Page`] ends with the first row that brings the total size of its keys and values to this
+/// limit.
 pub const PAGE_BYTES: usize = 256 << 10;
 
 /// How many operations of one type are in flight by default. With two, a store can receive one
@@ -82,13 +83,15 @@ pub enum Failure {
     TimedOut,
 }
 
-/// Changes the **notes** of a store, by which nodes find each other although they have no link.
-/// Notes are no rows: they need not be durable, and no copy or backup needs them.
+/// A change to a store's **heartbeat records**, through which nodes detect each other even across a
+/// network partition. These records are separate from rows: they need not be durable, and copies
+/// and backups leave them out.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct HeartbeatUpdate {
-    /// A member, and up to 16 KiB that replace its note.
+    /// A member, and up to 16 KiB that replace its heartbeat record.
     pub record: Option<(u64, Blob)>,
-    /// Other members, whose notes go. A store can skip a note that is being written.
+    /// Other members whose records should be removed. A store may skip a record that is being
+    /// written.
     pub removed: Vec<u64>,
 }
 
@@ -141,7 +144,8 @@ impl Selection {
         page
     }
 
-    /// Returns whether a page ends with so many `rows`, which have so many `bytes` with their keys.
+    /// Returns whether a page is full, given its number of `rows` and their size in `bytes`,
+    /// including keys.
     pub fn is_full(&self, rows: usize, bytes: usize) -> bool {
         match self {
             Self::One(_) => 1 <= rows,
@@ -412,9 +416,9 @@ pub struct Commit {
     /// store that cannot lose commits under running nodes may ignore this list.
     #[serde(skip)]
     pub expected: Vec<usize>,
-    /// Whether the commit adds data, by the estimate of its shard. A store that has run out of room
-    /// may refuse such a commit as if its epoch had ended. It must still accept the others, because
-    /// deletions are among them.
+    /// Whether the commit adds data, by the estimate of its shard. A store that has run out of
+    /// space may refuse such a commit as if its epoch had ended. It must still accept the others,
+    /// because deletions are among them.
     pub grows: bool,
 }
 
@@ -478,8 +482,8 @@ impl Fence {
             && commit.expected.iter().any(|index| !exists(&commit.writes[*index].0))
     }
 
-    /// Makes `commit` the last one if it is accepted, has writes, and is no repetition. Returns
-    /// whether it has done so. Exactly then, the store must apply the writes.
+    /// Records `commit` as the last one if it is accepted, has writes, and is not a retry. The
+    /// store must apply the writes if and only if this returns `true`.
     pub fn advance(&mut self, commit: &Commit) -> bool {
         let is_next = self.accepts(commit) && self.last < commit.id() && !commit.writes.is_empty();
         if is_next {

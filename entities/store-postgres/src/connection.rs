@@ -1,4 +1,4 @@
-//! One connection, and the errors that it brings.
+//! A single PostgreSQL connection, and the translation of its errors into advice.
 
 use std::error::Error as _;
 use std::future::poll_fn;
@@ -43,7 +43,8 @@ impl Connection {
                 match ready!(socket.poll_message(context)) {
                     Some(Ok(AsyncMessage::Notice(notice))) if is_cancelled_wait(&notice) => {
                         break StoreError::new(
-                            "the wait for the synchronous standby was cancelled; bring it back",
+                            "the wait for the synchronous standby was cancelled; bring the \
+                             standby back online",
                         );
                     }
                     Some(Ok(_)) => (),
@@ -59,8 +60,8 @@ impl Connection {
         (&mut self.socket).now_or_never().is_none()
     }
 
-    /// Polls `operation` without a waker, each time after the socket that brings its answers.
-    /// Otherwise the task would wake itself for each answer, and tokio would wake a second thread.
+    /// Polls `operation` without a waker, right after each poll of the socket. Otherwise the task
+    /// would wake itself for each response, and tokio would wake a second thread.
     ///
     /// After an error, the caller must drop the connection.
     pub(crate) async fn run<T>(

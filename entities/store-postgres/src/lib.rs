@@ -70,16 +70,17 @@ enum Layout {
 }
 
 impl Postgres {
-    /// Takes a URL such as `postgres://user:password@host:5432/database?sslmode=require`. It has
-    /// the meaning that it has [to libpq], and variables such as `PGPASSWORD` fill in what it
-    /// leaves out. The start of the node connects, and names an unsupported parameter.
+    /// Takes a URL such as `postgres://user:password@host:5432/database?sslmode=require`. The URL
+    /// means the same as it does [to libpq], and environment variables such as `PGPASSWORD` fill in
+    /// what it leaves out. No connection is made until the node starts, which is also when an
+    /// unsupported parameter is reported.
     ///
     /// Only `sslmode=verify-full` verifies both the issuer and the name of the server. It needs
     /// `sslrootcert`, which is a file or `system`.
     ///
     /// One parameter is Ordu's own. With `citus=on`, the URL leads to the coordinator of a Citus
-    /// cluster, and the store spreads over its workers. A store keeps this choice from its first
-    /// use.
+    /// cluster, and the store spreads over its workers. This choice is fixed when the store is
+    /// first used.
     ///
     /// [to libpq]: https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
     pub fn new(url: impl AsRef<str>) -> Self {
@@ -113,19 +114,20 @@ impl Postgres {
         self.configure(|pool| pool.connector_mut().trust(pem.as_ref()))
     }
 
-    /// Sets how many connections this node keeps at most, at least 1. Its heartbeats can take two
-    /// more. Commits, reads and epoch checks each use up to a third, so raise this on a machine
-    /// with many cores. On Citus, the number holds for each worker. Default: 6.
+    /// Sets the size of this node's connection pool, which must be at least 1. Heartbeats can use
+    /// two additional connections. Commits, reads and epoch checks each use up to a third of the
+    /// pool, so raise this on a machine with many cores. On Citus, the limit applies per worker.
+    /// Default: 6.
     #[must_use]
     pub fn max_connections(self, count: usize) -> Self {
         self.configure(|pool| pool.resize(count))
     }
 
-    /// Calls `source` for the password of each new connection, in place of that in the URL. So the
-    /// password can change, or be a token that expires. Open connections stay.
+    /// Calls `source` to get the password for each new connection, instead of using the one in the
+    /// URL. Use this for rotating passwords or short-lived tokens. Existing connections stay open.
     ///
-    /// An error of `source` fails the operation, which a running node repeats. Health and the log
-    /// show its text. During an outage, a node calls `source` several times a second.
+    /// If `source` fails, the store operation fails and a running node retries it. The error
+    /// appears in the health report and the log. During an outage, expect several calls per second.
     ///
     /// ```
     /// let store = ordu_store_postgres::Postgres::new("postgres://shop@db/shop")

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ordu::Blob;
 use ordu::store::{Commit, Row, RowId};
 
-/// The first byte of a parcel.
+/// The format version, which is the first byte of an entry.
 const FORMAT: u8 = 1;
 
 pub(crate) type Writes = Vec<(RowId, Option<Row>)>;

@@ -1,5 +1,6 @@
-//! The connections. An operation owns its socket and polls it, so a dropped operation closes it.
-//! The usual pools would hand that connection out again, while it still waits for its answer.
+//! The connection pool. Each operation owns and polls its socket, so dropping an operation closes
+//! its connection. A general-purpose pool would hand that connection out again while the server is
+//! still working on the abandoned query.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::session::Session;
 
 const DEFAULT_SIZE: usize = 6;
 
-/// How long an operation without a new connection waits for one that is in use.
+/// How long an operation that cannot open a new connection waits for a busy one.
 const SHARING_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pool {

@@ -1,4 +1,4 @@
-//! Tries several hosts or addresses, of which some can hang.
+//! Connects to the first of several hosts or addresses that responds, even if others hang.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,13 +11,14 @@ use tokio::time::{Instant, timeout};
 /// How long an attempt runs before the next one joins it.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// How long a silent candidate can hide the errors of the others.
+/// How long to wait for a silent candidate before reporting the errors of the others.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Returns the first success among `count` candidates.
 ///
-/// A slow attempt continues beside the later ones, so a distant server needs no setting. Failed
-/// ones are repeated meanwhile, because a standby is promoted when its primary hangs.
+/// A slow attempt keeps running alongside later ones, so a distant server works without tuning.
+/// Failed attempts are retried in the meantime, because a standby may be promoted while the old
+/// primary hangs.
 pub(crate) async fn race<T, F: Future<Output = Result<T, StoreError>>>(
     count: usize,
     attempt: impl Fn(usize) -> F,
@@ -61,7 +62,7 @@ mod tests {
 
     const NEVER: u64 = 1_000_000;
 
-    /// Each candidate answers after so many milliseconds, and accepts from that moment on.
+    /// Each candidate answers after this many milliseconds, and accepts from that moment on.
     async fn run(candidates: &[(u64, u64)]) -> String {
         let start = Instant::now();
         let attempt = |index: usize| async move {

@@ -1,4 +1,4 @@
-//! The creation and the migration of the tables and the routines.
+//! Creates and migrates the tables and procedures.
 //!
 //! Each script here is one message of the simple protocol. The server has all of it before it takes
 //! a lock, and ends the transaction without the client.
@@ -28,7 +28,7 @@ pub(crate) const CITUS_STEPS: &[&str] = &[concat!(
     include_str!("sql/citus.sql")
 )];
 
-/// Stands before the name of each table and routine in a step, so `search_path` has no effect.
+/// Precedes the name of each table and routine in a step, so `search_path` has no effect.
 const PLACEHOLDER: &str = "@schema@";
 
 /// The server would cut a longer name short, and two stores could then share a schema.

@@ -64,9 +64,9 @@ impl TestServer {
         self.resume();
     }
 
-    /// Starts a coordinator of Citus with so many `workers`, at least one. All have the same
-    /// `settings`, and the [URL](Self::url) has `citus=on`. Skips as [`TestServer::start`] does,
-    /// also if Citus is not installed.
+    /// Starts a Citus coordinator with the given number of `workers`, at least one. All have the
+    /// same `settings`, and the [URL](Self::url) has `citus=on`. Skips as [`TestServer::start`]
+    /// does, also if Citus is not installed.
     pub fn start_citus(workers: usize, settings: &[&str]) -> Option<Self> {
         // Otherwise Citus would turn TLS on, by a setting that a standby does not get.
         let mut server =

@@ -1,4 +1,4 @@
-//! What the parameters `ssl*` mean to libpq, on rustls.
+//! Implements libpq's `ssl*` parameters with rustls.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! The parameters of a URL, as libpq reads them.
 //!
-//! The parser of `tokio-postgres` refuses most parameters of TLS, and adds a `host` in the query to
-//! the others instead of replacing them. That of the crate `url` knows only one host.
+//! The parser of `tokio-postgres` refuses most TLS parameters, and adds a `host` in the query to
+//! the others instead of replacing them. The `url` crate supports only one host.
 //!
 //! `tests/postgres_server/urls.rs` compares the results with those of `psql`.
 
@@ -11,8 +11,9 @@ use std::str::FromStr;
 use ordu::store::StoreError;
 use percent_encoding::percent_decode_str;
 
-/// The variables that fill in what a URL leaves out. The last ones are not supported, and to ignore
-/// them would skip a check or lead to another server.
+/// The environment variables that supply what a URL leaves out. The last few are unsupported, and
+/// are listed so that they can be rejected: ignoring them could skip a check or connect to the
+/// wrong server.
 const VARIABLES: &[(&str, &str)] = &[
     ("PGHOST", "host"),
     ("PGHOSTADDR", "hostaddr"),

@@ -1,7 +1,8 @@
 //! The check of a server's certificate.
 //!
-//! rustls follows the rules of the web. libpq also accepts what the manual of PostgreSQL tells
-//! operators to create: a server that shows the root itself, and a host in the common name.
+//! rustls applies the rules of the web PKI. libpq is more lenient, and also accepts the
+//! certificates that PostgreSQL's manual tells operators to create: a server that presents the root
+//! certificate itself, and a host name in the common name.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};

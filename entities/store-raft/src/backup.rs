@@ -21,10 +21,11 @@ use crate::protocol::{
 use crate::rows::cursor;
 use crate::runtime::random;
 
-/// A directory with all rows of a store at one moment.
+/// A directory that holds a consistent snapshot of all rows of a store.
 ///
 /// It is a [`Store`](ordu::store::Store) itself, so [`ordu::admin::copy_store`] can read or fill
-/// it. The functions that take paths block while they copy a directory. They never replace one.
+/// it. The functions that take paths block while they copy a directory. They never overwrite an
+/// existing one.
 pub struct Backup {
     disk: Disk,
     machine: StateMachine,
@@ -36,8 +37,8 @@ pub struct Backup {
 pub struct Recovery {
     /// The position in the log up to which the backup has all writes.
     pub position: u64,
-    /// Empty if the directories are a majority, which has all answered writes. Otherwise the
-    /// replicas on these nodes may have answered later writes, which the backup lacks.
+    /// The nodes whose replicas may have acknowledged writes that the backup lacks. Empty if the
+    /// given directories form a majority, because a majority has every acknowledged write.
     pub unheard: Vec<NodeId>,
 }
 
@@ -54,7 +55,7 @@ impl Backup {
     ///
     /// # Errors
     ///
-    /// Fails if the directory is missing, damaged, in use, or that of a replica.
+    /// Fails if the directory is missing, damaged, in use, or belongs to a replica.
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let path = path.as_ref();
         let backup = Self::load(existing(path.to_owned())?).await?;
@@ -84,8 +85,9 @@ impl Backup {
         self.disk.close().await;
     }
 
-    /// Puts the backup at `path` into the empty `directory` of one node. The new store forms with
-    /// these rows, once its other nodes are present and empty. It verifies all rows first.
+    /// Restores the backup at `path` into the empty `directory` of one node. Once the other nodes
+    /// have started with empty directories, they form a new store with these rows. All rows are
+    /// verified first.
     ///
     /// # Errors
     ///
@@ -109,7 +111,7 @@ impl Backup {
     }
 
     /// Writes a backup from the `directories` of stopped replicas, and leaves their data as it is.
-    /// Check [`Recovery::unheard`]: without a majority, the backup can lack answered writes.
+    /// Check [`Recovery::unheard`]: without a majority, the backup can lack acknowledged writes.
     ///
     /// # Errors
     ///

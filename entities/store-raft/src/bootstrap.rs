@@ -1,8 +1,10 @@
-//! Decides which node founds a new store. It does no I/O.
+//! Decides which node bootstraps a new store. This module does no I/O.
 //!
-//! A second store would answer calls without the data of the first. So a node founds one only after
-//! all named nodes have said that they have no replica, and that they know the same names. They all
-//! choose the same founder: the node with the backup, or else the first name.
+//! Bootstrapping twice would be a disaster, because the second store would serve calls without the
+//! data of the first. That could happen if a node with a replaced disk started while the others
+//! were down. So a store is created only after every configured node has reported that it has no
+//! replica and has the same list of nodes. They all choose the same bootstrap node: the one with a
+//! restored backup, or else the one whose name sorts first.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +15,16 @@ use crate::protocol::{DiskState, NodeNames, NodeReport, list};
 /// What a node without a replica does next.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum BootstrapStep {
-    /// This node founds the store.
-    Found,
-    /// Another node has founded the store, or will do so.
+    /// This node bootstraps the store.
+    Create,
+    /// Another node has bootstrapped the store, or will do so.
     Wait,
     /// An operator must act, as this text says.
     Blocked(String),
 }
 
 /// Decides for the node `own`, which is one of `named`, by the answers of all nodes to a probe.
-pub(crate) fn check_bootstrap_node(
+pub(crate) fn next_step(
     own: &NodeId,
     named: &NodeNames,
     answers: &BTreeMap<NodeId, NodeReport>,
@@ -51,7 +53,8 @@ pub(crate) fn check_bootstrap_node(
         }
     }
     let obstacle = if !replicas.is_empty() && backups.contains(own) {
-        format!("this node has a backup, but {} have a replica; empty one side", list(&replicas))
+        format!("this node has a backup, but {} have a replica; remove either the backup or those \
+             replicas", list(&replicas))
     } else if !replicas.is_empty() {
         return BootstrapStep::Wait;
     } else if !missing.is_empty() {
@@ -62,7 +65,7 @@ pub(crate) fn check_bootstrap_node(
     } else if 1 < backups.len() || !backups.is_subset(named) {
         format!("{} have a backup; restore it on one of {}", list(&backups), list(named))
     } else if backups.first().or(named.first()) == Some(own) {
-        return BootstrapStep::Found;
+        return BootstrapStep::Create;
     } else {
         return BootstrapStep::Wait;
     };
@@ -88,7 +91,7 @@ mod tests {
         subsequence(all_nodes(), 1..=NODES).prop_map(NodeNames::from_iter)
     }
 
-    /// Most nodes are empty and agree on the names, so that many clusters have a founder.
+    /// Most nodes are empty and agree on the names, so that many clusters have a bootstrap node.
     fn any_cluster() -> impl Strategy<Value = BTreeMap<NodeId, NodeReport>> {
         let disk = prop_oneof![
             8 => Just(DiskState::Empty),
@@ -120,7 +123,7 @@ mod tests {
             for ((own, NodeReport { named, .. }), heard) in cluster.iter().zip(heard) {
                 let mut answers = cluster.clone();
                 answers.retain(|node, _| node == own || heard.contains(node));
-                if !named.contains(own) || check_bootstrap_node(own, named, &answers) != BootstrapStep::Found {
+                if !named.contains(own) || next_step(own, named, &answers) != BootstrapStep::Create {
                     continue;
                 }
                 prop_assert!(claimed.is_disjoint(named));
@@ -137,15 +140,16 @@ mod tests {
         }
 
         #[test]
-        fn nodes_that_agree_have_exactly_one_bootstrap_node(named in any_names(), backup in 0..=NODES) {
+        fn agreeing_nodes_have_one_bootstrap_node(named in any_names(), backup in 0..=NODES) {
             let mut answers = BTreeMap::new();
             for (index, node) in named.iter().enumerate() {
                 let disk = if index == backup { DiskState::Backup } else { DiskState::Empty };
-                answers.insert(node.clone(), NodeReport { disk, named: named.clone(), leads: false });
+                let report = NodeReport { disk, named: named.clone(), leads: false };
+                answers.insert(node.clone(), report);
             }
-            let decisions = named.iter().map(|own| check_bootstrap_node(own, &named, &answers));
-            let active = Vec::from_iter(decisions.filter(|decision| *decision != BootstrapStep::Wait));
-            prop_assert_eq!(active, [BootstrapStep::Found]);
+            let decisions = named.iter().map(|own| next_step(own, &named, &answers));
+            let active = Vec::from_iter(decisions.filter(|step| *step != BootstrapStep::Wait));
+            prop_assert_eq!(active, [BootstrapStep::Create]);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Brings operations to the leader, and keeps what this node knows of the store.
+//! Routes operations to the leader, and caches this node's view of the store's status.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,11 +21,12 @@ use crate::runtime::{random, sleep};
 use crate::space::Pressure;
 use crate::wire::Wire;
 
-/// How long an operation waits for a leader. The node repeats it, and shows the error meanwhile.
+/// How long an operation waits for a leader before it fails. The node then reports the error and
+/// retries.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// After this time, an attempt also looks whether another node leads.
+/// An attempt that takes this long also checks whether another node has become the leader.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
 
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration::from_millis(100) };
@@ -196,19 +197,19 @@ impl Client {
         } else if let Some(Ok(status @ Status { is_formed: false, .. })) = &view.status {
             degradation(status).unwrap_or_else(|| "it is still forming".into())
         } else if replicas.is_empty() && view.present.is_empty() {
-            "no member has a replica; start them, and check the seeds".into()
+            "no member has a replica; start the nodes that have one, and check the seeds".into()
         } else if missing.is_empty() && view.present.iter().eq([self.host.node()]) && is_blank {
             "other nodes have its data; start them, or empty this directory to begin a new store"
                 .into()
         } else if missing.is_empty() {
             let present = list(&view.present);
             let advice = "see their health, and keep their round trips below 250 ms";
-            format!("it has no leader, and replicas on {present}; {advice}")
+            format!("it has no leader, although {present} have replicas; {advice}")
         } else if 2 * missing.len() < replicas.len() {
             let advice = "check those links, and the health of the replicas";
-            format!("this node finds no leader, and misses {}; {advice}", list(&missing))
+            format!("this node finds no leader, and cannot reach {}; {advice}", list(&missing))
         } else {
-            format!("it needs a majority of {}, and misses {}", list(&replicas), list(&missing))
+            format!("it needs a majority of {}, but cannot reach {}", list(&replicas), list(&missing))
         }
     }
 
@@ -284,10 +285,11 @@ impl Client {
                 if !self.host.named().contains(own) {
                     None
                 } else if !replicas.contains(own) {
-                    let advice = "add its replica, or take its name from the settings";
+                    let advice = "add its replica, or remove its name from the settings";
                     Some(format!("{own} is named as a replica, but has none; {advice}"))
                 } else {
-                    let advice = "name them, or empty disks can form a new store without them";
+                    let advice = "add them, because otherwise nodes with empty disks could form a second \
+                         store";
                     let lack = format!("the settings lack the replicas {}", list(&unnamed));
                     (!unnamed.is_empty()).then(|| format!("{lack}; {advice}"))
                 }
@@ -307,11 +309,11 @@ fn degradation(status: &Status) -> Option<String> {
     let reverted = status.replicas.iter().filter(|replica| replica.has_reverted);
     let reverted = list(reverted.map(|replica| &replica.node));
     if !missing.is_empty() {
-        Some(format!("it misses the replicas of {missing}; start them, or look at their health"))
+        Some(format!("the replicas of {missing} are unreachable; start these nodes, or check their health"))
     } else if !reverted.is_empty() {
         Some(format!(
-            "the replicas of {reverted} have lost confirmed writes, which the leader sends again; \
-             check their disks, and put no old copy of a directory back"
+            "the replicas of {reverted} have lost confirmed writes, which the leader sends \
+             again; check their disks, and never restore an old copy of a replica's directory"
         ))
     } else {
         (!behind.is_empty()).then(|| format!("the replicas of {behind} are catching up"))

@@ -1,4 +1,5 @@
-//! The directory of a replica. Threads run all jobs, so a hanging disk blocks no task.
+//! Access to a replica's directory. All disk I/O runs on dedicated threads, so a hanging disk never
+//! blocks an async task.
 //!
 //! The log, the reads, the checkpoints and the compactions each have their own threads. The first
 //! failure stops all of them. `folder` and `tree` are the real files and trees, and `simulated` is
@@ -26,11 +27,12 @@ pub(crate) use crate::disk::folder::{copy_closed, publish};
 pub use crate::disk::simulated::SimulatedDisk;
 use crate::engine::damage;
 
-/// A stopped node closes its directory in the background, so the next user waits for 3 s.
+/// A stopped node closes its directory in the background, so opening a locked directory is retried
+/// for 3 s.
 const IN_USE_RETRIES: u32 = 150;
 
-const DAMAGE: &str = "it is damaged; a node copies the data again once the other replicas have a \
-                      leader, and otherwise you need a sound backup";
+const DAMAGE: &str = "it is damaged; a node copies the data again once the other replicas have a leader, and \
+     otherwise you need an intact backup";
 
 #[derive(Clone, Debug)]
 pub(crate) enum DiskLocation {

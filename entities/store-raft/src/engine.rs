@@ -1,6 +1,7 @@
-//! What a replica asks of its storage. Real files and the simulated disk both provide it.
+//! The storage traits of a replica, implemented by real files and by the simulated disk.
 //!
-//! All calls block. An error of the kind `InvalidData`, `UnexpectedEof` or `NotFound` is damage.
+//! All calls block. An error of the kind `InvalidData`, `UnexpectedEof` or `NotFound` means that
+//! the data is corrupt.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;

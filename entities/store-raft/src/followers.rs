@@ -1,4 +1,5 @@
-//! What the answers of its followers tell a leader, beyond what openraft keeps. It does no I/O.
+//! What a leader tracks about its followers beyond openraft's own state, such as their disk usage
+//! and whether they have lost entries. This module does no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::engine::{Volume, damage};
 use crate::protocol::{decode, encode_onto};
 
-/// The layout of all files. It is the first byte of the content of each small file.
+/// The version of the file formats, stored as the first content byte of each small file.
 const FORMAT: u8 = 1;
 
 pub(crate) const HEADER_BYTES: usize = 12;

@@ -1,29 +1,48 @@
-//! Decides what a replica does about a slow disk, or as a leader without a majority. It does no
-//! I/O. It counts ticks of 100 ms, and a frozen node misses its ticks.
+//! Heuristics for replicas that are unhealthy but not dead. Raft replaces a leader that falls
+//! silent, but not one that keeps sending heartbeats while it cannot commit. There are three such
+//! cases:
+//!
+//! * **A slow disk** on the leader slows down every write. A log write of 0.4 s or more is a
+//!   **stall**, and a disk is slow if several stalls within 8 s add up to 2 s. The leader then
+//!   transfers leadership to a replica without stalls. One long stall is not enough, because
+//!   healthy disks have those too.
+//! * **A hanging disk** blocks the store. If one job takes over 1.5 s, the replica mutes itself, so
+//!   that the others elect a new leader.
+//! * **A leader without a majority** may still be heard by followers whose responses are lost, and
+//!   they won't vote for anyone else. After 1 s, it alternates between silence, which allows an
+//!   election, and heartbeats, which find out whether the network has recovered.
+//!
+//! If all disks are slow, these rules could cause endless elections. So the last two timeouts grow
+//! with the replica's recent stalls, and a stalling replica delays its own candidacy by as much.
+//!
+//! This module does no I/O. It counts ticks of 100 ms rather than reading a clock, so that a frozen
+//! process does not blame its disk for the lost time.
 
 use std::collections::VecDeque;
 
-/// A job of the log that so many ticks have seen is a **stall**.
+/// A log job that lasts this many ticks is a stall.
 const STALL_TICKS: u64 = 4;
 
-/// A stall counts for so long after its end.
+/// How long a stall is remembered after it has ended.
 const MEMORY_TICKS: u64 = 80;
 
 /// A disk is slow if several stalls add up to this.
 const SLOW_TICKS: u64 = 20;
 
-/// A disk hangs if one job takes so long.
+/// A disk counts as hanging if one job takes longer than this. Checkpoints are large and get more
+/// time.
 const HANG_TICKS: u64 = 15;
 const CHECKPOINT_HANG_TICKS: u64 = 300;
 
-/// An election, and the beginning of a segment, each take up to so many stalls in a row.
+/// An election, or starting a new segment, needs up to this many consecutive writes, each of which
+/// can stall.
 const STALLS_IN_A_ROW: u64 = 4;
 
-/// A replica hands the lead over at most once in this time.
+/// The minimum interval between leadership transfers, which keeps leadership from flapping.
 const TRANSFER_INTERVAL_TICKS: u64 = 300;
 
-/// A leader without a majority goes on for this time. Then it is quiet and calls by turns, each
-/// for longer than a follower waits before an election.
+/// How long a leader carries on without a majority, and the length of the silent and active phases
+/// that follow. Each phase is longer than a follower's election timeout.
 const GRACE_TICKS: u64 = 10;
 const QUIET_TICKS: u64 = 15;
 

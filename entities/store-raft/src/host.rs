@@ -1,5 +1,5 @@
-//! The files of this node, and the replica on them. The host founds or joins a store, opens the
-//! files again after an error, and replaces files that the store cannot use.
+//! Manages this node's files and the replica that runs on them. The host bootstraps or joins a
+//! store, reopens the files after an error, and replaces them if they are unusable.
 //!
 //! All errors take one path: the replica closes its files, waits with backoff, and opens them as it
 //! would after a crash. No code has to undo a half-finished write, and the tests of power losses
@@ -9,9 +9,9 @@
 //! voter that has forgotten its votes. The host sets aside a replica that is damaged, or that
 //! contradicts its leader.
 //!
-//! One path gives a node a replica: the leader enrolls its disk, sends a snapshot, and lets it vote
-//! once it has caught up. A new store, a replaced disk, an added node and a restored backup all
-//! take that path.
+//! There is only one way for a node to get a replica: the leader enrolls its disk, sends a
+//! snapshot, and lets it vote once it has caught up. A new store, a replaced disk, an added node
+//! and a restored backup all take that path.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -25,7 +25,7 @@ use ordu::internal::{Backoff, Random};
 use ordu::store::{Manifest, StoreError, StoreErrorKind};
 use tokio::sync::SetOnce;
 
-use crate::bootstrap::{BootstrapStep, check_bootstrap_node};
+use crate::bootstrap::{BootstrapStep, next_step};
 use crate::disk::{Directory, Disk, DiskLocation, Label, Worker};
 use crate::health::{DiskSpeed, Jobs, RaftRole, ReplicaHealth};
 use crate::locks::lock;
@@ -44,11 +44,13 @@ const TICK: Duration = Duration::from_millis(100);
 const DIVERGENCE: &str = "it has committed writes that a majority has lost; it is refilled once \
                           the others have a leader, and otherwise you must recover a backup";
 
-/// The first pause of 1 to 2 s lets the other replicas elect a leader with a sound disk.
+/// The first backoff of 1 to 2 s gives the other replicas time to elect a leader with a healthy
+/// disk.
 const REOPEN_BACKOFF: Backoff =
     Backoff { min: Duration::from_secs(2), max: Duration::from_secs(4) };
 
-/// A damaged replica looks so often for a leader that can refill it, before it reopens its files.
+/// How many times a damaged replica looks for a leader that can refill it, before it reopens its
+/// own files.
 const LEADER_SEARCHES: u32 = 3;
 
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -74,7 +76,7 @@ struct HostState {
     replica: Option<Arc<Replica>>,
     /// Why this node has no working replica.
     last_error: Option<String>,
-    /// Why this node founds no store.
+    /// Why this node cannot bootstrap a store.
     obstacle: Option<String>,
     /// The store to which the files have belonged in this run.
     group_id: Option<u64>,
@@ -177,7 +179,7 @@ impl ReplicaHost {
         if has_diverged {
             return Err(StoreError::with_kind(StoreErrorKind::Damaged, DIVERGENCE));
         }
-        // The machine removes the files of an unfinished compaction, whose room the log may need.
+        // The machine removes the files of an unfinished compaction, whose space the log may need.
         let machine = StateMachine::open(disk.clone()).await?;
         let log = RaftLog::open(disk.clone()).await?;
         if let Some(manifest) = machine.with_head(|head| head.manifest.clone()) {
@@ -240,14 +242,14 @@ impl ReplicaHost {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.replica().is_some_and(|replica| replica.disk_speed() == DiskSpeed::Slow) {
-            warnings.push("the disk of this node is slow; relieve or replace it".into());
+            warnings.push("the disk of this node is slow; reduce its load or replace it".into());
         }
         if self.replica().is_some()
             && let Some(damage) = &lock(&self.state).damage
         {
             warnings.push(format!(
-                "this replica serves its sound rows, because no leader could refill it ({damage}); \
-                 once all others run, `ordu-store erase` makes it try again"
+                "this replica serves its intact rows, because no leader could refill it \
+                 ({damage}); once all others run, `ordu-store erase` makes it try again"
             ));
         }
         if let Some(path) = &lock(&self.state).set_aside {
@@ -389,7 +391,7 @@ impl ReplicaHost {
                     && let Some(successor) = set.successor()
                     && health.begin_leadership_transfer()
                 {
-                    tracing::warn!("the disk of this node is slow, so it hands the lead over");
+                    tracing::warn!("the disk of this node is slow, so it is transferring leadership");
                     replica.pass_lead_to(successor);
                 }
                 replica.expire_backups();
@@ -422,7 +424,7 @@ impl ReplicaHost {
                 lock(&self.state).group_id = Some(group_id);
                 if group_id == replica {
                     let has_backup = file.machine.with_head(|head| head.manifest.is_some());
-                    tracing::info!(has_backup, "this node founds a new store");
+                    tracing::info!(has_backup, "this node is bootstrapping a new store");
                 }
                 identity
             }
@@ -469,8 +471,8 @@ impl ReplicaHost {
         loop {
             if let Some(answers) = self.probe_all(wire).await {
                 lock(&self.state).obstacle =
-                    match check_bootstrap_node(&self.node, &self.named, &answers) {
-                        BootstrapStep::Found => return,
+                    match next_step(&self.node, &self.named, &answers) {
+                        BootstrapStep::Create => return,
                         BootstrapStep::Wait => None,
                         BootstrapStep::Blocked(obstacle) => Some(obstacle),
                     };

@@ -15,16 +15,18 @@
 // (`ordu/src/entity/store/embedded.rs`). The modules, from the top down:
 //
 // * This file, `store`, `backup`: the public types. Each method becomes an operation.
-// * `client` brings an operation to the leader, and decides when the node is ready.
-// * `host` owns the directory, founds or joins a store, and recovers from errors.
-// * `maintenance` times the checkpoints, shortens the log, reclaims space and erases.
+// * `client` routes an operation to the leader, and decides when the node is ready.
+// * `host` owns the directory, bootstraps or joins a store, and recovers from errors.
+// * `maintenance` schedules checkpoints, truncates the log, reclaims space and erases.
 // * `space` decides without I/O how much a disk may hold.
 // * `reconfiguration` changes the voters.
-// * `replica_set` and `bootstrap` decide without I/O which replicas vote, and which node founds.
-// * `health` decides without I/O when a replica is muted, hands over, or begins no election.
+// * `replica_set` and `bootstrap` decide without I/O which replicas vote, and which node creates a
+//   new store.
+// * `health` decides without I/O when a replica is muted, transfers leadership, or delays an
+//   election.
 // * `followers` decides without I/O which follower has lost entries.
 // * `term`: terms with a random part, so that equal ids mean equal entries.
-// * `replica`, `network`, `runtime`: openraft, and its ways to other replicas and to the runtime.
+// * `replica`, `network`, `runtime`: openraft, and its adapters for the network and the runtime.
 // * `wire`, `protocol`: messages of any size, over the sessions of the node.
 // * `log`, `frame`: the log and the vote, in files of frames with checksums.
 // * `machine`, `rows`: the epochs and the rows.
@@ -82,10 +84,11 @@ use crate::space::Pressure;
 
 const ERASURE_PERIOD: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// A [`Store`](ordu::store::Store) on the disks of one, three or five nodes. It answers while a
-/// majority of them does, and waits otherwise.
+/// A [`Store`](ordu::store::Store) that is replicated on the disks of one, three or five nodes. It
+/// is available while a majority of them is up. Otherwise, operations wait.
 ///
-/// A value serves one node. Keep a clone to operate the store through that node.
+/// Each node needs its own `Raft` value. Keep a clone if you want to check the status, take backups
+/// or change the replicas through that node.
 #[derive(Clone)]
 pub struct Raft {
     /// `None` on a node without a disk.
@@ -110,7 +113,7 @@ impl Raft {
         Self::at(Some(DiskLocation::Directory(DiskLocation::store_in(directory.as_ref()))))
     }
 
-    /// Uses the store of the other members. Such a node can run entities.
+    /// Keeps no replica, and uses those of the other members. The node can still run entities.
     pub fn without_disk() -> Self {
         Self::at(None).replicas::<String>([])
     }
@@ -132,8 +135,8 @@ impl Raft {
         Self { named: Some(nodes.into_iter().map(Into::into).collect()), ..self }
     }
 
-    /// Sets how often the replica of this node [erases](Self::erase) deleted data unasked. Default:
-    /// 7 days. The period runs on through restarts, and `Duration::MAX` turns it off.
+    /// Sets how often this node's replica automatically [erases](Self::erase) deleted data.
+    /// Restarts don't reset the period, and `Duration::MAX` turns it off. Default: 7 days.
     ///
     /// Each erasure rewrites all rows. So with a period of a day, a store of 10 GB writes 10 GB a
     /// day on each replica.
@@ -146,29 +149,31 @@ impl Raft {
     ///
     /// # Errors
     ///
-    /// Fails after about 2 s without a majority, and names the missing nodes. So do the other
-    /// operations.
+    /// Without a majority, this and all other operations fail after about 2 s, and name the missing
+    /// nodes.
     pub async fn status(&self) -> Result<Status, StoreError> {
         self.client()?.status().await
     }
 
-    /// Gives a replica to `node`, which must run with a directory. Returns once the replica has
-    /// caught up and votes. That goes on if the future is dropped.
+    /// Adds a replica on `node`, which must be running with a directory. Returns once the replica
+    /// has caught up and become a voter. The change continues if the future is dropped.
     ///
     /// # Errors
     ///
-    /// Fails if the node is no member, or is missing for 10 s. In that case it stays on the list.
+    /// Fails if the node is not a member, or is unreachable for 10 s. An unreachable node stays on
+    /// the list of replicas.
     pub async fn add_replica(&self, node: &str) -> Result<(), StoreError> {
         let client = self.client()?;
         let node = name(node)?;
         if !client.wire().members().unwrap_or_default().contains(&node) {
-            return Err(StoreError::new(format!("{node} is no member; start it first")));
+            return Err(StoreError::new(format!("{node} is not a member; start it first")));
         }
         client.call(Operation::Write(Command::Add(node.clone()))).await?;
         wait_for_state(&client, &node, Some(ReplicaState::Voting)).await
     }
 
-    /// Takes the replica from `node`, which need not run. Returns once the store does not count it.
+    /// Removes the replica of `node`, which does not have to be running. Returns once it no longer
+    /// counts towards the majority.
     ///
     /// # Errors
     ///
@@ -183,31 +188,32 @@ impl Raft {
         wait_for_state(&client, &node, None).await
     }
 
-    /// Writes a [`Backup`] to the directory `path` on this machine, while calls are answered. It
-    /// has all writes that were answered before. Returns the number of rows.
+    /// Writes a [`Backup`] to the directory `path` on this machine, while the store keeps serving.
+    /// The backup contains every write that was acknowledged before this call. Returns the number
+    /// of rows.
     ///
     /// # Errors
     ///
-    /// Fails if `path` exists, or the leader changes. Nothing has that name then.
+    /// Fails if `path` exists or the leader changes. A failure leaves no partial backup at `path`.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<u64, StoreError> {
         Backup::download(&*self.client()?, path.as_ref()).await
     }
 
     /// Removes all rows and values that have been deleted or overwritten from the files of all
-    /// replicas, and returns when they are gone. That goes on if the future is dropped.
+    /// replicas, and returns when they are gone. The erasure continues if the future is dropped.
     ///
     /// Each replica drops its log and rewrites all its rows while it serves, which also verifies
     /// their checksums. It waits for a running backup to end. Earlier backups stay as they are, and
     /// so do the blocks that the file system has freed.
     ///
-    /// The collections and replies of a deleted entity go in the background, within a few minutes.
-    /// So wait for that time between the deletion and this call.
+    /// A deleted entity's collections and replies are removed in the background, which takes a few
+    /// minutes. Wait that long after a deletion before you call this.
     ///
     /// # Errors
     ///
-    /// Fails if a replica is missing, or has no room for a copy of its rows. It erases its data as
-    /// soon as it can, and the others do so at once. Also fails while a node
-    /// [keeps damaged files](ReplicaStatus::keeps_damaged_files).
+    /// Fails if a replica is missing, or has no space for a copy of its rows. That replica erases
+    /// its data as soon as it can, and the others don't wait for it. Also fails while a node [keeps
+    /// damaged files](ReplicaStatus::keeps_damaged_files).
     pub async fn erase(&self) -> Result<(), StoreError> {
         let client = self.client()?;
         let Response::Position(position) = client.call(Operation::Write(Command::Erase)).await?
@@ -241,7 +247,8 @@ impl Raft {
     }
 
     fn client(&self) -> Result<Arc<Client>, StoreError> {
-        let advice = "it runs on no node; pass it to `store`, and wait until that node is ready";
+        let advice = "it is not running on a node; pass it to `NodeBuilder::store`, and wait until that \
+             node is ready";
         lock(&self.parts).client.clone().ok_or_else(|| StoreError::new(advice))
     }
 
@@ -282,7 +289,7 @@ impl Embedded for Raft {
         runtime: &Arc<dyn Runtime>,
     ) -> Result<(), StoreError> {
         if self.client().is_ok() {
-            return Err(StoreError::new("this value serves another node; create one for each"));
+            return Err(StoreError::new("this `Raft` value already belongs to another node; create one for each node"));
         }
         *lock(&self.parts) = Parts::default();
         let named: NodeNames = match &self.named {

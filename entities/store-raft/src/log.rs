@@ -3,7 +3,7 @@
 //! A write costs each replica one write and one sync of its log. The log is the only journal: a
 //! checkpoint is one atomic file of lsm-tree, and a restart applies the later entries again.
 //!
-//! The log has its own format, because the journal of fjall 3.1 failed two trials:
+//! The log has its own format, because the journal of fjall 3.1 failed two experiments:
 //!
 //! * After 196 of 200 zeroed sectors, and 10 of 200 flipped bits, fjall opened without an error. It
 //!   returned older values or none.
@@ -31,7 +31,7 @@ use crate::protocol::{Entry, LogId, Types, Vote, weight};
 
 const TAIL_BYTES: usize = 8 << 20;
 
-/// A message takes no further entry above this size.
+/// Once a replication message reaches this size, no more entries are added.
 const MESSAGE_BYTES: usize = 512 << 10;
 
 #[derive(Clone)]

@@ -1,7 +1,7 @@
 //! The state machine of Raft: epochs and rows.
 //!
-//! The log makes a command durable. So changed rows wait in memory for a checkpoint, and a restart
-//! applies the rest of the log again.
+//! A command is already durable once it is in the log, so changed rows can stay in the memtable
+//! until the next checkpoint. A restart replays the log from that checkpoint.
 
 mod compaction;
 mod state;
@@ -25,7 +25,7 @@ use crate::machine::trees::{CHECKPOINT_BYTES, Trees};
 use crate::protocol::{Command, Entry, Head, LogId, Membership, Query, Response, Rows, Types};
 use crate::rows::{Pages, RowsSnapshot, cursor};
 
-/// An answer takes no further page above this size.
+/// Once a response reaches this size, no more pages are added.
 const ANSWER_BYTES: usize = 512 << 10;
 
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! The background work of a replica: checkpoints, a short log, disk space, and erasure.
+//! A replica's background work: checkpoints, log truncation, reclaiming disk space, and erasure.
 
 use std::time::Duration;
 
@@ -15,11 +15,12 @@ use crate::space::Pressure;
 const PERIOD: Duration = Duration::from_millis(100);
 const SLOW_PERIOD: Duration = Duration::from_secs(1);
 
-/// So much of the log stays for a replica that restarts, and so much for one that catches up.
+/// How much log is retained so that a restarted replica needs no snapshot, and the higher limit
+/// while a replica is catching up.
 const LOG_BYTES_MIN: u64 = 64 << 20;
 const LOG_BYTES_MAX: u64 = 4 << 30;
 
-/// A filling disk is compacted once one in so many bytes of its rows is deleted.
+/// A disk that is filling up is compacted once 1/64 of its row data has been deleted.
 const DELETED_SHARE: u64 = 64;
 
 pub(crate) struct Maintenance<'a> {

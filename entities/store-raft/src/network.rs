@@ -1,4 +1,4 @@
-//! The way from openraft to the other replicas.
+//! Implements openraft's network traits on the node's sessions.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -29,7 +29,8 @@ use crate::rows::cursor;
 use crate::runtime::Random;
 use crate::wire::Wire;
 
-/// A lost request ends with its session. These times cover a dropped answer.
+/// A request normally fails as soon as its session ends. These timeouts cover a response that was
+/// dropped.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -74,7 +75,7 @@ impl RaftNetworkFactory<Types> for Network {
 pub(crate) struct PeerClient {
     network: Network,
     replica: u64,
-    /// `None` if the address is no valid name. Such a replica never answers.
+    /// `None` if the address is not a valid name. Such a replica never answers.
     node: Option<NodeId>,
 }
 

@@ -1,4 +1,4 @@
-//! What the nodes tell each other, and what the log contains.
+//! The messages between replicas and clients, and the commands in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -49,7 +49,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     rmp_serde::from_slice(bytes).ok()
 }
 
-/// A change of the store. Each can be repeated.
+/// A change to the store. Each is safe to retry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Begins the service, once these nodes vote.
@@ -230,7 +230,7 @@ pub(crate) enum Response {
 
 /// Returns the error for an [`Response`] that does not fit its request.
 pub(crate) fn wrong_response() -> StoreError {
-    StoreError::new("its leader has given a wrong answer; run the same release on all nodes")
+    StoreError::new("its leader sent an unexpected response; run the same release on all nodes")
 }
 
 /// The answer of a follower to [`Rpc::Append`]. Openraft has no encoding for it.
@@ -260,7 +260,7 @@ pub(crate) struct DiskReport {
 /// What makes a directory a replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaIdentity {
-    /// The id of the founder. Replicas of different groups never talk.
+    /// The id of the bootstrap node. Replicas of different groups never talk.
     pub(crate) group_id: u64,
     /// The random id of this directory, by which Raft knows it.
     pub(crate) replica: u64,
@@ -316,7 +316,8 @@ impl Head {
 pub struct Status {
     /// The node that orders all writes.
     pub leader: NodeId,
-    /// `false` until all nodes of a new store vote. It answers no call before that.
+    /// `false` until all replicas of a new store have become voters. The store serves no calls
+    /// before then.
     pub is_formed: bool,
     /// The position of the last committed entry in the log.
     pub committed: u64,
@@ -339,7 +340,7 @@ pub struct ReplicaStatus {
     /// Whether it has lost entries that it had confirmed to this leader, within the last hour. The
     /// leader sends them again.
     pub has_reverted: bool,
-    /// How much of its disk it uses, by its last answer to this leader.
+    /// Its disk usage, as last reported to this leader.
     pub usage: DiskUsage,
     /// Its files hold no data that was deleted or replaced up to this position of the log.
     pub erased: u64,

@@ -1,4 +1,4 @@
-//! One run of openraft on this node, and its answers.
+//! One running instance of openraft on this node, and the handlers for its requests.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -27,10 +27,11 @@ use crate::runtime::{Instant, NodeRuntime, TaskScope, sleep};
 use crate::space::Pressure;
 use crate::wire::Wire;
 
-/// How long the snapshot of a backup waits for the request of its next page.
+/// How long a backup's snapshot is kept while nobody requests its next page.
 const BACKUP_IDLE: Duration = Duration::from_secs(60);
 
-/// A leader without a confirmation for this time accepts nothing, and stops saying that it leads.
+/// A leader that no majority has confirmed for this long rejects requests, and stops reporting
+/// itself as the leader.
 pub(crate) const CONFIRMATION: Duration = Duration::from_secs(1);
 
 pub(crate) type RaftHandle = openraft::Raft<Types, StateMachine>;
@@ -288,7 +289,7 @@ impl Replica {
                     Arc::clone(&backup.snapshot)
                 };
                 let Some(snapshot) = lock(&self.backups).get_mut(&number).map(keep) else {
-                    return Some(Response::Refused("its leader has changed; back up again".into()));
+                    return Some(Response::Refused("its leader changed during the backup; try again".into()));
                 };
                 let rows = snapshot.page(after).await.ok()?;
                 if rows.is_empty() {

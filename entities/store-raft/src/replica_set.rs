@@ -13,7 +13,7 @@ use crate::followers::Follower;
 use crate::protocol::{DiskReport, NodeNames, ReplicaState, ReplicaStatus, Status, Types, list};
 use crate::space::{Pressure, store_pressure};
 
-/// A replica is missing after this time without an answer.
+/// A replica counts as missing after this long without a response.
 const SILENCE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]

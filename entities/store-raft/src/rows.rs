@@ -1,6 +1,7 @@
-//! Reads rows from the tree, and from the changes that it lacks.
+//! Reads rows by merging the tree with the memtables, which hold the changes since its last
+//! checkpoint.
 //!
-//! A read sees two immutable layers of changes above the last checkpoint.
+//! A read sees two immutable memtables: the current one, and the one that a checkpoint is saving.
 
 mod gaps;
 mod keys;
@@ -23,13 +24,13 @@ use crate::rows::gaps::{KeyGap, KeyGaps};
 pub(crate) use crate::rows::keys::HEAD;
 pub(crate) use crate::rows::memtable::Memtable;
 
-/// A page of an export takes no further row above this size.
+/// Once an export page reaches this size, no more rows are added.
 const EXPORT_BYTES: usize = 512 << 10;
 
-/// An answer takes no further page of due rows above this size.
+/// Once a response reaches this size, no more pages of due rows are added.
 const DUE_BYTES: usize = 2 << 20;
 
-/// All rows at one moment, from the newest layer to the oldest. A clone costs nothing.
+/// All rows at one moment, from the newest layer to the oldest. Cloning is cheap.
 ///
 /// The tree is not part of that moment. It may receive `saving` during a read, which changes no
 /// result. The checkpoint after that one must wait until the read has ended.

@@ -1,4 +1,4 @@
-//! Runs openraft on the runtime of a node, so that a simulation decides its time and its luck.
+//! Runs openraft on the runtime of a node, so that a simulation controls its time and randomness.
 //!
 //! openraft asks for tasks, time and random numbers without a context. So a thread-local holds the
 //! [`TaskScope`] of the future that the thread polls.
@@ -65,7 +65,7 @@ fn has_scope_ended() -> bool {
 }
 
 /// Rounds up to the microseconds of the clock. openraft repeats a sleep that ends early, and would
-/// do so for ever on virtual time.
+/// do so forever on virtual time.
 pub(crate) fn sleep(runtime: &dyn Runtime, duration: Duration) -> BoxFuture<()> {
     runtime.sleep_until(runtime.now() + duration.saturating_add(Duration::from_nanos(999)))
 }

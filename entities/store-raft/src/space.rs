@@ -2,7 +2,8 @@
 //!
 //! A full compaction, and a snapshot from the leader, each write a second copy of the rows before
 //! they remove the first. So a replica needs **twice its data, plus a reserve** for its log and its
-//! checkpoints. The store refuses growth at that point, which keeps the room to delete data.
+//! checkpoints. The store refuses growth at that point, which leaves enough space to delete data
+//! and compact.
 
 use std::fmt;
 
@@ -37,7 +38,7 @@ pub(crate) enum Pressure {
     /// ones that grow, and checkpoints wait for the compactions.
     Exhausted,
     /// Most of the reserve is gone, so another program has filled the disk. That is a fault of this
-    /// replica, and a majority with room goes on without regard to it.
+    /// replica, and a majority with enough space carries on without it.
     Overrun,
 }
 
@@ -69,7 +70,7 @@ impl DiskUsage {
 
     /// Returns whether a full compaction is due, because the files have grown from `compacted` to
     /// `current` bytes since the last one. They may only have grown by replaced values, which must
-    /// not make the store seem full. So it is due when they have used half of the room that was
+    /// not make the store seem full. So it is due when they have used half of the space that was
     /// left.
     pub(crate) fn has_outgrown(&self, compacted: u64, current: u64) -> bool {
         let room = self.max_data_bytes().unwrap_or(u64::MAX).saturating_sub(compacted);
@@ -86,7 +87,8 @@ impl fmt::Display for DiskUsage {
     }
 }
 
-/// Returns the pressure on a store with so many `voters`, from that on those which answer.
+/// Returns the disk pressure of a store with the given number of `voters`, from the pressures of
+/// those that respond.
 pub(crate) fn store_pressure(voters: usize, present: &[Pressure]) -> Pressure {
     let sound = present.iter().filter(|pressure| **pressure < Pressure::Overrun);
     let highest =

@@ -1,4 +1,4 @@
-//! [`Store`] as operations, for a cluster and for a backup.
+//! Implements [`Store`] in terms of protocol operations, for both a cluster and a backup.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::backup::Backup;
 use crate::protocol::Operation::{Read, Write};
 use crate::protocol::{Command, Query, Response, wrong_response};
 
-/// The most bytes of a kind and the key of an entity together.
+/// The maximum combined length of an entity's kind and key.
 const ENTITY_ID_BYTES_MAX: usize = 4_096;
 
 /// A key that the tree refuses must never enter the log, because each replica would stop at it.
@@ -101,7 +101,7 @@ macro_rules! impl_store {
                 ask!(self, Read(Query::Export { after: after.cloned(), limit }), Rows)
             }
 
-            /// Only a majority has a leader, so no notes are needed.
+            /// Only a majority has a leader, so no heartbeat records are needed.
             async fn heartbeat(&self, _: &HeartbeatUpdate) -> Result<Vec<(u64, Blob)>, StoreError> {
                 self.commit(&[]).await.map(|_| Vec::new())
             }

@@ -1,4 +1,4 @@
-//! Requests and answers of any size, over the sessions of the node.
+//! Requests and responses of any size, over the sessions of the node.
 //!
 //! A message that exceeds a frame stays parked at its sender, and the receiver fetches its parts.
 

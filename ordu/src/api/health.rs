@@ -34,13 +34,13 @@ pub struct Health {
     /// Whether the node runs and its state machine answers. Use it for a liveness probe: it never
     /// depends on other nodes.
     pub is_alive: bool,
-    /// Whether the node is alive and [ready](Node::wait_ready), and does not leave. Use it for a
-    /// readiness probe. A ready node can have problems.
+    /// Whether the node is alive and [ready](Node::wait_ready), and is not shutting down. Use it
+    /// for a readiness probe. A ready node can have problems.
     pub is_ready: bool,
     /// The current problems; empty if the node is healthy.
     pub problems: Vec<Problem>,
-    /// Why this node has refused programs that dialled it: the latest 32 refusals, one for each IP
-    /// address and code. Any program that reaches the port can cause them, so they are warnings.
+    /// The latest 32 incoming connections that this node has rejected, with one entry per IP
+    /// address and code. Anyone who can reach the port can cause these, so they are only warnings.
     pub rejected_peers: Vec<Problem>,
 }
 

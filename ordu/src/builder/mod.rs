@@ -135,8 +135,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Lets the node run children of type `P`. They read `env` by [`Context::env`]; pass `()` if
-    /// the type has no environment. A node can call a `P` without this.
+    /// Lets the node run children of type `P`. They access `env` through [`Context::env`]; pass
+    /// `()` if the type has no environment. You don't need this on a node that only calls a `P`.
     pub fn kind<P: Process>(mut self, env: P::Env) -> Self {
         self.config.versions.extend((1 < P::VERSION).then(|| (P::KIND.to_owned(), P::VERSION)));
         self.add_process_kind(kind_of::<P>(env), process_code::<P>())
@@ -270,9 +270,10 @@ impl NodeBuilder {
     /// Sets whether the node starts a new cluster if no seed answers within the failure timeout.
     /// Default: `true`, so that the first node of a cluster can start.
     ///
-    /// With `false`, the node keeps dialling its seeds until it meets a member. So a node that
-    /// cannot reach the cluster runs no child twice. But after a crash of all nodes, it waits for
-    /// one that has `true`. Entities need no `false`, because their store keeps one history.
+    /// With `false`, the node keeps dialling its seeds until it finds a member, so a node that
+    /// cannot reach the cluster never starts duplicate children. The cost is that after all nodes
+    /// have crashed, it waits for a node that has `true`. Entities are safe with either setting,
+    /// because the store fences duplicate owners.
     pub fn may_create_cluster(self, may_create_cluster: bool) -> Self {
         self.configure(|config| config.may_create_cluster = may_create_cluster)
     }
@@ -324,7 +325,7 @@ impl NodeBuilder {
     }
 
     /// Sets the maximum number of children on this node. Default: no limit. If the node on which a
-    /// child belongs is full, the child runs on the next node with room, and stays there.
+    /// child belongs is full, the child runs on the next node with spare capacity, and stays there.
     pub fn max_children(self, children: usize) -> Self {
         self.configure(|config| config.max_children = Some(children))
     }
@@ -351,9 +352,9 @@ impl NodeBuilder {
 
     /// Sets how many messages can wait in the mailbox of a process. Default: 1,024.
     ///
-    /// At a full mailbox, a call fails with [`Overloaded`](crate::CallFailure::Overloaded), and a
-    /// [send](crate::Call::send_at_most_once) waits. The mailbox still accepts the one-way messages
-    /// that are on their way, up to 768 for each peer.
+    /// When a mailbox is full, a call fails with [`Overloaded`](crate::CallFailure::Overloaded),
+    /// and a [send](crate::Call::send_at_most_once) waits. The mailbox still accepts the one-way
+    /// messages that are already in flight, up to 768 for each peer.
     ///
     /// A call also fails as overloaded if it waits so long that its reply would come too late.
     pub fn mailbox_capacity(mut self, messages: usize) -> Self {
@@ -528,8 +529,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets what happens to the children of a supervisor when the network splits. By default, each
-    /// side of the split runs all children. A later configuration of the same supervisor replaces
+    /// Sets what happens to the children of a supervisor when the network is partitioned. By default, each
+    /// side of the partition runs all children. A later configuration of the same supervisor replaces
     /// the earlier one.
     pub fn supervisor(mut self, supervisor: SupervisorConfig) -> Self {
         let SupervisorConfig { name, mode, on_lease_expiry } = supervisor;

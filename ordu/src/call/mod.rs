@@ -10,8 +10,8 @@
 //! 3. This file determines the deadline and the trace.
 //! 4. `route.rs` finds the process, and waits while the child has none. It remembers a local
 //!    process, so the next call needs no lookup. A local mailbox gets the struct itself, at step 8.
-//! 5. `remote.rs` waits for room in the session with another node. A one-way message needs a credit
-//!    of its mailbox.
+//! 5. `remote.rs` waits for capacity in the session with another node. A one-way message needs a
+//!    credit of its mailbox.
 //! 6. `links/mod.rs` lets the core's `Peer` make a frame for one process of one incarnation, and
 //!    sends it. One-way messages share a frame.
 //! 7. On the other node, `driver/transport_events.rs` receives the frame, and `node/dispatch.rs`
@@ -29,7 +29,7 @@
 //! * **The tables.** `Router` and `ReadView` belong to one thread, and treat their own node as a
 //!   peer. Here, each link and each mailbox has its own lock, names need none, and a local call is
 //!   not encoded. Both views apply the same `ViewChange`s.
-//! * **Waiting.** `Router` fails at once. Only this shell repeats a message, when `routing::Resend`
+//! * **Waiting.** `Router` fails at once. Only this shell retries a message, when `routing::Resend`
 //!   allows it.
 //! * **Mailboxes.** `Router` leaves them to its embedder. So only this shell has their limits,
 //!   credits and `GoAway`, and only `tests/simulated` simulates these.
@@ -71,14 +71,14 @@ const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// [send](Self::send_at_most_once) it. The methods of an entity return an
 /// [`EntityCall`](crate::EntityCall).
 ///
-/// A call to a child waits while the child moves, fails over or restarts. The node repeats only a
+/// A call to a child waits while the child moves, fails over or restarts. The node retries only a
 /// call that no process has received, so a call is never handled twice. Concurrent calls that wait
-/// can arrive in another order. After an error, [`CallError::is_safe_to_retry`] tells whether the
+/// can arrive out of order. After an error, [`CallError::is_safe_to_retry`] tells whether the
 /// outcome is unknown. The method's own `Err` is an ordinary reply.
 ///
-/// The encoded arguments and the encoded reply can each have 1,020 KiB. Within one node they are
-/// moved. Debug builds and simulations always encode them, so that tests find a value that cannot
-/// travel.
+/// The encoded arguments and reply are each limited to 1,020 KiB. Within one node, values are moved
+/// instead of encoded. Debug builds and simulations encode them anyway, so that your tests catch a
+/// value that could not be sent to another node.
 #[must_use = "nothing happens before it is awaited"]
 pub struct Call<R> {
     route: Arc<Route>,
@@ -93,39 +93,41 @@ impl<R: Data> Call<R> {
         Self { route, message, timeout: None, fails_fast: false, reply: PhantomData }
     }
 
-    /// Sets the maximum time to wait. Default: 5 s. If a process calls while it handles a call, the
-    /// default ends at the [deadline](crate::Context::deadline) of that call at the latest.
+    /// Sets how long to wait for the reply. Default: 5 s. Within a method that is handling a call,
+    /// the default is capped at that call's [deadline](crate::Context::deadline).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Does not wait for the next process of a child or for room in a mailbox, and starts no child
-    /// again. The call can still wait for a session with the node of the current process.
+    /// Fails immediately instead of waiting while the child moves or restarts, or while its mailbox
+    /// is full, and does not recreate a child that has ended. The call can still wait for a
+    /// connection to the node of the current process.
     pub fn fail_fast(mut self) -> Self {
         self.fails_fast = true;
         self
     }
 
-    /// Hands the message over, at most once, and does not wait for the method. Unread messages move
-    /// with a child, in their order. While the mailbox is full, the sender waits. At the timeout,
-    /// it gets [`Overloaded`](crate::CallFailure::Overloaded), or `TimedOut` if the session has no
-    /// room.
+    /// Sends the call as a one-way message, without waiting for the method to run. The message is
+    /// delivered at most once, and a child that moves takes its unread messages along in order. If
+    /// the mailbox is full, the sender waits, and at the timeout gets
+    /// [`Overloaded`](crate::CallFailure::Overloaded), or `TimedOut` if the connection itself is
+    /// congested.
     ///
     /// For a process on this node, `Ok` means that the message is in its mailbox. For another node,
-    /// it means that the session has the message. That message is lost if the session or the
-    /// process ends before it arrives. Up to 768 messages to one process can be on their way.
+    /// it means that the message is queued for sending. That message is lost if the session or the
+    /// process ends before it arrives. Up to 768 messages to one process can be in flight.
     ///
-    /// A [turn](crate::Turn) of an entity keeps the message until its commit, and then hands it
-    /// over with a default timeout of 60 s. A crash, a move or a leave in between loses it, and
-    /// [`dropped_messages`](crate::inspect::Stats::dropped_messages) counts a failure.
+    /// A [turn](crate::Turn) of an entity holds the message back until it has committed, and then
+    /// sends it with a default timeout of 60 s. A crash, a move or a shutdown in between loses it,
+    /// and [`dropped_messages`](crate::inspect::Stats::dropped_messages) counts a failure.
     pub fn send_at_most_once(self) -> BoxFuture<Result<(), CallError>> {
         self.untyped().send_until(None)
     }
 
     /// Like [`send_at_most_once`](Self::send_at_most_once), but `Ok` means that the message is in
-    /// the mailbox, on any node. This takes a round trip. Nothing leaves a turn before its commit,
-    /// so there the two are the same.
+    /// the mailbox, on any node. This takes a round trip. Within an entity's turn, the two methods
+    /// behave the same, because nothing is sent before the commit.
     pub fn deliver_at_most_once(self) -> BoxFuture<Result<(), CallError>> {
         self.untyped().send_until(Some(AnswerWhen::Delivered))
     }

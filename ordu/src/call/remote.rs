@@ -21,7 +21,7 @@ use crate::node::Node;
 /// How long a batch of one-way messages stays open.
 const BATCH_PERIOD: Duration = Duration::from_secs(1);
 
-/// The pause before a failed question for room is repeated.
+/// The pause before a failed question for capacity is repeated.
 const CAPACITY_BACKOFF: Duration = Duration::from_millis(50);
 
 pub(crate) struct Remote {
@@ -155,7 +155,7 @@ impl Remote {
         }
     }
 
-    /// Returns the credits of a batch once the mailbox has room, or its node is no longer up.
+    /// Returns the credits of a batch once the mailbox has capacity, or its node is no longer up.
     async fn end_batch(self: Arc<Self>, node: Node) {
         let credit = self.credit();
         let runtime = node.runtime();

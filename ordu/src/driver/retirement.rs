@@ -1,7 +1,7 @@
 //! Terminates shards whose kind of entity no member has any longer.
 //!
 //! This is not a part of the entity layer, because it matters most when that layer is gone: after
-//! a release that removes the last entity, its shards would otherwise stay stranded for ever.
+//! a release that removes the last entity, its shards would otherwise stay stranded forever.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ async fn retire_shards(node: &Node) {
 }
 
 /// Returns the kinds of shards that no member has. A member that is down keeps its kinds, because
-/// it may run behind a split.
+/// it may run behind a network partition.
 fn abandoned_kinds(node: &Node) -> Set<String> {
     let tables = node.view().read();
     let mut waiting = Set::new();

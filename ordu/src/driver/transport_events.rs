@@ -32,7 +32,7 @@ pub(crate) async fn forward_events(node: Node) {
             Some(RelayEvent::Transport(event)) => event,
             Some(RelayEvent::Relayed { peer }) => {
                 let limiter = node.reporter().log_limiter();
-                counted!(limiter, warn, "a link is broken; another member carries its session", %peer);
+                counted!(limiter, warn, "the direct link to a peer is broken; relaying through another member", %peer);
                 inbox.post(&node, Input::Relayed { peer }, 0).await;
                 continue;
             }

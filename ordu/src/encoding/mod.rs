@@ -6,8 +6,8 @@
 //! could otherwise be written, but not read.
 //!
 //! The core treats these values as bytes. `process/state.rs` adds the kind and the version to a
-//! state. `versions` converts earlier versions, and `entity/execution/scan.rs` counts and rewrites
-//! them in a store.
+//! state. `versions` converts earlier versions, and `entity/execution/version_scan.rs` counts and
+//! rewrites them in a store.
 //!
 //! Code never silently overwrites data that it has misread. `loss` finds out what a type has
 //! misread, `preserved` keeps those parts of a state or an entry, and `codec` has the checks for
@@ -44,8 +44,8 @@ use crate::encoding::scope::{Form, FormGuard};
 /// Limits the text of an error, which can quote the value.
 const REASON_CHARS_MAX: usize = 400;
 
-/// A type that can travel between nodes. Each type with `Serialize` and `Deserialize` has this
-/// trait.
+/// A type that can be sent between nodes. It is implemented automatically for types with
+/// `Serialize` and `Deserialize`.
 ///
 /// The encoding contains the names of fields and variants. A value can be nested 128 levels deep.
 #[diagnostic::on_unimplemented(
@@ -58,8 +58,8 @@ pub trait Data: Serialize + DeserializeOwned + Send + 'static {}
 #[diagnostic::do_not_recommend]
 impl<T: Serialize + DeserializeOwned + Send + 'static> Data for T {}
 
-/// A value cannot be encoded, or bytes are no value of the expected type. The text names the type
-/// and the field.
+/// A value could not be encoded, or bytes could not be decoded as the expected type. The message
+/// names the type and the field.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
 pub struct EncodingError(String);

@@ -1,7 +1,8 @@
 //! The entity layer: the shell of [`ordu_shards`], which makes all decisions about entities.
 //!
-//! Each kind has its shards, which are children. No journal mentions an entity. This module builds
-//! on the rest of the crate, which reaches it only through the [seam](crate::node::layer).
+//! Each kind is divided into shards, which the cluster places as ordinary children. Individual
+//! entities never appear in the cluster's journals. This module builds on the rest of the crate,
+//! which reaches it only through the [seam](crate::node::layer).
 //!
 //! | module | content |
 //! |---|---|
@@ -10,7 +11,7 @@
 //! | `telemetry` | Gauges, rates, and the events for flight dumps. |
 //! | `protocol` | The requests to shards, and their replies. |
 //! | `node_state` | What one node knows about its store, its clock and its open calls. |
-//! | `call` | The way from a handle to an entity. Followers of logs. |
+//! | `call` | The way from a handle to an entity. Subscribers of logs. |
 //! | `api` | What users write against: `Entity`, `Turn`, `Job` and handles. |
 //! | `execution` | Runs users' code for a turn or a job. |
 //! | `cluster` | Placement of shards, clock rounds, lost writes and stranded messages. |
@@ -36,19 +37,19 @@
 //! 2. `ownership/requests.rs` passes the request to the machine, still in the task of the caller or
 //!    of the connection.
 //! 3. Machine: `epoch/dispatch.rs` queues the request, and loads and wakes the entity if it sleeps.
-//!    It answers a repeated call from the dedup table, refuses a late one, and otherwise returns
+//!    It answers a retried call from the dedup table, refuses a late one, and otherwise returns
 //!    `Run`.
 //! 4. On a task of `driver/turn_workers.rs`, `execution/turn.rs` runs the method, and encodes the
 //!    state and the reply.
 //! 5. Machine: `epoch/staging.rs` stages the record with the id of the call and the rows of the
 //!    turn. It holds the reply in the same batch.
 //! 6. Machine: `commits/store_client.rs` joins the batches of all shards in one operation, and
-//!    repeats it until it has an answer.
+//!    retries it until the store responds.
 //! 7. A task of `driver/store_workers.rs` calls `Store::commit`. The store checks the epoch, and
 //!    writes to its disks.
 //! 8. Machine: `epoch/mod.rs` lets the reply and the effects pass the gate. If the store has
 //!    refused, the epoch ends instead.
-//! 9. Machine: `calls/caller.rs` returns the reply on the caller's node, or repeats from step 1
+//! 9. Machine: `calls/caller.rs` returns the reply on the caller's node, or retries from step 1
 //!    under the same id.
 //!
 //! # The path of a message
@@ -67,11 +68,11 @@
 //!
 //! # Sick nodes
 //!
-//! The machine's `StoreWatch` judges whether its node reaches the store, and which side of a split
-//! keeps the shards. `heartbeats.rs` drives it, and `preflight.rs` decodes a sample of each kind at
-//! the start. Both write into the node's `Standing`, which readiness and health read. The node
-//! announces the result as its `Fitness` for each kind of shard, and ordinary placement then moves
-//! the shards. Safety depends on none of this.
+//! The machine's `StoreWatch` judges whether its node reaches the store, and which side of a
+//! network partition keeps the shards. `heartbeats.rs` drives it, and `preflight.rs` decodes a
+//! sample of each kind at the start. Both write into the node's `ServiceStatus`, which readiness
+//! and health read. The node announces the result as its `Fitness` for each kind of shard, and
+//! ordinary placement then moves the shards. Safety depends on none of this.
 
 pub(crate) mod admin;
 pub(crate) mod api;
@@ -107,8 +108,9 @@ impl Node {
     /// Returns a handle to the entity `key`, which has up to 512 bytes. Any node can call it, also
     /// one without a store. [`NodeBuilder::entity`](crate::NodeBuilder::entity) lets a node run it.
     ///
-    /// Nothing starts an entity: a call wakes it, and it sleeps when it is idle. Its calls are
-    /// linearizable, and nothing that it has answered is lost while the store keeps its data.
+    /// You don't have to create or start the entity: a call wakes it, and it goes back to sleep
+    /// when it is idle. Calls are linearizable, and no acknowledged change is lost as long as the
+    /// store keeps its data.
     ///
     /// ```
     /// # #[derive(Default, serde::Serialize, serde::Deserialize)]

@@ -34,7 +34,7 @@ use crate::telemetry::flight::Flight;
 
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long one check of an embedded store may take at first, and the pause before the next one.
+/// The initial timeout for checking an embedded store, and the interval between checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -56,16 +56,17 @@ impl NodeBuilder {
         self.configure(|config| config.versions.extend(version)).add_kind(kind, code)
     }
 
-    /// Sets where entities keep their records. All nodes that run entities need the same store.
-    /// [`start`](Self::start) fails if it cannot use the store within 30 s. It does not wait for a
-    /// store that runs [inside the nodes](crate::store::Embedded).
+    /// Sets the store in which entities keep their data. All nodes that run entities need the same
+    /// store. [`start`](Self::start) fails if it cannot use the store within 30 s. It does not wait
+    /// for a store that runs [inside the nodes](crate::store::Embedded).
     pub fn store(mut self, store: impl Store) -> Self {
         self.entities().store = Some(Arc::new(store));
         self
     }
 
-    /// Sets the number of shards of each kind of entity, from 1 to 1,024. The store keeps it from
-    /// its first use. Choose about four for each node that the cluster may get. Default: 64.
+    /// Sets the number of shards per entity kind, from 1 to 1,024. The number is fixed when the
+    /// store is first used, so plan ahead: choose about four per node of the largest cluster that
+    /// you expect. Default: 64.
     pub fn shards(mut self, shards: u32) -> Self {
         let is_valid = (1..=1_024).contains(&shards);
         self.valid("number of shards", is_valid.then_some(()).ok_or("use 1 to 1024"));
@@ -73,9 +74,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the memory for the idle entities of all kinds together. Above it, the least recently
-    /// used ones sleep early. An entity counts as twice its encoded record, and 768 bytes more.
-    /// Default: 256 MiB.
+    /// Sets the memory budget for the idle entities of all kinds. When it is exceeded, the least
+    /// recently used entities go to sleep early. An entity's size is estimated as twice its encoded
+    /// record plus 768 bytes. Default: 256 MiB.
     pub fn max_awake_bytes(mut self, bytes: usize) -> Self {
         self.entities().settings.max_awake_bytes = bytes;
         self
@@ -170,13 +171,13 @@ impl EntitySetup {
         let found = store.prepare(proposed).await?;
         found.admit(proposed)?;
         if seems_unfinished_copy(store, found.shards).await? {
-            return Err(StoreError::new("a copy into it has not finished; repeat that copy"));
+            return Err(StoreError::new("a copy into it has not finished; run that copy again"));
         }
         self.store_id.set(found.id).ok();
         Ok(())
     }
 
-    /// Repeats [`admit`](Self::admit) until it succeeds. Health shows its last error meanwhile.
+    /// Retries [`admit`](Self::admit) until it succeeds. Health shows its last error meanwhile.
     async fn admit_embedded(&self, node: &Node, store: &dyn Store) {
         let runtime = node.runtime();
         let proposed = self.propose(node.cluster(), &**runtime);
@@ -229,7 +230,7 @@ impl LayerSetup for EntitySetup {
     ) -> Result<(), StoreError> {
         let refuse = |reason: &str| Err(StoreError::new(reason));
         let Some(store) = &self.store else {
-            let advice = "there is none; add `.store(..)` to the builder";
+            let advice = "none is configured; add `.store(..)` to the builder";
             return if self.has_kinds() { refuse(advice) } else { Ok(()) };
         };
         let proposed = self.propose(cluster, &**runtime);
@@ -240,7 +241,7 @@ impl LayerSetup for EntitySetup {
             biased;
             admitted = self.admit(&**store, &proposed) => admitted,
             () = runtime.sleep_until(runtime.now() + PREPARE_TIMEOUT) => {
-                refuse("it does not answer; check its address and its load")
+                refuse("it is not responding; check its address and its load")
             }
         }
     }

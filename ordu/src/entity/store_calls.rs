@@ -78,6 +78,6 @@ pub(super) async fn limited<T>(
         None => Failure::TimedOut,
     };
     let limiter = node.reporter().log_limiter();
-    counted!(limiter, warn, "an operation of the store has failed; repeating it", %error);
+    counted!(limiter, warn, "a store operation failed; retrying", %error);
     Err(error)
 }

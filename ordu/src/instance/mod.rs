@@ -89,7 +89,7 @@ pub(crate) struct Instance {
     /// poll in progress.
     polls: RwLock<()>,
     /// Notified when the process receives an instruction, when it has ended, and when the next
-    /// sweep must come earlier.
+    /// scan must come earlier.
     instructed: Notify,
     /// Notified when a deadline or a lease of the process may end earlier than before.
     deadline_changed: Notify,

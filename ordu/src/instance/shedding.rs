@@ -3,7 +3,7 @@
 //!
 //! The inbox checks each call when its turn comes. That can be too late for the caller, because a
 //! method can hang, and a call can wait behind others with longer timeouts. So while calls wait, a
-//! task **sweeps** the inbox shortly before the next deadline.
+//! task **scans** the inbox shortly before the next deadline.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
@@ -22,10 +22,11 @@ use crate::util::panics::catch;
 /// once could be refused forever, because only a run corrects its time.
 const SERVICE_TIME_LIFETIME: Duration = Duration::from_secs(30);
 
-/// A sweep comes this part of a call's time after its latest start. So one sweep finds many calls.
+/// A scan is delayed past a call's latest start by 1/64 of its timeout, so that one scan catches
+/// many calls.
 const SCANS_PER_TIMEOUT: u32 = 64;
 
-/// The longest pause between two sweeps, so that an idle process soon loses the task.
+/// The maximum interval between scans, so that the task ends soon after its process becomes idle.
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Each run of a method with this service time is measured.
@@ -38,7 +39,7 @@ pub(super) struct Load {
     is_next_exempt: bool,
     /// When the running method began, if it handles a call.
     call_began: Option<Time>,
-    /// The time of the next sweep; `None` if no task sweeps.
+    /// The time of the next scan; `None` if no task scans.
     scan_at: Option<Time>,
     /// By the index of the method. It is empty until a message has waited behind a call.
     methods: Vec<MethodLoad>,
@@ -90,7 +91,7 @@ impl CallWindow {
         latest_start(self.arrival, self.deadline, typical)
     }
 
-    /// A sweep ignores service times, because they change while the call waits.
+    /// A scan ignores service times, because they change while the call waits.
     fn scan_at(self, now: Time) -> Time {
         let slack = self.deadline.since(self.arrival) / SCANS_PER_TIMEOUT;
         (self.latest_start(Duration::ZERO) + slack).min(now + SCAN_INTERVAL_MAX)
@@ -98,7 +99,7 @@ impl CallWindow {
 }
 
 impl InstanceState {
-    /// Appends a message. Returns when a sweep must look at it, if it is a call that has to wait.
+    /// Appends a message. Returns when a scan must look at it, if it is a call that has to wait.
     #[inline]
     pub(super) fn enqueue(&mut self, delivery: Delivery) -> Option<Time> {
         let is_busy = matches!(self.code, UserCode::Method(_) | UserCode::Stop);
@@ -169,7 +170,7 @@ impl Instance {
         }
     }
 
-    /// Unlocks the state, and makes sure that a sweep happens by `at`.
+    /// Unlocks the state, and makes sure that a scan happens by `at`.
     pub(super) fn scan_by(self: &Arc<Self>, mut state: MutexGuard<'_, InstanceState>, at: Time) {
         let planned = state.load.scan_at;
         if planned.is_some_and(|planned| planned <= at) {

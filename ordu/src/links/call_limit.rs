@@ -1,9 +1,9 @@
-//! Refuses calls to an overloaded process of a peer on the node where they begin.
+//! Sheds calls to an overloaded remote process on the caller's own node.
 //!
-//! A refusal by the mailbox itself costs a round trip. In a flood, those trips would take the
-//! processors from the calls that were accepted. So after several refusals, a node briefly keeps no
-//! more calls open to that process than are left. Each reply makes room for the next call, which
-//! keeps the process busy.
+//! Each refusal by the remote mailbox costs a round trip, and in a flood those would take CPU time
+//! away from the calls that were accepted. So after several refusals, the node briefly caps its
+//! open calls to that process at the number that are still pending. Each reply frees a permit for
+//! the next call, which keeps the process busy.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use ordu_core::Time;
 
 use crate::util::locks::lock;
 
-/// How long a limit lasts. The open calls may be long polls, which make no room.
+/// How long a limit lasts. The open calls may be long polls, which make no capacity.
 const LIMIT_LIFETIME: Duration = Duration::from_millis(500);
 
 /// Fewer refusals in a row are no flood. A short timeout alone can get a call refused.

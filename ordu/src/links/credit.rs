@@ -1,7 +1,7 @@
 //! Credit-based flow control for the one-way messages to one process of a peer.
 //!
-//! Each message takes one credit. After a batch of messages, the sender asks the mailbox for room,
-//! and the answer returns their credits. So a slow process delays only its own senders.
+//! Each message takes one credit. After a batch of messages, the sender asks the mailbox for
+//! capacity, and the response returns their credits. So a slow process delays only its own senders.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};

@@ -614,7 +614,7 @@ impl Link {
     fn send_all(&self, state: &mut LinkState, frames: impl IntoIterator<Item = Blob>) {
         for frame in frames {
             if let Ok(None) = self.send_or_hold(state, frame) {
-                tracing::debug!(peer = %self.node, "dropped an answer, because the queue is full");
+                tracing::debug!(peer = %self.node, "dropped a reply, because the queue is full");
             }
         }
     }

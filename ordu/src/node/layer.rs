@@ -138,7 +138,7 @@ pub(crate) trait Layer: Any + Send + Sync {
 pub(crate) enum Thread {
     /// The runtime of the processes, which reads the connections for messages.
     OfProcesses,
-    /// The node's own runtime, which also sends the heartbeats. No code of users may run there.
+    /// The node's own runtime, which also sends the heartbeats. No user code may run there.
     OfNode,
 }
 

@@ -332,8 +332,9 @@ impl Node {
         counted!(self.reporter().log_limiter(), warn, "misreads stored data", reason);
     }
 
-    /// Returns whether the node is [ready](Node::wait_ready), can serve its entities, and does not
-    /// leave. This is the answer for a readiness probe, and [`Node::health`] has the reason.
+    /// Returns whether the node is [ready](Node::wait_ready), can serve its entities, and is not
+    /// shutting down. Use this for a readiness probe, and [`Node::health`] to find out why it is
+    /// `false`.
     pub fn is_in_service(&self) -> bool {
         self.is_ready() && !self.view().is_leaving(self.id()) && self.readiness_delay().is_none()
     }

@@ -47,8 +47,8 @@ pub struct Context<P = ()> {
 }
 
 impl<P: Process> Context<P> {
-    /// Returns the environment that [`NodeBuilder::kind`](crate::NodeBuilder::kind) has received on
-    /// this node.
+    /// Returns the environment that was passed to [`NodeBuilder::kind`](crate::NodeBuilder::kind)
+    /// on this node.
     pub fn env(&self) -> &P::Env {
         self.local.instance().kind().env()
     }
@@ -253,9 +253,9 @@ impl<P> Context<P> {
         Timer(handle)
     }
 
-    /// Ends the process normally after the current message. Unread calls return to their callers
-    /// as not handled, and [`dropped_messages`](crate::inspect::Stats::dropped_messages) counts the
-    /// other unread messages. A process that is an `async fn` is not polled again.
+    /// Ends the process normally after the current message. Unread calls fail as not handled, and
+    /// [`dropped_messages`](crate::inspect::Stats::dropped_messages) counts the other unread
+    /// messages. A process that is an `async fn` is not polled again.
     ///
     /// A child starts again from its arguments, unless its [restart policy](crate::Restart) is
     /// `Transient` or `Temporary`.

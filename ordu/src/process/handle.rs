@@ -19,8 +19,9 @@ use crate::node::operation::{CHILD_TIMEOUT, Operation};
 /// [`process`](macro@crate::process) wraps it in a `CartHandle`, which has the methods of the
 /// cart. `cart.as_handle()` returns this type.
 ///
-/// A handle to a child stays valid through restarts, moves and failovers. A clone is cheap. A
-/// handle can be a part of arguments, replies and states. Dropping it does not affect the process.
+/// A handle to a child stays valid through restarts, moves and failovers. It is cheap to clone, and
+/// you can pass it in arguments and replies or keep it in a state. Dropping it does not affect the
+/// process.
 pub struct Handle<P = ()> {
     route: Arc<Route>,
     started: Option<Arc<StartedChild>>,
@@ -64,8 +65,8 @@ impl<P> Handle<P> {
         self.started.as_ref().filter(|started| !started.found).map(|started| started.replicated)
     }
 
-    /// Returns whether the `ensure` that returned this handle has found the child with other
-    /// arguments than it was given. See [`replace_args`](crate::StartChild::replace_args).
+    /// Returns whether the `ensure` that returned this handle found an existing child with
+    /// different arguments. See [`replace_args`](crate::StartChild::replace_args).
     pub fn has_other_args(&self) -> bool {
         self.started.as_ref().is_some_and(|started| started.has_other_args)
     }
@@ -128,7 +129,8 @@ impl<P> Serialize for Handle<P> {
 
 impl<'de, P> Deserialize<'de> for Handle<P> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let advice = "only a node decodes a handle; store a `Recipient` outside the cluster";
+        let advice = "a handle can only be decoded on a node; outside the cluster, store a `Recipient` \
+             instead";
         let node = decoding_node().ok_or_else(|| D::Error::custom(advice))?;
         let (to, spec) = Deserialize::deserialize(deserializer)?;
         Ok(Self::new(Route::new(node, to, spec), None))

@@ -55,8 +55,8 @@ impl<P: Actor> State<P> {
     ///
     /// # Panics
     ///
-    /// Panics unless the versions end at [`Actor::VERSION`]. In a constant, that is an error of the
-    /// compiler.
+    /// Panics unless the versions end at [`Actor::VERSION`]. In a constant, that is a compile
+    /// error.
     pub const fn with_versions(self, versions: Versions<P>) -> Self {
         assert!(versions.current() == P::VERSION, "each version needs exactly one conversion");
         Self { versions, ..self }

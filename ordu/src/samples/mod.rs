@@ -23,8 +23,8 @@ use crate::process::{Actor, Process};
 
 const BLESS: &str = "ORDU_BLESS";
 
-/// Checks that the present types of `P` read all that its earlier releases have written, without
-/// dropping or misreading any of it.
+/// A compatibility test, which checks that the current types of `P` can read everything that
+/// earlier releases have written, without dropping or misreading any of it.
 ///
 /// A file in your repository has a line for each encoding that a sample has ever had. Give a sample
 /// of each state, argument, call and reply that differs in its shape, such as one for each variant.
@@ -229,7 +229,7 @@ impl<P: Actor> Samples<P> {
             "call" => method.map(|method| method.arguments),
             "reply" => method.map(|method| method.reply),
             "job" => self.flavor.jobs.iter().find(|(job, _)| job == name).map(|(_, codec)| *codec),
-            _ => return Err(format!("`{sort}` is no sort of sample")),
+            _ => return Err(format!("`{sort}` is not a known type of sample")),
         };
         let Some(codec) = codec else {
             return Err(format!(

@@ -11,7 +11,8 @@ pub(crate) enum Dropped {
     BoundTask,
     /// A period of a timer. Its line has the level `DEBUG`.
     Tick,
-    /// A method or a hook that has begun, and has not ended or committed. Its own I/O may have run.
+    /// A method or hook that was cut off before it ended or committed. It may already have done
+    /// external I/O.
     Turn,
 }
 

@@ -28,8 +28,8 @@ pub struct EntityStats {
     pub awake_bytes: usize,
     /// The messages that the shards of this node have stored, with replies and outcomes of jobs.
     pub sent_messages: u64,
-    /// The messages that have left the store through these shards. In the whole cluster, the
-    /// difference of the two rates is the growth of the backlog.
+    /// The messages that these shards have handled. Summed over the cluster, the difference between
+    /// sent and handled messages is the growth of the backlog.
     pub handled_messages: u64,
     /// The age of the oldest message that is next for its entity, without the failed ones.
     pub message_delay: Duration,
@@ -37,7 +37,7 @@ pub struct EntityStats {
     pub stuck_calls: usize,
     /// The attempts of jobs that run on this node.
     pub running_jobs: usize,
-    /// The duration of each batch with writes, including repetitions.
+    /// The duration of each batch with writes, including retries.
     pub commit_latency: Histogram,
     /// The records in these batches.
     pub committed_records: u64,

@@ -136,7 +136,7 @@ pub(crate) fn dropped(
         ),
         Dropped::Turn => counted!(
             log_limiter, times = count, topic = topic(), warn,
-            "dropped a turn, whose own I/O may have run",
+            "dropped an unfinished turn; its external I/O is not undone",
             kind, %key, %cause
         ),
         Dropped::BoundTask => debug!(kind, %key, %cause, count, "dropped a task"),

@@ -1,8 +1,9 @@
-//! Counts the log lines that can repeat for each child, message or connection.
+//! Rate-limits the log lines that can repeat for each child, message or connection.
 //!
-//! The first lines with one text are written in full. The rest of a period becomes one line, with
-//! the same text and level, and with their number in the field `omitted`. The omitted lines
-//! themselves sink to the level `DEBUG`.
+//! If 10,000 children fail for one reason, 10,000 warnings would bury everything else. So in each
+//! period, only the first few lines with the same text are written in full. The rest are demoted to
+//! `DEBUG`, and summarised in one line with the original text and level, and their number in the
+//! field `omitted`.
 //!
 //! A line can have a topic, such as one entity. The first line of each topic is written in full
 //! too, so that a flood on one topic does not hide the others.

@@ -1,7 +1,7 @@
 //! What a node records about itself: events, logs, spans, counters, symptoms and inputs.
 //!
-//! The `Reporter` brings each event to the log, the subscribers, the counters and the health. It
-//! counts repeated log lines. `Node::stats` and `Node::health` combine the counters and the
+//! The `Reporter` passes each event to the log, the subscribers, the counters and the health. It
+//! rate-limits repeated log lines. `Node::stats` and `Node::health` combine the counters and the
 //! symptoms with a reading of the state machine.
 
 pub(crate) mod callbacks;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use ordu_core::{Blob, ChildId, Config, Input, Name, ProcessId, Scope, Time, WallTime};
 
-/// Learns what the code of users does on one node.
+/// Learns what the user code does on one node.
 ///
 /// Each [`Activity`] has a number. The **current** one is that which the thread polls.
 pub trait Observer: Send + Sync + 'static {
@@ -150,7 +150,7 @@ pub enum Work {
     },
     /// The stop hook.
     Stop,
-    /// A method, for a caller or for a timer that has `missed` so many periods.
+    /// A method, for a caller or for a timer that has `missed` this many periods.
     Method {
         /// The encoded method with its arguments.
         message: Blob,

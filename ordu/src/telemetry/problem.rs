@@ -13,25 +13,25 @@ use crate::telemetry::queues::QueueView;
 /// The text says what is wrong and what to do. The serialized form contains the fields, and the
 /// [code](Self::code) in the field `code`.
 ///
-/// In a refusal, `peer` is the address that this node has dialled, the IP address from which the
-/// peer has dialled, the name of the peer, or `(unknown)`. `reason` has the words of the transport,
-/// or says what differs.
+/// For a rejected connection, `peer` is the address that this node has dialled, the IP address from
+/// which the peer has dialled, the name of the peer, or `(unknown)`. `reason` is the transport's
+/// error message, or says what differs.
 ///
-/// A problem of children has their `count`, and up to 16 of them in `children`. The other fields
-/// describe the first of these. `supervisor` is a name as in
+/// A problem that affects children gives their `count`, and up to 16 of them in `children`. The
+/// other fields describe the first of these. `supervisor` is a name as in
 /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, thiserror::Error)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Problem {
     /// The node has stopped.
-    #[error("the node has stopped: {}; restart it once the cause is removed", exit_text(.reason))]
+    #[error("the node has stopped: {}; fix the cause and restart it", exit_text(.reason))]
     Stopped {
         /// Why the node has stopped; `None` if it was aborted or has panicked.
         reason: Option<ExitReason>,
     },
     /// The state machine did not answer within the timeout, so the report is incomplete.
-    #[error("the node does not answer; look for blocking code in conflict rules and strategies")]
+    #[error("the node is not responding; look for blocking code in conflict rules and strategies")]
     Unresponsive,
     /// The node has not joined a cluster yet.
     #[error("the node is still joining{}; if this lasts, check its seeds", seeds_text(.seeds))]
@@ -55,7 +55,7 @@ pub enum Problem {
         seeds: Vec<Seed>,
     },
     /// The last call of a [`Discovery`](crate::config::Discovery) has failed.
-    #[error("a discovery fails: {error}; check its settings")]
+    #[error("discovery is failing: {error}; check its settings")]
     DiscoveryFails {
         /// The text of the last error.
         error: String,
@@ -74,7 +74,7 @@ pub enum Problem {
         /// The time until the expiry, rounded up to hours; 0 after the expiry.
         hours_left: u64,
     },
-    /// A peer has another secret, or only one of the two nodes has a secret. With secrets, the
+    /// A peer has a different secret, or only one of the two nodes has a secret. With secrets, the
     /// dialled node also reports this problem if only the names of the clusters differ.
     #[error("no session with {peer}: {reason}")]
     WrongSecret {
@@ -137,8 +137,8 @@ pub enum Problem {
     /// The connection for messages to a peer does not open. Messages still arrive, but share the
     /// connection and the thread of the heartbeats. The nodes keep trying.
     #[error(
-        "no connection for messages opens with node {peer} ({reason}), so they share that of the \
-         heartbeats; check the limits of open files, the credentials and the firewall"
+        "cannot open the message connection to node {peer} ({reason}), so messages share the \
+         heartbeat connection; check the open file limit, the credentials and the firewall"
     )]
     SharedConnection {
         /// The node at the other end.
@@ -179,7 +179,7 @@ pub enum Problem {
     },
     /// Some children do not start, although a member can run them.
     #[error(
-        "{count} of the children of supervisor {supervisor:?} do not start, such as {}: {}",
+        "{count} of the children of supervisor {supervisor:?} are not starting, such as {}: {}",
         first_text(.children), delay_text(*.delay)
     )]
     Delayed {
@@ -197,7 +197,7 @@ pub enum Problem {
     /// [`Config::max_backoff`](crate::Config::max_backoff). The child that failed last comes first.
     #[error(
         "{count} of the children of kind {kind:?} of supervisor {supervisor:?} keep failing on \
-         this node, last {} ({reason}); remove the cause",
+         this node, most recently {} ({reason}); fix the cause",
         first_text(.children)
     )]
     Failing {
@@ -212,11 +212,11 @@ pub enum Problem {
         /// The last failure of the first child.
         reason: String,
     },
-    /// An `ensure` on this node has found a child with other arguments than it was given. The
-    /// warning names the latest such child, and ends when its arguments change or it ends.
+    /// An `ensure` on this node found an existing child with different arguments. The warning names
+    /// the latest such child, and is cleared when that child's arguments change or it ends.
     #[error(
-        "child {name} of supervisor {supervisor:?} keeps other arguments than `ensure` was given \
-         on this node; add `replace_args()` if it should get the new ones"
+        "child {name} of supervisor {supervisor:?} has different arguments from those passed to \
+         `ensure` on this node; add `replace_args()` if it should get the new ones"
     )]
     OtherArguments {
         /// The name of the supervisor.
@@ -227,7 +227,7 @@ pub enum Problem {
     /// Some children have failed so often that no node starts them.
     #[error(
         "supervisor {supervisor:?} has {count} of its children in quarantine, such as {} \
-         ({reason}); remove the cause, then release them",
+         ({reason}); fix the cause, then release them",
         first_text(.children)
     )]
     Quarantined {
@@ -282,7 +282,7 @@ pub enum Problem {
     },
     /// A conflict rule or a placement strategy has panicked on this node within the last minute.
     /// The default order then decides the conflict, or the child neither starts nor moves.
-    #[error("the {callback} panicked: {reason} ({count} in all); correct its code")]
+    #[error("the {callback} panicked: {reason} ({count} in all); fix its code")]
     Panicked {
         /// The role and the name of the code, such as `placement strategy "idlest/1"`.
         callback: String,
@@ -292,16 +292,17 @@ pub enum Problem {
         reason: String,
     },
     /// An operation of the store fails or hangs. The node repeats it, and shows the last error.
-    #[error("entities wait for their store: {reason}; they continue when the store does")]
+    #[error("the store is unavailable: {reason}; entities resume automatically when it recovers")]
     StoreUnavailable {
         /// The text of the last error.
         reason: String,
     },
-    /// Nodes that this one cannot reach use its store: the other side of a split, or another
-    /// program. The larger side keeps the shards, and of equal sides the older one.
+    /// Nodes that this one cannot reach are using the same store. They are on the other side of a
+    /// network partition, or belong to another cluster. The larger side keeps the shards, and in a
+    /// tie the older one.
     #[error(
-        "nodes that this one cannot reach use its store: {}; {}; repair the network or the seeds, \
-         or give each cluster its own store",
+        "nodes that this one cannot reach are using the same store: {}; {}; repair the network \
+         or the seeds, or give each cluster its own store",
         .nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "),
         if *.keeps_shards { "this side keeps the shards" } else { "this node runs no shard" }
     )]
@@ -311,8 +312,8 @@ pub enum Problem {
         /// Whether the side of this node keeps the shards. If not, the node is not ready.
         keeps_shards: bool,
     },
-    /// At its start, the node could not decode eight entities of a sample, or most of a small one.
-    /// It is not ready, and leaves their shards to other members.
+    /// The preflight check at the node's start could not decode eight of the sampled entities, or
+    /// most of a small sample. The node is not ready, and other members keep running that kind.
     #[error(
         "this release cannot decode {failed} of {sampled} sampled entities of kind {kind:?}, such \
          as {key}: {reason}; roll it back, or delete these entities"
@@ -332,18 +333,20 @@ pub enum Problem {
     /// This node is a restarted voter, and waits until the leases that it granted have expired.
     #[error("this voter has restarted, and grants no leases yet; wait a few seconds")]
     Abstaining,
-    /// The [embedded store](crate::store::Embedded) lacks a replica, or this node's disk fails.
-    /// Or a store with several servers lacks one of them.
+    /// The store needs attention, although calls may still succeed. For example, an [embedded
+    /// store](crate::store::Embedded) is missing a replica or has a failing disk, or one of a
+    /// partitioned store's servers is unreachable.
     #[error("the store is degraded: {reason}")]
     StoreDegraded {
         /// What is missing, and what to do.
         reason: String,
     },
-    /// The store has lost writes that it had confirmed. These shards serve nothing until
+    /// The store has lost writes that it had acknowledged, for example in a failover to a lagging
+    /// standby. The affected shards reject all calls until you restore the writes or call
     /// [`Admin::accept_lost_writes`](crate::admin::Admin::accept_lost_writes).
     #[error(
-        "the store has lost answered writes, so shards have halted ({} in all): {}; bring the \
-         writes back, or accept the loss with `ordu accept-lost-writes`",
+        "the store has lost acknowledged writes, so shards have halted ({} in all): {}; restore \
+         the writes, or accept the loss with `ordu accept-lost-writes`",
         .shards.len(), .shards[..shards.len().min(8)].join(", ")
     )]
     WritesLost {
@@ -354,7 +357,7 @@ pub enum Problem {
     /// Timers, messages or jobs on this node keep failing, are paused because they kill their
     /// process, or are more than 10 s late, as in a backlog that keeps growing.
     #[error(
-        "stored calls are stuck ({count} in all): {first}; remove the cause, or repair the call {}",
+        "stored calls are stuck ({count} in all): {first}; fix the cause, or repair the call {}",
         .first.id
     )]
     CallsStuck {
@@ -376,8 +379,8 @@ pub enum Problem {
     /// The plain state of an entity on this node has more than three quarters of its limit. At the
     /// limit, each turn that adds to it is rolled back.
     #[error(
-        "entity {key} of kind {kind:?} has {bytes} of at most {limit} bytes; keep what grows in a \
-         `Map` or a `Log`"
+        "entity {key} of kind {kind:?} has {bytes} of at most {limit} bytes; move growing data \
+         into a `Map` or a `Log`"
     )]
     EntityNearLimit {
         /// The kind of the largest such entity.
@@ -391,7 +394,7 @@ pub enum Problem {
     },
     /// Messages have waited for at least 1 s for processes or entities on this node.
     #[error(
-        "messages wait: {}; look for a slow method, or spread the load over more keys",
+        "messages are queuing up: {}; look for a slow method, or spread the load over more keys",
         .queues.iter().map(QueueView::to_string).collect::<Vec<_>>().join("; ")
     )]
     SlowQueues {
@@ -399,8 +402,8 @@ pub enum Problem {
         queues: Vec<QueueView>,
     },
     /// A wall clock is off by more than
-    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). Skew never endangers data, but
-    /// it can change which process wins a conflict, and when timers fire.
+    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). Skew can change which process
+    /// wins a conflict, and when timers fire.
     #[error(
         "the clock of node {node} differs by {ahead_ms:+} ms from {}; synchronise the clocks, for \
          example with NTP",
@@ -434,8 +437,8 @@ pub enum Problem {
 
 fn detour(via: Option<&NodeId>) -> String {
     match via {
-        Some(carrier) => format!("its messages pass through node {carrier}"),
-        None => "no other member carries its messages".into(),
+        Some(carrier) => format!("its messages are relayed through node {carrier}"),
+        None => "no other member can relay its messages".into(),
     }
 }
 
@@ -510,7 +513,7 @@ impl fmt::Display for Seed {
 pub enum SeedFailure {
     /// The transport has reported nothing.
     #[default]
-    #[error("no answer, so the host is misspelt, down or behind a firewall")]
+    #[error("no response; the host may be misspelt, down or behind a firewall")]
     NoResponse,
     /// The host has refused the connection.
     #[error("nothing listens on this port")]

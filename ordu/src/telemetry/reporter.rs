@@ -1,4 +1,4 @@
-//! Brings what happens on a node to its log, its subscribers, its counters and its health.
+//! Passes a node's events on to its log, subscribers, counters and health report.
 
 use std::collections::VecDeque;
 use std::fmt::Display;

@@ -146,7 +146,7 @@ impl fmt::Debug for Expectation {
 /// and receives the same replies as the real turns. So an entity fails this check if its answers
 /// depend on anything else, such as a skipped field or its environment.
 ///
-/// No repetition can match a turn that depends on a [fake](crate::kit::Fake), on a task or a timer
+/// The check cannot replay a turn that depends on a [fake](crate::kit::Fake), on a task or a timer
 /// of tokio, on a random number or on the clock of the system. The check of an entity ends at such
 /// a turn, and the [summary](crate::kit::Summary::unjudged_entities) counts it.
 pub fn linearizable() -> Expectation {
@@ -168,7 +168,7 @@ pub fn exactly_once() -> Expectation {
 }
 
 /// Expects that [`eventually`] no message between entities fails. Ordu never drops such a message,
-/// so it would wait for ever, and hold back the later ones of its sender.
+/// so it would wait forever, and hold back the later ones of its sender.
 pub fn messages_arrive() -> Expectation {
     Expectation::new("messages_arrive()", Sort::MessagesArrive(EVENTUALLY_WITHIN))
 }
@@ -231,7 +231,7 @@ pub fn effects_once() -> Expectation {
 /// first, or all in the order of time. To merge the loser again must change nothing. A crash loses
 /// the state of a child without a merge, so it does not fail this check.
 ///
-/// A turn of a child may depend on its own I/O or tasks, and then cannot be repeated. The
+/// A turn of a child may depend on its own I/O or tasks, and then cannot be replayed. The
 /// [summary](crate::kit::Summary::unjudged_merges) counts the merges with such a turn.
 pub fn lossless_merges() -> Expectation {
     Expectation::new("lossless_merges()", Sort::History(oracle::merges::check))

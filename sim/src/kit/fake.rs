@@ -79,7 +79,7 @@ impl<T: Service> Fake<T> {
     ///
     /// `what` names the effect, such as `charge 900 cents for order 7`. Reports show it, and
     /// [`effects_once`](crate::kit::effects_once) compares it. Leave idempotency keys out of it, so
-    /// that the check sees a repetition with a wrong key.
+    /// that the check sees a retry with a wrong key.
     ///
     /// # Errors
     ///

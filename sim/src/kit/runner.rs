@@ -263,7 +263,7 @@ impl<'a> KitRun<'a> {
     /// Waits until `core` is whole, its clients have ended, and all goals hold for a while.
     ///
     /// It also waits for a moment without messages and jobs, but only for [`PATIENCE`], because
-    /// correct code can have some for ever.
+    /// correct code can have some forever.
     async fn settle(
         &mut self,
         core: &[Host],

@@ -62,8 +62,9 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Returns a simulation of so many machines, each with one node. It runs 20 seeds, with all
-    /// kinds of [faults](Self::faults) and the standard expectations of [the kit](crate::kit).
+    /// Returns a simulation of the given number of `machines`, each with one node. It runs 20
+    /// seeds, with all kinds of [faults](Self::faults) and the standard expectations of [the
+    /// kit](crate::kit).
     pub fn new(machines: u16) -> Self {
         let expectations = vec![
             linearizable(),

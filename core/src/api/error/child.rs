@@ -104,7 +104,8 @@ pub enum StartChildError {
     /// The child failed repeatedly on several nodes, and no node starts it any more. Fix the cause
     /// and send `Command::Release`, or terminate the child.
     #[error(
-        "child {child} is in quarantine: given up by {}; release it, or end it",
+        "child {child} is in quarantine: given up by {}; fix the cause and release it, or \
+         terminate it",
         nodes_with_reasons(given_up)
     )]
     Quarantined {

@@ -65,7 +65,7 @@ pub enum JoinFailure {
     #[error("its member list omits this node; add this node to that list in advance")]
     NotListedThere,
     /// The node has a session. At the deadline it was not ready, or did not know all other nodes.
-    #[error("it is connected, but has not finished joining; repeat the request to wait longer")]
+    #[error("it is connected, but has not finished joining; retry the request to wait longer")]
     TimedOut,
 }
 

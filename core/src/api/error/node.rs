@@ -45,14 +45,15 @@ pub enum LeaveError {
         /// Number of children that lost their state.
         children: usize,
     },
-    /// The node has left, but work of its entities had not ended in time. The log names them.
-    /// No answered write is lost.
+    /// The node has left, but some of its entities' work did not finish in time. The log names
+    /// those entities. No acknowledged write is lost.
     #[error(
-        "the node has left, but has cut off {turns} turns of entities, which may run again, and \
-         dropped {messages} of their messages; see the log, and give the leave a longer timeout"
+        "the node has left, but cut off {turns} entity turns, which may run again, and dropped \
+         {messages} of their messages; see the log, and give the leave a longer timeout"
     )]
     CutOff {
-        /// The turns that had begun, and had not committed. Their own I/O may have run.
+        /// The number of turns that had started but not committed. Any external I/O that they did
+        /// has still happened.
         turns: usize,
         /// The sends and publications of committed turns that may never arrive.
         messages: usize,
@@ -110,7 +111,7 @@ pub enum ChangeVotersError {
     /// A majority of the voters must have a durable store, both before and after the change. The
     /// request failed because too few voters have a store. The voter set is unchanged. Restart each
     /// voter in `nodes` with a durable store.
-    #[error("too many voters have no store; start these with one: {}", listed(nodes))]
+    #[error("too many voters have no voter storage; configure it on these nodes: {}", listed(nodes))]
     NoStore {
         /// The voters that have no durable store.
         nodes: Vec<NodeId>,

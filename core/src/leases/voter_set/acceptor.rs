@@ -115,7 +115,7 @@ impl Acceptor {
             }
         };
         let message = vote(answer);
-        // Do not persist `self.record` again for a repeated proposal. Otherwise, the repetitions
+        // Do not persist `self.record` again for a repeated proposal. Otherwise, the retries
         // could queue writes faster than a slow disk completes them.
         if self.waiting.as_ref().is_some_and(|(_, to, waits)| (to, waits) == (from, &message)) {
             return Ok(None);

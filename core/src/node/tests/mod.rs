@@ -19,7 +19,7 @@ pub(super) fn scope() -> Scope {
     Scope::named("default")
 }
 
-/// Returns the node 0, which has founded a cluster and can run the kind `cart`.
+/// Returns the node 0, which has bootstrapped a cluster and can run the kind `cart`.
 pub(super) fn bootstrap_node() -> Node {
     let config = Config { kinds: ["cart".into()].into(), ..Config::new(id(0), address(0)) };
     let mut node = Node::new(config, 7, Time::ZERO);

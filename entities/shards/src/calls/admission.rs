@@ -23,23 +23,25 @@ const TARGET_DELAY: Duration = Duration::from_millis(200);
 /// How long a round lasts while no call ends.
 const TICK: Duration = Duration::from_millis(100);
 
-/// The highest latency that counts as that of an idle cluster. Without this cap, two overloaded
-/// nodes could each mistake the other's queue for the baseline, and raise it without end.
+/// The highest latency that counts as the baseline of an idle cluster. Without this cap, two
+/// overloaded nodes could each mistake the other's queue for the baseline, and raise it without
+/// end.
 const BASE_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// The lowest limit, and the lowest one while no call has to wait.
+/// The lowest possible limit, and the higher floor that applies while no call is waiting.
 const LIMIT_MIN: usize = 16;
 const IDLE_LIMIT: usize = 512;
 
-/// A call counts once more for each so many bytes of its message, up to [`LIMIT_MIN`] times.
-/// Otherwise the first 512 calls of 50 kB would cause seconds of backlog before any delay shows.
+/// Large calls weigh more against the limit: one extra unit per this many bytes, up to
+/// [`LIMIT_MIN`] units. Otherwise the first 512 calls of 50 kB would build up seconds of backlog
+/// before any delay could be measured.
 const BYTES_PER_WEIGHT: usize = 4 << 10;
 
 /// How many waiting calls each round admits beyond the limit. The open calls may be waiting for one
 /// of them, and without fresh measurements a limit that is too low would never rise.
 const PROBES: usize = 2;
 
-/// A queue that has not been empty for this long is no burst any more.
+/// A queue that has not been empty for this long indicates overload rather than a burst.
 const BURST: Duration = Duration::from_secs(1);
 
 /// How many delays one round keeps for its median.
@@ -96,7 +98,7 @@ impl<T> Default for Admission<T> {
 }
 
 impl<T> Admission<T> {
-    /// Opens a call with a message of so many `bytes`, if it need not wait. Each open call must
+    /// Opens a call with a message of the size `bytes`, if it need not wait. Each open call must
     /// [finish](Self::finish) with the same size.
     pub fn try_admit(&mut self, bytes: usize) -> bool {
         let has_capacity = self.open < self.limit && self.waiting.is_empty();
@@ -138,7 +140,7 @@ impl<T> Admission<T> {
     }
 
     /// Ends an open call. `delay` is the time that its last attempt has spent in queues which all
-    /// entities share, and on the way; `None` if that attempt got no response.
+    /// entities share, and on the network; `None` if that attempt got no response.
     ///
     /// # Panics
     ///
@@ -153,7 +155,7 @@ impl<T> Admission<T> {
         }
     }
 
-    /// Opens the next waiting call, if there is room for it.
+    /// Opens the next waiting call, if there is capacity for it.
     pub fn poll_admitted(&mut self) -> Option<T> {
         if self.limit <= self.open && !self.waiting.is_empty() {
             self.round.probes_left = self.round.probes_left.checked_sub(1)?;

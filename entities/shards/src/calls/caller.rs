@@ -1,4 +1,5 @@
-//! The caller's half of the protocol: it numbers calls, and repeats them under their numbers.
+//! The caller's half of the protocol. It gives each call an id and retries it under that id, which
+//! lets the entity recognise duplicates.
 
 use alloc::borrow::Cow;
 use alloc::format;
@@ -14,7 +15,7 @@ use crate::calls::protocol::{EntityCallId, Response};
 use crate::rollback::RollbackCause;
 use crate::store::Key;
 
-/// The range of the longest pause before a call tries a full mailbox again.
+/// The bounds on the maximum backoff before a call retries a full mailbox.
 const FULL_BACKOFF_MIN: Duration = Duration::from_millis(100);
 const FULL_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
@@ -40,13 +41,13 @@ impl CallIds {
         EntityCallId { origin, number, oldest: *oldest }
     }
 
-    /// Records that the node never repeats the call, so that its entity can forget the reply.
+    /// Records that the node will not retry the call, so that its entity can forget the reply.
     pub fn close(&mut self, key: &Key, id: EntityCallId) {
         self.open.remove(&(key.hash(), id.number));
     }
 }
 
-/// Decides whether a call to an entity is repeated, and with which error it ends.
+/// Decides whether to retry a call to an entity, and which error to return when giving up.
 ///
 /// An error [is safe to retry](EntityError::is_safe_to_retry) only if no attempt can take effect.
 #[derive(Debug)]
@@ -87,7 +88,7 @@ pub enum Next {
 pub enum Correction {
     /// Close the id of the call, and open one with at least this number.
     Renumber(u64),
-    /// The kind has so many shards.
+    /// The kind has this many shards.
     Shards(u32),
     /// The shard belongs to the store with this id. A caller that knows another store must give up.
     Store(u64),
@@ -109,7 +110,7 @@ impl Retries {
         }
     }
 
-    /// Takes the response to an attempt, or why the way to the shard has failed.
+    /// Handles the response to an attempt, or the error that kept it from reaching the shard.
     pub fn handle(&mut self, now: Time, attempt: Result<Response, CallError>) -> Next {
         match attempt {
             Ok(response) => self.handle_response(now, response),
@@ -122,7 +123,7 @@ impl Retries {
             Err(CallError::Failed { failure: CallFailure::Overloaded, .. }) => {
                 self.handle_response(now, Response::MailboxFull)
             }
-            Err(error @ CallError::Unreachable { .. }) => self.repeat(now, None, error.into()),
+            Err(error @ CallError::Unreachable { .. }) => self.retry(now, None, error.into()),
             Err(error @ CallError::TimedOut { .. }) => self.give_up(error.into()),
             Err(error) => self.fail(error.into()),
         }
@@ -157,22 +158,22 @@ impl Retries {
             Response::NotOwner => self.redirect(now, None),
             Response::Interrupted => {
                 self.is_in_doubt = true;
-                self.repeat(now, None, in_doubt("its shard stopped before it replied"))
+                self.retry(now, None, in_doubt("its shard stopped before it replied"))
             }
             Response::StoreUnavailable(reason) => {
                 self.is_in_doubt = true;
                 self.store_error = Some(reason.clone());
-                self.repeat(now, None, UnknownCause::StoreUnavailable { reason }.into())
+                self.retry(now, None, UnknownCause::StoreUnavailable { reason }.into())
             }
         }
     }
 
     fn redirect(&self, now: Time, correction: Option<Correction>) -> Next {
-        self.repeat(now, correction, NotRunCause::NoShard { kind: self.kind.to_string() }.into())
+        self.retry(now, correction, NotRunCause::NoShard { kind: self.kind.to_string() }.into())
     }
 
-    /// Repeats soon, or gives up with `error` if no time is left.
-    fn repeat(&self, now: Time, correction: Option<Correction>, error: EntityError) -> Next {
+    /// Retries soon, or gives up with `error` if no time is left.
+    fn retry(&self, now: Time, correction: Option<Correction>, error: EntityError) -> Next {
         let at = Resend::next_attempt(self.began, now);
         if at < self.deadline { Next::Retry { at, correction } } else { self.give_up(error) }
     }

@@ -1,4 +1,8 @@
-//! The calls that an entity remembers, so that each takes effect once (rule 4).
+//! Deduplication of retried calls (rule 4).
+//!
+//! A caller that gets no reply cannot know whether its call ran, so it retries. The entity stores
+//! the ids and replies of recent calls in its record, and serves a retry from this table instead of
+//! running the method again.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -11,14 +15,14 @@ use crate::bounds::Bounds;
 use crate::calls::protocol::EntityCallId;
 use crate::rows::{EntityGeneration, reply_row};
 
-/// For how long after its last call an entity remembers a calling node.
+/// How long an entity remembers a calling node after that node's last call.
 const ORIGIN_WINDOW: Duration = Duration::from_secs(600);
 
 /// A larger reply gets a row of its own, because each later turn writes the whole table again.
 const INLINE_REPLY_BYTES_MAX: usize = 4 << 10;
 
-/// The calls that have taken effect. To forget a call raises a low watermark, below which the
-/// entity refuses all calls. So the clock decides only how long a call can be repeated.
+/// The calls that have taken effect. Forgetting a call raises a low watermark, below which the
+/// entity refuses all calls. So the clock decides only how long a call can be retried.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DedupTable {
     /// Applies to the nodes that `origins` lacks.

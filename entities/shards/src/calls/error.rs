@@ -1,4 +1,4 @@
-//! Why a call to an entity has no reply.
+//! The errors of calls to entities.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::rollback::RollbackCause;
 
-/// Why a call to an entity has no reply. The variant says what became of the call, and its content
-/// says why.
+/// Why a call to an entity did not return a reply. The variant tells you whether the call may have
+/// taken effect, which is what matters for a retry, and its content gives the cause.
 ///
 /// An `Err` that the method itself returns is a reply, so the caller gets it with its own type.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
@@ -50,7 +50,10 @@ pub enum NotRunCause {
     },
     /// The entity could never reply, because its turn waits for this call, directly or through
     /// other calls.
-    #[error("entity {key} of kind {kind:?} waits for this call; use `cx.ask`")]
+    #[error(
+        "this call would deadlock, because entity {key} of kind {kind:?} is itself waiting for \
+         the caller; use `cx.ask`"
+    )]
     WouldDeadlock {
         /// The kind of the called entity.
         kind: String,
@@ -68,7 +71,10 @@ pub enum NotRunCause {
         failure: CallFailure,
     },
     /// The entity has handled a different call with the same idempotency key.
-    #[error("another method or other arguments have used this idempotency key; use a new key")]
+    #[error(
+        "this idempotency key was already used with a different method or different arguments; \
+         use a new key"
+    )]
     IdempotencyKeyReused,
     /// A turn has awaited a call that can change another entity. That change would survive a
     /// rollback, and happen twice if the turn ran again, so the turn fails too. The later reply of
@@ -85,8 +91,8 @@ pub enum NotRunCause {
     /// A job has called a method that can change another entity, without an idempotency key. Its
     /// next attempt would make that change again.
     #[error(
-        "a job can run twice, so `{method}` of a {kind:?} needs a key; add \
-         `.idempotency_key(job.id())`, or let the entity of the job send it"
+        "a job can run twice, so `{method}` of a {kind:?} needs an idempotency key; add \
+         `.idempotency_key(job.id())`, or let the job's entity send it"
     )]
     WriteWithoutKey {
         /// The kind of the called entity.
@@ -96,13 +102,15 @@ pub enum NotRunCause {
     },
     /// An attempt of a job has called its entity, which waits for a later attempt or is deleted.
     /// The node drops the attempt.
-    #[error("the entity does not wait for this attempt of its job any more")]
+    #[error(
+        "this job attempt is obsolete, because its entity was deleted or no longer waits for it"
+    )]
     JobSuperseded,
     /// The store has lost writes that it had confirmed, for example in a failover to a standby that
     /// lagged. The shard serves again once an operator accepts the loss.
     #[error(
-        "the store has lost answered writes of {shard}, so that shard has halted; bring the \
-         writes back, or accept the loss with `ordu accept-lost-writes`"
+        "the store has lost acknowledged writes of {shard}, so that shard has halted; restore \
+         the writes, or accept the loss with `ordu accept-lost-writes`"
     )]
     WritesLost {
         /// The name of the shard of the entity.
@@ -111,8 +119,8 @@ pub enum NotRunCause {
     /// A deletion must follow the messages in the inbox, or they would create the entity again.
     /// One of them keeps failing, is paused, or has not run before the deadline.
     #[error(
-        "the deletion waits for an earlier message; try again later, or repair or discard the \
-         message {id}: {reason}"
+        "the deletion is blocked by an earlier message; try again later, or repair or discard \
+         the message {id}: {reason}"
     )]
     DeletionBlocked {
         /// The id by which an operator repairs the message.

@@ -1,8 +1,8 @@
 //! A queue of calls in which kinds take turns, and so do the entities of each kind.
 //!
-//! So a call waits for one call of each flooded entity, instead of for the whole flood. Within a
-//! kind, this is self-clocked fair queueing (Golestani, 1994), so a light call overtakes heavy
-//! ones.
+//! If 10,000 calls are queued for one hot entity, a call to another entity waits for one of them
+//! instead of for all. Within a kind, this is self-clocked fair queueing (Golestani, 1994), so a
+//! light call overtakes heavy ones.
 
 use alloc::collections::BTreeMap;
 use core::ops::Bound::{Excluded, Unbounded};

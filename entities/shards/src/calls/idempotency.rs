@@ -1,4 +1,5 @@
-//! The idempotency keys of users. Each is a row, which commits with the turn of its call.
+//! The idempotency keys that users attach to calls. Each key is a row that commits together with
+//! its call's turn, so a key is stored if and only if the call has been handled.
 
 use alloc::string::String;
 

@@ -1,4 +1,4 @@
-//! What a caller and a shard tell each other.
+//! The requests and responses between a caller and a shard.
 
 use alloc::string::String;
 
@@ -122,11 +122,11 @@ pub struct EntityCallId {
 }
 
 impl EntityCallId {
-    /// The id of each call for a [feed](crate::Reply::Feed). No entity remembers it, so such a call
-    /// can wait for long, and holds back no low watermark.
+    /// The id shared by all calls that wait for a [feed](crate::Reply::Feed). Entities don't record
+    /// it for deduplication, so these long polls don't hold back the low watermark.
     pub const SUBSCRIBER: Self = Self { origin: 0, number: u64::MAX, oldest: 0 };
 
-    /// Above the numbers that any wall clock gives, up to the year 4199.
+    /// Higher than any call number derived from a wall clock, until the year 4199.
     const CLOCK_NUMBERS: u64 = 1 << 58;
 
     /// Returns the first number for calls at the time `wall`.
@@ -157,7 +157,7 @@ pub enum Response {
     Refused(CallFailure),
     /// An earlier call had this idempotency key, and another message. Nothing has run.
     KeyReused,
-    /// The mailbox of the entity has no room. Nothing has run.
+    /// The entity's mailbox is full. Nothing has run.
     MailboxFull,
     /// The request has waited so long that its reply would be late. Nothing has run.
     TooLate,
@@ -165,7 +165,8 @@ pub enum Response {
     NotOwner,
     /// The entity may have forgotten each call below this number. Nothing has run.
     BelowWatermark(u64),
-    /// The key belongs to another shard, because the kind has so many. Nothing has run.
+    /// The key belongs to another shard, because the kind has this number of shards. Nothing has
+    /// run.
     WrongShard(u32),
     /// The request does not name the store of the shard, which has this id. Nothing has run.
     WrongStore(u64),

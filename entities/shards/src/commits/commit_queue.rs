@@ -1,7 +1,8 @@
-//! What a shard commits next, and which outputs wait for that (rules 2 and 3).
+//! Group commit for one shard: the writes to commit next, and the outputs that wait for them (rules
+//! 2 and 3).
 //!
-//! While one commit is on its way, later turns collect in the next batch. A batch without writes
-//! only checks the epoch, and leaves its sequence to the next batch.
+//! While one commit is in flight, later turns accumulate in the next batch. A batch without writes
+//! only checks the epoch, so it does not use up a sequence number.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -18,7 +19,7 @@ use crate::bounds::Bounds;
 use crate::rows::WRITE_BYTES;
 use crate::store::{Key, Row, RowId, Selection, Shard};
 
-/// The queue is congested once its first batch has waited so long.
+/// The queue counts as congested once its oldest batch has waited this long.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The batches of one epoch, each with the outputs `T` that it holds back.
@@ -72,7 +73,7 @@ impl<const N: usize> From<[Write; N]> for WriteSet {
 #[derive(Clone, Copy)]
 enum Progress {
     Unannounced,
-    /// It waits for room in the store client, and still takes turns.
+    /// The batch is waiting for capacity in the store client, and further turns can still join it.
     Announced(Time),
     /// The store may have seen it, so it cannot change, and proves nothing about a later output.
     Sent(Time),

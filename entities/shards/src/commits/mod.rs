@@ -1,5 +1,5 @@
-//! The way from finished turns to the store: a queue for each shard, and shared batches with
-//! retries for the whole node.
+//! Carries finished turns to the store. Each shard has a commit queue, and the node combines those
+//! into batches, which it retries until they succeed.
 
 pub(crate) mod commit_queue;
 pub(crate) mod pinned_rows;

@@ -26,7 +26,7 @@ struct PinnedRow {
 enum Content {
     #[default]
     Unread,
-    /// Only the read with this ticket counts, because an earlier one can lack a write.
+    /// Only the read with this sequence number counts, because an earlier one can lack a write.
     Reading(u64),
     Known(Option<Blob>),
 }

@@ -1,7 +1,8 @@
-//! Batches the requests of one type to the store, and repeats them until they succeed.
+//! Batches store requests of one type, and retries them until they succeed.
 //!
-//! One bad request, such as a commit to a locked row, fails its whole batch. So a failed batch is
-//! split, until the bad request is alone. Repetitions have their own room, and delay nothing new.
+//! One bad request, such as a commit to a locked row, fails its whole batch. To keep it from
+//! blocking the others, a failed batch is split into smaller ones until the bad request is
+//! isolated. Retries have their own concurrency limit, so they never delay new requests.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -16,21 +17,23 @@ use smallvec::SmallVec;
 use crate::interface::Config;
 use crate::store::Failure;
 
-/// Into how many parts a failed batch is split.
+/// The number of parts into which a failed batch is split.
 const PARTS: usize = 8;
 
-/// After so many failed repetitions in a row, the whole store seems to be down. The next success
-/// then joins the parts again, so that the node recovers at full speed.
+/// This many consecutive failed retries suggest that the whole store is down, rather than that one
+/// request is bad. The next success then merges the split batches again, so that the node recovers
+/// at full speed.
 const OUTAGE_FAILURES: u32 = 8;
 
-/// When the node gives an attempt up. The time adapts, so that a slow store still makes progress.
+/// The bounds on the timeout of an attempt. The timeout adapts, so that a slow store still makes
+/// progress.
 const TIMEOUT_MIN: Duration = Duration::from_secs(3);
 const TIMEOUT_MAX: Duration = Duration::from_secs(24);
 
-/// The pause after a failure. It doubles with each failure in a row.
+/// The backoff after a failure, which doubles with each consecutive failure.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration::from_millis(500) };
 
-/// An attempt that takes so long counts as trouble.
+/// An attempt that takes this long is reported as a store error, even though it may still succeed.
 const SLOW: Duration = Duration::from_secs(1);
 
 /// The items of one batch. Without load, a batch has one request, and needs no allocation.
@@ -38,7 +41,7 @@ pub(crate) type Items<T> = SmallVec<[T; 1]>;
 
 /// A request that shares an operation with others.
 pub(crate) trait Batched {
-    /// A batch with this weight takes no further request.
+    /// The weight at which a batch is full.
     const BATCH_WEIGHT: usize;
 
     fn weight(&self) -> usize {

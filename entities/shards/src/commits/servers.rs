@@ -1,5 +1,5 @@
-//! One [`StoreClient`] for each server of the store, so that a sick one holds up only its own
-//! shards.
+//! One [`StoreClient`] for each server of the store, so that an unhealthy server holds up only its
+//! own shards.
 //!
 //! Most stores have a single server, number 0. When a shard's data moves, its waiting requests stay
 //! in their queue. That is safe, because the store routes each request itself.

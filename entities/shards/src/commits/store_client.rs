@@ -22,7 +22,8 @@ use crate::store::{
 };
 use crate::stored_calls::queue::Queue;
 
-/// How many reads of entities share an operation. Each can return megabytes.
+/// The maximum number of entity reads in one operation. It is low because each can return
+/// megabytes.
 const READS_MAX: usize = 128;
 
 /// Identifies one epoch on this node, also before the store has given it a number.
@@ -39,11 +40,12 @@ pub(crate) enum Completion {
     },
     Read {
         query: PendingRead,
-        /// The ticket of the attempt. The store has read after all that has a lower ticket.
+        /// The attempt's sequence number. The store did the read after every event with a lower
+        /// number.
         sequence_number: u64,
         page: Page,
     },
-    /// The answer to [`StoreClient::check`], with the ticket of its attempt.
+    /// The answer to [`StoreClient::check`], with the sequence number of its attempt.
     Checked {
         sequence_number: u64,
         is_accepted: bool,
@@ -79,9 +81,9 @@ pub(crate) struct PendingRead {
 pub(crate) enum ReadPurpose {
     Shard,
     Activation,
-    /// A pinned row, with the ticket of this read.
+    /// A pinned row, with the sequence number of this read.
     Pinned(u64),
-    /// The deletion with this ticket, for the messages that it must follow.
+    /// The deletion with this sequence number, for the messages that it must follow.
     Deletion(u64),
     Turn {
         turn: TurnId,
@@ -101,7 +103,7 @@ pub(crate) struct StoreClient {
     /// The commits without writes. Reads wait for these, and must not wait for the disk.
     checks: RequestQueue<Pending<Outbound>>,
     due: RequestQueue<Pending<(Scan, DueQuery)>>,
-    /// The epochs with a batch to commit, and since when. A batch grows until there is room for it.
+    /// The epochs with a batch to commit, and since when. A batch grows until there is capacity for it.
     announced: VecDeque<(EpochId, Time)>,
     announced_checks: VecDeque<(EpochId, Time)>,
     /// Draws the steps of the opens.

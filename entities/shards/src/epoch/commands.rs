@@ -1,5 +1,6 @@
-//! Works out what the [orders](CallCommand) of a turn do to the stored calls of its entity. That
-//! can fail, so it changes nothing yet (rule 5).
+//! Plans how a turn's [commands](CallCommand) change the entity's stored calls. Planning can fail,
+//! for example if a job name is taken, so it modifies nothing until the whole turn is staged (rule
+//! 5).
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -21,7 +22,7 @@ use crate::stored_calls::message::{EntityName, Message};
 use crate::stored_calls::row::{CallRow, RoleData};
 use crate::stored_calls::timer::{Repeat, Timer};
 
-/// What a stored call costs beside its arguments and its keys.
+/// The overhead of a stored call, in addition to its arguments and keys.
 pub(super) const CALL_BYTES: usize = 128;
 
 /// The changes of one turn to stored calls.
@@ -264,7 +265,7 @@ impl<'a> Planner<'a> {
         Ok(self.generation.row(tag, name))
     }
 
-    /// Returns a row as the earlier orders have left it. A row that [`row_to_read`] has not asked
+    /// Returns a row as the earlier commands have left it. A row that [`row_to_read`] has not asked
     /// for either does not exist or does not matter.
     fn current(&self, row: &Blob) -> Result<Option<CallRow>, RollbackCause> {
         let key = &self.entity.key;

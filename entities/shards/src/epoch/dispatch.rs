@@ -1,4 +1,4 @@
-//! The way from a mailbox or an inbox to a turn: what each entity does next.
+//! Decides what each entity does next, and starts turns for the work in its mailbox and inbox.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -43,7 +43,7 @@ const EXISTED: &[u8] = &[1];
 enum Step {
     /// It goes to sleep, with its stop hook if it has one.
     Sleep,
-    /// It handles the mail with this ticket.
+    /// It handles the mail with this sequence number.
     Dispatch { sequence_number: u64 },
     /// It handles the first message of its inbox.
     Deliver,
@@ -148,7 +148,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Takes the due rows that need no permit, as far as the shard has room for them.
+    /// Takes the due rows that need no permit, as far as the shard has capacity for them.
     pub(super) fn begin_maintenance(&mut self, cx: &mut Context<'_, S>) {
         while self.maintained_rows < cx.config.bounds.read_ahead
             && let Some(DueRow { key, mut row, .. }) =
@@ -736,7 +736,7 @@ impl<S: Shell> ShardEpoch<S> {
             Some(reply) if request.action == Action::Delete => Response::Exists(*reply == *EXISTED),
             Some(reply) => Response::Reply(reply),
             None => {
-                Response::ReplyLost("the entity has handled it, but has not kept the reply".into())
+                Response::ReplyLost("the entity has already handled this call, but no longer has its reply".into())
             }
         })
     }

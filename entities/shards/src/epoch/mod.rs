@@ -1,6 +1,7 @@
-//! One epoch of one shard on this node. All its entities end with it.
+//! One epoch of one shard on this node. When the epoch ends, all its entities are dropped from
+//! memory.
 //!
-//! This file has the life of the epoch, and the answers of the store. `dispatch` begins turns, and
+//! This file handles the epoch's life cycle and the store's responses. `dispatch` begins turns, and
 //! `staging` ends them. `commands` works out what a turn does to stored calls. All writes pass
 //! through a `transaction`, and `row_work` has those that need no turn. `growth` decides which
 //! turns a full store refuses.
@@ -61,10 +62,11 @@ use crate::turns::waiting_requests::{Content, Mailboxes};
 /// How often [`ShardEpoch::keep_house`] runs.
 pub(crate) const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long a released shard waits for one operation of the store. Another node may reach it.
+/// How long a shard that is being released waits for a store operation. It then gives up, because
+/// the next owner may have a better connection.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The size from which an entity shows in the report.
+/// Entities of at least this size are reported as close to the limit.
 const LARGE_BYTES: usize = ENTITY_BYTES_MAX / 4 * 3;
 
 pub(crate) struct ShardEpoch<S: Shell> {
@@ -83,7 +85,7 @@ pub(crate) struct ShardEpoch<S: Shell> {
     /// The deletions that wait for earlier messages, before they join their mailboxes.
     deletions: Mailboxes<S>,
     pinned: PinnedRows,
-    /// The turns whose code has returned, and whose orders wait for rows.
+    /// The turns whose code has returned, and whose commands wait for rows.
     finishing: Map<Key, Finishing<S>>,
     /// The oldest turn is first.
     running: Map<TurnId, Running<S>>,
@@ -176,8 +178,8 @@ struct Finishing<S: Shell> {
 }
 
 enum Purpose<S: Shell> {
-    /// Wakes the entity for the mail with this ticket, which stays in the mailbox. Without a
-    /// ticket, it wakes for the first message of its inbox.
+    /// Wakes the entity for the mail with this sequence number, which stays in the mailbox. Without a
+    /// sequence number, it wakes for the first message of its inbox.
     Start {
         mail: Option<u64>,
     },
@@ -835,7 +837,7 @@ impl<S: Shell> ShardEpoch<S> {
             self.watched.rescan(WallTime::default());
         }
         for (key, row) in self.suspects.survivors(cx.now) {
-            // The trial of a timer or a message lasts as long as its turn.
+            // The probation of a timer or a message lasts as long as its turn.
             if CallRole::of(&row) == Some(CallRole::Job) || !self.is_busy(&key) {
                 let mut transaction = self.transaction(cx, &key);
                 transaction.end_long_probation(&row);
@@ -956,7 +958,7 @@ impl<S: Shell> ShardEpoch<S> {
             cx.outputs.push(Output::Cancel(turn));
             self.report(cx, Some(&running.key), EventKind::TurnLost(loss));
             if let Some(waiter) = running.purpose.into_waiter() {
-                // The turn cannot commit, but its own I/O may have run.
+                // The turn cannot commit, but its method may already have done external I/O.
                 cx.outputs.respond(waiter.caller, Response::Interrupted);
             }
         }

@@ -123,7 +123,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
             }
             Some(run) if run.losses != self.own.losses() => {
                 call.abandon();
-                call.last_error = Some("the store has lost writes while it ran".into());
+                call.last_error = Some("the store lost writes while this call was running".into());
             }
             _ if deadline.is_some_and(|deadline| deadline <= self.cx.wall) => (),
             _ => return Ok(deadline.map(|deadline| Queue::Maintenance.at(deadline))),
@@ -132,7 +132,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         Ok(None)
     }
 
-    /// Ends the trial of a call that has outlasted it. A job is still running then, and is cleared.
+    /// Ends the probation of a call that has outlasted it. A job is still running then, and is cleared.
     pub(super) fn end_long_probation(&mut self, row: &Blob) {
         if CallRole::of(row) == Some(CallRole::Job)
             && let Ok(Some(call)) = self.get(row)
@@ -192,13 +192,13 @@ impl<S: Shell> Transaction<'_, '_, S> {
             }
             (_, RoleData::Ask(receiver)) => {
                 return Ok(invalid(format!(
-                    "an ask does not run; repair its message on {receiver}, or if that was \
-                 discarded, correct the ask with a reply"
+                    "an ask cannot be restarted; repair its message on {receiver}, or if that \
+                     was discarded, correct the ask with a reply"
                 )));
             }
             (_, RoleData::Job(job)) if job.end.is_some() => {
                 return Ok(invalid(
-                    "the job is cancelled or too late, and does not run again".into(),
+                    "the job was cancelled or has passed its deadline, so it cannot run again".into(),
                 ));
             }
             (Repair::Restart, _) => self.restart(row, call),

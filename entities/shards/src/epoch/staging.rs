@@ -1,5 +1,5 @@
-//! The way from a turn to the commit queue. A turn stages its record, its rows, its stored calls
-//! and its outputs together, or is rolled back.
+//! Moves a finished turn into the commit queue. Its record, rows, stored calls and outputs are
+//! either all staged together or all rolled back.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -34,8 +34,8 @@ use crate::turns::gate::{Held, Waiter};
 use crate::turns::subscribers::WaitingSubscriber;
 use crate::turns::waiting_requests::Content;
 
-/// An outbox holds as many effects as a mailbox holds requests. Hooks may fill it to this multiple,
-/// so that a full outbox does not keep its entity from waking.
+/// An effect queue normally has the same capacity as a mailbox. Hooks may exceed it by this factor,
+/// because otherwise a full queue would keep the entity from waking.
 const BACKLOG_FOR_HOOKS: usize = 64;
 
 impl<S: Shell> ShardEpoch<S> {
@@ -81,7 +81,7 @@ impl<S: Shell> ShardEpoch<S> {
         self.resume_finishing(cx, &key);
     }
 
-    /// Ends the turn of an entity once the rows for its orders are known.
+    /// Ends the turn of an entity once the rows for its commands are known.
     pub(super) fn resume_finishing(&mut self, cx: &mut Context<'_, S>, key: &Key) {
         let Some(finishing) = self.finishing.get_mut(key) else { return };
         while let Some(row) = finishing.rows.get(finishing.known) {
@@ -225,7 +225,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Checks a turn, and takes its orders.
+    /// Checks a turn, and takes its commands.
     fn prepare_commit(
         &self,
         cx: &mut Context<'_, S>,
@@ -349,7 +349,7 @@ impl<S: Shell> ShardEpoch<S> {
                 &cx.config.bounds,
             )
         });
-        // A follower cannot know the generation of an entity that does not exist yet.
+        // A subscriber cannot know the generation of an entity that does not exist yet.
         let wakes_all = deletes || existed != record.exists();
         let RowChanges { writes, garbage } = mem::take(&mut finished.rows);
         let woken = self.subscribers.handle_change(key, |rows| {

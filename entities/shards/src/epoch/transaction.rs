@@ -1,7 +1,7 @@
 //! Collects writes for one entity that must commit together, and stages them.
 //!
 //! Every write of an entity passes through here, so the pinned rows, the list of stuck calls and
-//! the trials always follow the rows. `row_work` has the transactions that need no turn.
+//! the probations always match the rows. `row_work` has the transactions that need no turn.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -63,7 +63,7 @@ pub(super) enum Screening {
     Now,
     /// The store must first confirm the commit with this sequence.
     After(u64),
-    /// The call is paused, or waits for a trial.
+    /// The call is paused, or waits for a probation.
     Skip,
 }
 
@@ -150,7 +150,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         expiry
     }
 
-    /// Carries out the orders of a turn of this `generation`. A turn that `deletes` its entity
+    /// Carries out the commands of a turn of this `generation`. A turn that `deletes` its entity
     /// still sends to others, and starts its jobs.
     pub(super) fn apply(&mut self, plan: Plan, generation: EntityGeneration, deletes: bool) {
         for (message, identity) in plan.messages {

@@ -1,4 +1,5 @@
-//! What the machine shows to operators. None of it contains a state, a message or a reply.
+//! Events and reports for operators. They never contain user data such as states, messages or
+//! replies.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -103,7 +104,7 @@ pub enum AbortCause {
     #[error("another node has taken its shard")]
     Fenced,
     /// The shard was released first.
-    #[error("its shard had to move, and could wait no longer")]
+    #[error("its shard had to move before it finished")]
     Released,
     /// The node has stopped.
     #[error("its node has stopped")]

@@ -1,4 +1,4 @@
-//! What passes between [`Shards`](crate::Shards) and its shell.
+//! The inputs and outputs that [`Shards`](crate::Shards) exchanges with its shell.
 
 pub(crate) mod event;
 
@@ -28,7 +28,7 @@ use crate::stored_calls::timer::Timer;
 /// The types of a shell that the machine keeps for it, and never looks into. Each caller, value and
 /// effect returns in an [`Output`], so no destructor of a user runs within the machine.
 pub trait Shell {
-    /// The way to answer a request.
+    /// A handle for responding to a request.
     type Caller;
     /// What the turns for a request need to know about it, such as its trace.
     type Context: Clone;
@@ -207,9 +207,9 @@ pub enum Input<S: Shell> {
         /// When the caller stops waiting.
         deadline: Time,
     },
-    /// Tells which members are up. The attempts of all others count as lost, and begin again. No
-    /// job runs before this input. A wrong list can let two attempts overlap, and the entity then
-    /// refuses the older one.
+    /// Reports which members are up. Job attempts on any other node are considered lost and are
+    /// restarted, so no job runs before the first such input. If the list is wrong, two attempts
+    /// can overlap, and the entity then rejects the older one.
     Members {
         /// Identifies this node. It must differ between all nodes, and between the runs of a node.
         own: u64,
@@ -223,8 +223,8 @@ pub enum Input<S: Shell> {
     /// Tells whether the store is full. While it is, turns that add data are rolled back.
     StoreFull(bool),
     /// Names the server of each shard number, for a store whose partitions lie on several servers.
-    /// Each server gets its own batches, timeouts and retries. Without this input, all is on server
-    /// 0.
+    /// Each server gets its own batches, timeouts and retries. Without this input, every shard is
+    /// on server 0.
     Servers(Vec<u32>),
     /// Such a store has delivered these rows from other partitions, some time after their commits.
     /// Without this input, the receivers find their messages by polling.
@@ -358,7 +358,7 @@ pub enum Output<S: Shell> {
 }
 
 /// What a shell does for an attempt. It sends each [report](crate::JobReport) as a request to the
-/// entity, and repeats the last one until it has an answer.
+/// entity, and retries the last one until it gets a response.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum JobStep {
     /// Run the job with this [id](crate::JobAttempt::job), report its end, and then pass
@@ -478,10 +478,10 @@ impl<S: Shell> Finished<S> {
     }
 }
 
-/// What a turn does to stored calls. It commits with the turn.
+/// A change that a turn makes to stored calls, which commits with the turn.
 ///
-/// An order that depends on an earlier call of the same name delays the end of the turn by one read
-/// of the store. That applies to jobs, to repeating timers, and to the timers of hooks.
+/// A command that depends on an earlier call of the same name delays the end of the turn by one
+/// read of the store. That applies to jobs, to repeating timers, and to the timers of hooks.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CallCommand {
     /// Sends a message, which takes effect once. Each receiver gets them in their order.
@@ -516,7 +516,7 @@ pub enum Reply {
     Now(Blob),
     /// The reply follows [`Output::AwaitReply`]. The entity runs other turns meanwhile.
     Later,
-    /// A [`FeedReply`](crate::FeedReply) for the follower of a log: a few bytes, and then rows. The
+    /// A [`FeedReply`](crate::FeedReply) for the subscriber of a log: a few bytes, and then rows. The
     /// entity runs other turns meanwhile, and can sleep. It does not keep this reply.
     Feed(Blob, Feed),
 }

@@ -1,12 +1,17 @@
-//! Which side keeps the shards, if nodes reach one store but not each other.
+//! Decides which side of a network partition keeps the shards, when both sides can reach the store.
 //!
-//! Each node keeps a **note** in the store, which changes with each of its heartbeats. The writers
-//! that this node sees up are its **side**, and the others that still write are its **rivals**. The
-//! side with the most notes wins, and then the one that has arrived first. A wrong verdict only
-//! costs time, because the epochs still fence.
+//! Each side believes that the other is down and claims all shards. That is safe, but the owners
+//! would keep fencing each other and get little done, so one side has to yield.
+//!
+//! Each node regularly updates a **heartbeat record** in the store, and reads those of all others.
+//! Writers that this node sees as up are on its side. A node that seems down but keeps writing must
+//! be on another side. The side with the most writers wins, and a tie goes to the side that used
+//! the store first. If five nodes split into three and two, for example, the two give up their
+//! shards. A wrong decision only costs time, because epochs still fence stale owners.
 //!
 //! Orleans arbitrates through a table in the same way (Bernstein et al., "Orleans: Distributed
-//! Virtual Actors for Programmability and Scalability", 2014). Here, no wall clock takes part.
+//! Virtual Actors for Programmability and Scalability", 2014). This version does not depend on wall
+//! clocks.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -18,8 +23,9 @@ use serde::{Deserialize, Serialize};
 use crate::rows::{decode_row, encode_row};
 use crate::store::HeartbeatUpdate;
 
-/// A note is stale after so many readings without a change. An outage of the store has no readings,
-/// and so ages no note. A writer that is unable for as long does not count either.
+/// A heartbeat record is stale after this many readings without a change. Counting readings instead
+/// of time means that a store outage makes no record stale. A writer that has been unable to run
+/// shards for as many readings is not counted for its side either.
 const STALE_READINGS: u32 = 4;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -29,7 +35,7 @@ struct HeartbeatRecord {
     beat: u64,
     /// Whether the node could run shards if it won.
     is_able: bool,
-    /// Above those of all notes that were there before its cluster. The first heartbeat has none.
+    /// Above those of all heartbeat records that were there before its cluster. The first heartbeat has none.
     arrival: Option<u64>,
     /// The lowest member on its side.
     side: u64,
@@ -47,7 +53,7 @@ pub(crate) struct Progress {
     pub(crate) is_stuck: bool,
 }
 
-/// A member with a note.
+/// A member with a heartbeat record.
 #[derive(Debug)]
 struct Writer {
     record: HeartbeatRecord,
@@ -136,7 +142,8 @@ impl Arbiter {
             let is_up = member == own || up.contains(&member);
             writers.insert(member, Writer::new(record, is_up, self.writers.get(&member)));
         }
-        // A store can lose its notes, so those of rivals go only when they are stale.
+        // A store can lose its heartbeat records, so remember those of the other side until they
+        // are stale.
         for (member, before) in &self.writers {
             if before.relation == Relation::Apart && !before.is_stale() {
                 let unchanged = || Writer::new(before.record.clone(), false, Some(before));
@@ -161,7 +168,7 @@ impl Arbiter {
         for (&member, writer) in self.writers.iter().filter(|(_, writer)| !writer.is_stale()) {
             let is_on_other_side =
                 writer.relation == Relation::Apart || writer.record.missed.contains(&own);
-            // A failover must not wait for a note to go stale, but a start can.
+            // A failover must not wait for a heartbeat record to go stale, but a start can.
             let may_be_on_other_side = writer.relation == Relation::Missed && !self.has_ever_won;
             if is_on_other_side {
                 self.partitioned_peers.push(writer.record.node.clone());
@@ -186,7 +193,7 @@ impl Arbiter {
         self.wins
     }
 
-    /// Returns the progress of the other members on this side, by their latest notes.
+    /// Returns the progress of the other members on this side, by their latest heartbeat records.
     pub(crate) fn peers(&self, server: u32) -> impl Iterator<Item = (u64, Progress)> {
         self.writers
             .iter()

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::bounds::{Bounds, EPOCHS_MAX};
 use crate::store::CommitId;
 
-/// An open raises the epoch by a random step up to this one. A store has room for 2⁴⁰ such opens.
+/// Opening a shard raises its epoch by a random step of at most this size, which allows 2⁴⁰ opens.
 const STEP_MAX: u64 = 1 << 24;
 
-/// Passes the epochs of at least 256 lost opens.
+/// The step after lost writes. It is large enough to skip the epochs of at least 256 lost opens.
 const EPOCH_JUMP: u64 = 1 << 32;
 
 /// Returns the step of an open.

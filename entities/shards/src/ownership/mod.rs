@@ -1,6 +1,6 @@
 //! Which node may own a shard, how it gives the shard up, and how a new owner notices lost commits.
 //!
-//! The life of one owned shard is in `owned_shard` and `epoch`, which use all other modules.
+//! The life cycle of one owned shard is in `owned_shard` and `epoch`, which use all other modules.
 
 pub(crate) mod arbiter;
 pub(crate) mod history;

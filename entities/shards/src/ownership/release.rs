@@ -1,21 +1,24 @@
-//! Which turns begin while a shard is being released.
+//! Decides which turns may still start while a shard is being handed to another node.
 //!
-//! The next owner can begin only when all turns here have ended. If none of them is slow, the shard
-//! begins no more, and is gone at once. Otherwise the other entities must not wait for that turn:
+//! The next owner can only start once all turns here have ended. If they are all fast, the shard
+//! simply stops starting new ones. But if one entity is in a 30 s turn, that would block the
+//! shard's other entities for 30 s. In that case, the release has two phases:
 //!
-//! 1. For an eighth of the grace, the shard serves as usual, and hopes for a moment without turns.
-//! 2. Then it **closes**. It runs the stop hooks, and begins only turns that are much shorter than
-//!    the slow one, and only until the turns from before the close have ended. So even a shard that
-//!    always has slow turns comes to an end.
+//! 1. For an eighth of the grace period, the shard serves as usual, hoping for a moment in which no
+//!    turn runs.
+//! 2. Then it **closes**. It runs the stop hooks, and starts only turns that are much shorter than
+//!    the slow one, until the turns from the first phase have ended. This way, even a shard that
+//!    always has a slow turn running is eventually released.
 
 use core::time::Duration;
 
 use ordu_core::Time;
 
-/// Callers wait for shorter turns, and then for the next owner.
+/// Turns that take this long count as slow. For shorter ones, callers simply wait for the next
+/// owner.
 const SLOW_TURN: Duration = Duration::from_millis(100);
 
-/// How often the shard looks again at the entities that wait, because a turn may have become slow.
+/// How often the shard rechecks its waiting entities, because a running turn may have become slow.
 const CHECK_PERIOD: Duration = Duration::from_millis(50);
 
 pub(crate) struct Release {

@@ -1,13 +1,16 @@
-//! Whether a node should run shards: it must reach the store, its [operations](Operations) must
-//! not fail where those of other nodes succeed, and it must be on the winning side of a split.
+//! Decides whether this node should run shards. A node that is alive but cannot commit would make
+//! its entities unavailable, so it hands them to others unless three conditions hold: it reaches
+//! the store, its [operations](Operations) don't fail while those of other nodes succeed, and it is
+//! not on the losing side of a network partition.
 //!
 //! ```text
 //!   Fit ──(1 s without an answer)──▶ Doubtful ──(2 s)──▶ Unfit ──(an answer)──▶ Doubtful for 2 s
 //! ```
 //!
-//! Shards move only from an unfit member to a fit one. If all nodes lose the store, each is
-//! doubtful before the first is unfit. If all get it back, none is unfit when the first is fit. So
-//! no shard moves in either case.
+//! Moving shards is pointless if the store itself is down. That is why shards move only from an
+//! unfit member to a fit one, and why there is a third state, doubtful, in between. If all nodes
+//! lose the store, all are doubtful before the first becomes unfit. When it returns, none is still
+//! unfit by the time the first is fit. No shard moves in either case.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -19,26 +22,29 @@ use ordu_core::{Blob, NodeId, Time};
 use crate::ownership::arbiter::{Arbiter, Progress};
 use crate::store::HeartbeatUpdate;
 
-/// A slower answer does not count, because a call can need three of them.
+/// A slower heartbeat counts as failed, because a call may need three round trips within its
+/// timeout.
 const LATENCY_MAX: Duration = Duration::from_millis(1_500);
 
-/// After so many ticks without an answer, the node is doubtful, and then unfit. Its recovery takes
-/// as long as its way to unfit.
+/// The number of ticks without a response after which the node becomes doubtful, and then unfit.
+/// Recovering takes as long as becoming unfit.
 const DOUBTFUL_TICKS: u32 = 3;
 const UNFIT_TICKS: u32 = 5;
 
-/// One probe waits for a slow store. After some ticks, short ones pass a connection that hangs.
+/// The first probe has a long timeout, so that it gets through to a slow store. If it is still
+/// pending after a few ticks, probes with a short timeout join it, in case only its connection
+/// hangs.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24);
 const SHORT_TIMEOUT: Duration = Duration::from_millis(1_400);
 const SHORT_AFTER_TICKS: u64 = 3;
 
-/// Watches the way from one node to the store, and the other nodes that use this store.
+/// Monitors one node's access to the store, and the other nodes that use the same store.
 ///
 /// It only improves availability: [`Shards`](crate::Shards) is safe without it. A shell calls
 /// [`tick`](Self::tick) and [`poll_probe`](Self::poll_probe) once in each [period](Self::PERIOD).
 /// It owns shards only [while it may](Self::may_own), and announces the [fitness](Self::fitness) by
-/// [`Input::Fitness`](ordu_core::Input::Fitness). Each probe writes one small note, and reads that
-/// of each node.
+/// [`Input::Fitness`](ordu_core::Input::Fitness). Each probe writes one small heartbeat record, and
+/// reads those of all nodes.
 #[derive(Debug)]
 pub struct StoreWatch {
     arbiter: Arbiter,
@@ -69,11 +75,14 @@ pub struct StoreProbe {
 /// Why a node cannot serve entities.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum UnavailableReason {
-    /// No probe has an answer yet, or the store has notes of nodes that may still run.
-    #[error("this node still checks whether other nodes use it")]
+    /// No probe has an answer yet, or the store has heartbeat records of nodes that may still run.
+    #[error("this node is still checking whether other nodes use the store")]
     Unchecked,
     /// No write has succeeded quickly for 2 s.
-    #[error("the writes of this node have failed lately, or have taken over 1.5 s")]
+    #[error(
+        "this node's recent writes have failed or taken over 1.5 s; check the store and the \
+         network path to it"
+    )]
     OutOfReach,
     /// The heartbeats of this node pass, but its commits or reads fail while other nodes commit.
     #[error(
@@ -81,8 +90,8 @@ pub enum UnavailableReason {
          network path to the store, for example the MTU"
     )]
     FailsAlone,
-    /// A side of the [rivals](StoreWatch::partitioned_peers) keeps the shards.
-    #[error("nodes that this one cannot reach use it too, and keep the shards")]
+    /// The side of the [partitioned peers](StoreWatch::partitioned_peers) keeps the shards.
+    #[error("nodes that this one cannot reach are using the same store, and keep the shards")]
     Outvoted,
 }
 
@@ -122,9 +131,9 @@ impl StoreWatch {
         }
     }
 
-    /// Begins a probe, unless earlier ones hold it back. `own` and `up` identify the members
-    /// as in [`Input::Members`](crate::Input::Members). Without `is_able`, the node adds nothing to
-    /// its side, for example because it runs no children.
+    /// Begins a probe, unless too many are still pending. `own` and `up` identify the members as in
+    /// [`Input::Members`](crate::Input::Members). Pass `false` for `is_able` if the node could not
+    /// run shards anyway, so that it does not count for its side of a network partition.
     pub fn poll_probe(&mut self, own: u64, up: &[u64], is_able: bool) -> Option<StoreProbe> {
         let (place, timeout) = match (self.long_probe, self.short_probe) {
             (None, _) => (&mut self.long_probe, LONG_TIMEOUT),
@@ -141,7 +150,7 @@ impl StoreWatch {
         Some(StoreProbe { number, own, up, heartbeat, timeout })
     }
 
-    /// Ends `probe` with the notes that the store has returned, or with `None` after a failure.
+    /// Ends `probe` with the heartbeat records that the store has returned, or with `None` after a failure.
     pub fn handle_probe(&mut self, probe: StoreProbe, records: Option<Vec<(u64, Blob)>>) {
         self.long_probe.take_if(|number| *number == probe.number);
         self.short_probe.take_if(|number| *number == probe.number);

@@ -1,7 +1,9 @@
-//! What an entity must still remove from the store.
+//! The background removal of rows that an entity no longer needs.
 //!
-//! The record has this plan, and a due time for its next step. So the work continues on any owner,
-//! and runs no code of the entity. A step reads one page, and commits its removals with the record.
+//! Dropping a map with a million entries is too much for one commit, so the entity's record stores
+//! what is left to remove and when the next step is due. Any later owner can continue from there,
+//! without running the entity's code. Each step reads one page of rows, and commits their removal
+//! together with the updated record.
 //!
 //! The steps remove garbage, expired idempotency keys, and the replies of deleted entities. A
 //! step writes the record, so it waits in the mailbox like a turn.
@@ -16,7 +18,8 @@ use crate::calls::idempotency::KeyedCall;
 use crate::rows::{EntityGeneration, Rows, idempotency_rows};
 use crate::store::{Row, RowRange, Selection};
 
-/// How long the replies of a deleted entity stay, for the calls that are being repeated.
+/// How long a deleted entity keeps its replies, so that calls which are still being retried get
+/// them.
 const REPLY_GRACE: Duration = Duration::from_secs(60);
 
 /// The moment of a step.

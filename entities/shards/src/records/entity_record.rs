@@ -1,4 +1,4 @@
-//! The row that each stored entity has.
+//! The entity record: the one row that every stored entity has.
 
 use alloc::string::String;
 
@@ -12,16 +12,16 @@ use crate::rows::{ASKS, EntityGeneration, RowChanges, TIMERS, decode_row, encode
 use crate::store::{Due, Row};
 use crate::stored_calls::queue::Queue;
 
-/// The limit for the state of an entity. A second encoding of the state for its previous version
-/// does not count.
+/// The maximum size of an entity's encoded state, not counting a second encoding for the previous
+/// version.
 pub const ENTITY_BYTES_MAX: usize = 2 << 20;
 
 /// The content of a record: the state of an entity, and its recent calls. Only the work in the
 /// entity's mailbox and inbox writes it, one piece at a time.
 ///
-/// A record without a state only remembers calls, and rows that must still be removed. After that,
-/// it is removed itself. The [`ShardRecord`](crate::ShardRecord) then stands for its calls and its
-/// generation.
+/// After a deletion, the record stays without a state for as long as it has calls to deduplicate or
+/// rows to clean up. Then it is removed too, and the [`ShardRecord`](crate::ShardRecord) takes over
+/// its low watermark and generation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EntityRecord {
     state: Option<Blob>,

@@ -1,9 +1,10 @@
 //! The record that a shard keeps for itself: its low watermark, its clock, its era, its history,
 //! and what operators have paused.
 //!
-//! Idempotency keys expire by the **clock of the shard**. While a key is kept, that clock advances
-//! only by time that an owner has measured on its monotonic clock. So no wall clock shortens the
-//! life of a key. The clock stands still without an owner, and a move loses its unsaved part.
+//! If idempotency keys expired by wall time, a clock that jumped ahead could let a payment run
+//! twice. They expire by the **shard clock** instead, which, while any key is stored, advances only
+//! by time that an owner has measured on its monotonic clock. It stands still while the shard has
+//! no owner, and loses its unsaved part in a move, so keys can expire late but never early.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -20,11 +21,11 @@ use crate::rows::{EntityGeneration, decode_row, encode_row};
 use crate::store::{Key, Row};
 use crate::stored_calls::message::MessageStamp;
 
-/// The range of the time between two saves of a running clock.
+/// The bounds on the interval at which a running shard clock is saved.
 const SAVE_PERIOD_MIN: Duration = Duration::from_secs(1);
 const SAVE_PERIOD_MAX: Duration = Duration::from_secs(60);
 
-/// How many entities of a shard an operator can pause one by one.
+/// How many entities per shard an operator can pause individually.
 pub(crate) const PAUSED_ENTITIES_MAX: usize = 256;
 
 /// The content of the record of the [shard itself](crate::store::Shard::own_key).

@@ -1,9 +1,10 @@
 //! Reads the messages of one entity from the store, page by page.
 //!
-//! The rows of one sender appear in the order of their keys, but those of several senders do not.
-//! So the inbox reads in **sweeps**, each from its first row to its last. A sweep takes at most one
-//! page from each [lane](SenderQueue), so no sender starves another. A page ends before the next
-//! read begins, so that read knows all rows that were handled.
+//! One sender's messages are inserted in key order, but another sender can insert a row before the
+//! position that has been read. The inbox therefore reads in repeated **scans** from its first row
+//! to its last. Each scan takes at most one page from each [sender's queue](SenderQueue), so a
+//! sender with 100,000 messages cannot starve the others. A page is finished before the next read
+//! starts, so that read can leave out every row that was handled.
 
 use alloc::collections::VecDeque;
 use core::mem;
@@ -19,21 +20,22 @@ use crate::store::{RowRange, Selection};
 use crate::stored_calls::message::{SenderQueue, inbox_rows};
 use crate::stored_calls::row::{CallRow, Stage};
 
-/// The number of rows in a read. It adapts, so that its turns take about [`PAGE_TIME`].
+/// The bounds on the number of rows per read. The number adapts, so that handling a page takes
+/// about [`PAGE_TIME`].
 const LIMIT_MIN: usize = 2;
 const LIMIT_FIRST: usize = 32;
 const PAGE_TIME: Duration = Duration::from_millis(200);
 
-/// What a message costs in memory beside its row.
+/// The memory overhead of a message, in addition to its row.
 const MESSAGE_BYTES: usize = 512;
 
 pub(crate) struct Inbox {
-    /// Where the sweep continues. The earlier rows of that lane are handled.
+    /// Where the scan continues. The earlier rows of that sender queue are handled.
     position: Blob,
-    /// For the start of a long lane, the row before which all is handled. A read from there passes
-    /// no dead rows of PostgreSQL, and no tombstones of an LSM tree.
+    /// For each long sender queue, the row before which every message has been handled. Reading
+    /// from there avoids stepping over PostgreSQL's dead rows or an LSM tree's tombstones.
     cursors: Map<Blob, Blob>,
-    /// Whether another sweep must follow.
+    /// Whether another scan must follow.
     has_more: bool,
     limit: usize,
     limit_max: usize,
@@ -108,7 +110,7 @@ impl Inbox {
         free_bytes: &mut usize,
         mut inspect: impl FnMut(&Blob, &Blob, Option<&CallRow>),
     ) -> bool {
-        // Each cursor adds a read to each sweep, so it goes once its lane is empty.
+        // Each cursor adds a read to each scan, so it goes once its sender queue is empty.
         if rows.found.first().is_none_or(|(row, _)| !row.starts_with(&self.position)) {
             self.cursors.remove(&self.position);
         }
@@ -128,7 +130,7 @@ impl Inbox {
             last_sender_queue = Some(sender_queue);
             let message = CallRow::decode(row, bytes).ok();
             inspect(row, bytes, message.as_ref());
-            // A message with crashes may have to wait for a trial.
+            // A message with crashes may have to wait for a probation.
             if !message
                 .as_ref()
                 .is_some_and(|message| message.is_ready(wall) && message.crashes.count() == 0)
@@ -160,7 +162,7 @@ impl Inbox {
         last_sender_queue.is_some()
     }
 
-    /// Forgets what it has read, except for the first `kept` messages, and begins a new sweep.
+    /// Forgets what it has read, except for the first `kept` messages, and begins a new scan.
     pub(crate) fn restart(&mut self, kept: usize) {
         self.page.truncate(kept);
         self.position = inbox_rows().start;
@@ -170,7 +172,7 @@ impl Inbox {
         &mut self.page.front_mut().expect("the inbox has a message").1
     }
 
-    /// Leaves the rest of `sender_queue` to the next sweep.
+    /// Leaves the rest of `sender_queue` to the next scan.
     fn come_back_to(&mut self, sender_queue: SenderQueue<'_>) {
         self.has_more = true;
         let fills_page =
@@ -206,7 +208,7 @@ impl Inbox {
         (row, message)
     }
 
-    /// Takes the first message, which stays in the store. The later ones of its lane must wait.
+    /// Takes the first message, which stays in the store. The later ones of its sender queue must wait.
     pub(crate) fn pop_failed(&mut self) -> (Blob, CallRow) {
         let (row, message) = self.page.pop_front().expect("a message has failed");
         self.page.retain(|(other, _)| SenderQueue::of(other) != SenderQueue::of(&row));

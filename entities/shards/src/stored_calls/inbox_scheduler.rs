@@ -1,9 +1,9 @@
-//! Which entities of a shard read their messages, and how the shard learns of new ones.
+//! Decides which entities of a shard read their inboxes, and discovers new messages.
 //!
-//! A **hint** from the sender's node says that an entity must read. A hint can get lost, and a
-//! failed message has none. So the shard also **polls** the index of all its messages. A backlog
-//! stays in the store: the shard has a bounded number of inboxes, and a few of them have a page in
-//! memory.
+//! Normally, the sender's node sends a **hint** after its commit, which makes the receiver read at
+//! once. But hints can get lost, and the retry of a failed message has none, so the shard also
+//! **polls** the store's index of messages. A backlog stays in the store rather than in memory:
+//! only a bounded number of inboxes are open, and only a few of those hold a page.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -21,11 +21,12 @@ use crate::stored_calls::queue::Queue;
 use crate::stored_calls::row::CallRow;
 use crate::stored_calls::scanner::Scanner;
 
-/// A page that takes so long waits for a slow turn.
+/// If handling a page takes this long, its entity is assumed to be in a slow turn.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// A poll can pass dead rows, or find thousands of failed messages. It then rests for up to so many
-/// periods of housekeeping, one for each hundred entities.
+/// A poll can be expensive, because it may step over dead rows or find thousands of failed
+/// messages. So after each poll, the shard skips one housekeeping period per hundred entities
+/// found, up to this limit.
 const REST_MAX: usize = 10;
 const ENTITIES_PER_REST: usize = 100;
 
@@ -236,7 +237,7 @@ impl Inboxes {
         }
         *free_bytes += open.inbox.end_page();
         self.active -= usize::from(open.stage == Stage::Active);
-        // In a crowd, each inbox makes room after one sweep. The poll comes back to it.
+        // When many inboxes are waiting, each closes after one scan, and the poll reopens it later.
         let goes_on = !open.inbox.has_ended_scan() || open.inbox.has_more() && !is_crowded;
         if goes_on {
             open.stage = Stage::Queued;

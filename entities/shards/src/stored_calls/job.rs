@@ -1,12 +1,14 @@
 //! What sets a job apart from other stored calls: it runs outside the turns of its entity, and
 //! ends with a message that has its outcome.
 //!
-//! An **attempt** begins only after the commit that names it in the row of the job, so a job that
-//! has never been running has had no effect. Only that attempt can call the entity or end the job.
-//! It runs on until its node reports its end, or leaves the cluster.
+//! An **attempt** starts only after a commit has recorded it in the job's row, so a job that was
+//! never marked as running is known to have had no effect. Only the recorded attempt can call the
+//! entity or finish the job. It counts as running until its node reports its end or is no longer
+//! up.
 //!
-//! An attempt outlives its epoch, so its task reports by requests, from any node. A report writes
-//! only the row of the job, and therefore waits for no turn.
+//! An attempt keeps running when its shard moves, so its task reports through ordinary requests,
+//! which work from any node. A report writes only the job's row, and therefore does not wait for a
+//! turn.
 
 use alloc::string::String;
 use core::time::Duration;

@@ -1,4 +1,4 @@
-//! What a message says about a job that has ended without a result.
+//! How a job that ended without a result is reported to its entity.
 
 use alloc::string::{String, ToString};
 use core::fmt;

@@ -1,5 +1,5 @@
-//! The messages between entities. Each is a row of its receiver, which the commit of its sender
-//! inserts, and the commit of the turn that handles it removes.
+//! Messages between entities. A message is a row that belongs to its receiver. The sending turn's
+//! commit inserts the row, and the handling turn's commit removes it.
 
 use alloc::sync::Arc;
 use alloc::vec;
@@ -144,8 +144,8 @@ pub(crate) fn inbox_rows() -> RowRange {
     RowRange { start: [MESSAGES].into(), end: [MESSAGES + 1].into() }
 }
 
-/// The messages from one sender to one receiver. Their rows begin with these bytes, and no lane
-/// begins with another one.
+/// The messages from one sender to one receiver. Their row keys begin with this prefix, which is
+/// never a prefix of another queue's.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) struct SenderQueue<'a>(&'a [u8]);
 

@@ -1,12 +1,13 @@
 //! Reads one queue of the due index, and hands out its rows when they fall due.
 //!
-//! The store has the whole queue. The scanner has the first few hundred rows that are due within a
-//! minute. None is missing or late: a row up to the **horizon** comes from a page or from the
-//! commit that wrote it, and a later row comes from a later page.
+//! The whole queue is in the store, and the scanner caches only the first few hundred rows that are
+//! due within a minute. The end of that cached range is the **horizon**. No row is missed: one
+//! before the horizon is added by a page or by the commit that writes it, and one beyond it is
+//! found by a later page.
 //!
-//! An entry is only a hint. It can be outdated, or come twice, so the shard reads the row before it
-//! acts. Other shards insert messages behind the horizon, so their queue is scanned again and
-//! again.
+//! A cached entry is only a hint. It can be stale or a duplicate, so the shard reads the row before
+//! acting on it. Other shards can insert messages before the horizon without this scanner's
+//! knowledge, so the message queue is rescanned regularly.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -17,7 +18,8 @@ use ordu_core::{Blob, WallTime};
 use crate::store::{Due, DueQuery, DueRow, Key, Shard};
 use crate::stored_calls::queue::{Queue, is_entity_of};
 
-/// All shards read at multiples of this period, so that they share one query. They read two ahead.
+/// All shards read at multiples of this period, so that they share one query. Each read looks two
+/// periods ahead.
 const READ_PERIOD_MS: u64 = 30_000;
 
 pub(crate) struct Scanner {

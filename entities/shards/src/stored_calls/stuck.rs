@@ -19,7 +19,7 @@ pub(crate) const LISTED_MAX: usize = 64;
 /// growing, because its oldest calls keep getting older.
 pub(crate) const LATE: Duration = Duration::from_secs(10);
 
-/// Outside services fail now and then, so a job counts as stuck only after so many failures. If
+/// Outside services fail now and then, so a job counts as stuck only after this many failures. If
 /// the job is already old, for example because its first attempt hung, one failure is enough.
 const JOB_FAILURES: u32 = 3;
 

@@ -8,13 +8,13 @@
 //!    before it runs a call that was already due.
 //! 2. From the second count in a row, each such call is recorded in its row before it runs. The
 //!    attempts of jobs always are. The next owner adds a crash to each call that was running.
-//! 3. A call with three crashes is a **suspect**, and runs only in a **trial**: first with up to 63
-//!    others on its node, and after a further crash alone. It is cleared once its attempt ends, or
-//!    once a job has lasted longer than it did before the crashes.
+//! 3. A call with three crashes is a **suspect**, and runs only on **probation**: first with up to
+//!    63 others on its node, and after a further crash alone. It is cleared once its attempt ends,
+//!    or once a job has lasted longer than it did before the crashes.
 //! 4. A call that has died twice while it ran alone is paused.
 //!
-//! So a deadly message or timer causes about eight crashes, and a deadly job six. The shared trials
-//! keep a thousand long jobs that died together from being tried one by one.
+//! So a deadly message or timer causes about eight crashes, and a deadly job six. Sharing the first
+//! probation keeps a thousand long jobs that died together from being tried one by one.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -26,20 +26,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::Key;
 
-/// From so many failovers of a shard in a row, it records the attempts of the calls it inherits.
+/// After this many consecutive failovers, a shard records each attempt of the calls that it
+/// inherits.
 pub(crate) const FAILOVERS_BEFORE_RECORDING: u32 = 2;
 
 const SUSPECT_CRASHES: u32 = 3;
 const DEADLY_CRASHES: u32 = 6;
 
-/// A node's room for trials works like a reader-writer lock. A suspect that runs alone takes all
-/// shares. Any other recorded call takes at least one, because it may be deadly too, and its crash
-/// must not count against that suspect.
+/// A node's capacity for probations works like a reader-writer lock. A suspect that runs alone
+/// takes all shares. Any other recorded call takes at least one, because it may be deadly too, and
+/// its crash must not count against that suspect.
 const PROBATION_SHARES: usize = 64 * FIRST_PROBATION_SHARES;
 const FIRST_PROBATION_SHARES: usize = 1 << 20;
 
-/// The shortest trial of a job that does not end. An attempt that has lasted for the longest time
-/// has not killed its node, so its earlier crashes are forgotten.
+/// The bounds on the probation of a long-running job. An attempt that survives for the maximum has
+/// evidently not killed its node, so its earlier crashes are forgotten.
 const PROBATION_MIN: Duration = Duration::from_secs(10);
 const PROBATION_MAX: Duration = Duration::from_secs(900);
 
@@ -72,7 +73,7 @@ impl Crashes {
         SUSPECT_CRASHES <= self.count
     }
 
-    /// Returns how much of the node's room for trials the next attempt needs.
+    /// Returns how much of the node's capacity for probations the next attempt needs.
     fn shares(self) -> usize {
         match self.count {
             ..SUSPECT_CRASHES => 1,
@@ -82,7 +83,7 @@ impl Crashes {
     }
 }
 
-/// The room for trials on one node.
+/// The capacity for probations on one node.
 #[derive(Default)]
 pub(crate) struct Probations {
     used: usize,
@@ -96,7 +97,7 @@ impl Probations {
         self.has_ended_one |= 1 < shares || shares == 1 && self.used == 0;
     }
 
-    /// Returns whether a trial has ended since the last call.
+    /// Returns whether a probation has ended since the last call.
     pub(crate) fn take_news(&mut self) -> bool {
         mem::take(&mut self.has_ended_one)
     }
@@ -107,9 +108,9 @@ pub(crate) struct Suspects {
     /// A call that was due before this time may have killed the previous owner.
     opened_at: WallTime,
     failover: Failover,
-    /// The recorded attempts of timers and messages, and the jobs that are on trial.
+    /// The recorded attempts of timers and messages, and the jobs that are on probation.
     admitted: Map<(Key, Blob), Probation>,
-    /// Whether the shard has skipped a suspect, because the node had no room for its trial.
+    /// Whether the shard has skipped a suspect, because the node had no capacity for its probation.
     has_deferred: bool,
 }
 
@@ -148,7 +149,7 @@ impl Suspects {
         !self.admitted.is_empty() && self.admitted.contains_key(&(key.clone(), row.clone()))
     }
 
-    /// Returns whether the node has room for the next attempt of a call with these `crashes`.
+    /// Returns whether the node has capacity for the next attempt of a call with these `crashes`.
     pub(crate) fn has_capacity(&mut self, probations: &Probations, crashes: Crashes) -> bool {
         let has_capacity = probations.used + crashes.shares() <= PROBATION_SHARES;
         self.has_deferred |= !has_capacity;
@@ -169,7 +170,7 @@ impl Suspects {
         assert!(earlier.is_none(), "a call has one trial at a time");
     }
 
-    /// Ends the trial of a call, and returns its shares.
+    /// Ends the probation of a call, and returns its shares.
     pub(crate) fn dismiss(&mut self, key: &Key, row: &Blob) -> usize {
         if self.admitted.is_empty() {
             return 0;
@@ -177,7 +178,7 @@ impl Suspects {
         self.admitted.remove(&(key.clone(), row.clone())).map_or(0, |probation| probation.shares)
     }
 
-    /// Returns the calls that have outlasted their trials.
+    /// Returns the calls that have outlasted their probations.
     pub(crate) fn survivors(&self, now: Time) -> Vec<(Key, Blob)> {
         self.admitted
             .iter()

@@ -1,4 +1,4 @@
-//! What sets a timer apart from other stored calls: its name, its due time and its repetition.
+//! What sets a timer apart from other stored calls: its name, its due time and how it repeats.
 
 use alloc::string::String;
 use core::num::NonZeroU64;

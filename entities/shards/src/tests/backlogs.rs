@@ -12,7 +12,7 @@ use crate::tests::model::{Code, carry, code, push, read, tell};
 use crate::tests::turns::runs_of;
 use crate::tests::world::{Fate, World, config, ms};
 
-/// Sends so many messages to the entity 0, which each take this time.
+/// Sends this many messages to the entity 0, which each take this time.
 fn backlog(count: usize, takes_ms: u64) -> Code {
     code(vec![tell(0, read().taking(takes_ms)); count])
 }
@@ -117,7 +117,7 @@ fn sender_queue_that_has_ended_costs_no_further_reads() {
     world.pass(10_000);
     world.operations.clear();
     world.pass(1_600);
-    // Each of ten pages needs a read before its lane, one within it, and one behind it.
+    // Each of ten pages needs a read before its sender queue, one within it, and one behind it.
     let reads = inbox_reads(&world).len();
     assert!((10..=33).contains(&reads), "{reads}");
     world.settle();

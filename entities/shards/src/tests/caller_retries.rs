@@ -1,4 +1,4 @@
-//! The numbers and the repetitions of calls.
+//! The numbering and the retries of calls.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;

@@ -24,7 +24,7 @@ fn deadly_call_is_paused_and_all_bystanders_finish() {
             let mut world = World::new(&config(1), 1, shards);
             world.is_broken = true;
             for key in 1..=bystanders {
-                // Some jobs take longer than a trial.
+                // Some jobs take longer than a probation.
                 let takes_ms = if key % 30 == 2 { 30_000 } else { 300 };
                 world.call(
                     key,

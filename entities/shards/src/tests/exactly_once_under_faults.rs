@@ -66,7 +66,7 @@ enum Step {
         shard: u32,
         grace: u64,
     },
-    /// So many of eight operations of the store have a fault.
+    /// This many of eight operations of the store have a fault.
     StoreFaults(u64),
     ClockAhead {
         node: usize,
@@ -110,7 +110,7 @@ enum Patience {
 #[derive(Clone, Debug)]
 enum Method {
     Read,
-    /// Waits for new rows, as the follower of a log does.
+    /// Waits for new rows, as the subscriber of a log does.
     Follow,
     /// Like `Write` without extras. Neighbouring calls share their idempotency key.
     Keyed,

@@ -88,7 +88,7 @@ pub(super) enum Do {
     Push(u64),
     /// Increments the token that began as [`COUNTER`], or adds it. So it overwrites a row.
     Count,
-    /// Leaves the state with so many further bytes.
+    /// Leaves the state with this many further bytes.
     Pad(usize),
     PadReply(usize),
     /// Sets the timer with this name and this delay in milliseconds.
@@ -108,7 +108,7 @@ pub(super) enum Do {
     Kill,
     /// Reads the rows of the tokens, which must agree with the state.
     ReadRows,
-    /// Writes so many rows of so many bytes to a collection.
+    /// Writes this many rows of this many bytes to a collection.
     Fill {
         id: u64,
         rows: u32,
@@ -150,7 +150,7 @@ pub(super) enum Do {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct JobCode {
     pub(super) takes_ms: u64,
-    /// So many attempts fail, and the next one has a result.
+    /// This many attempts fail, and the next one has a result.
     pub(super) failures: u32,
     pub(super) policy: JobPolicy,
     pub(super) on_outcome: Code,

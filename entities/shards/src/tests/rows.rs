@@ -1,4 +1,4 @@
-//! Turns that read and write rows, and the followers of logs.
+//! Turns that read and write rows, and the subscribers of logs.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;

@@ -17,7 +17,7 @@ use crate::records::entity_record::EntityRecord;
 use crate::turns::idle::{IdleEntities, IdleEntity};
 use crate::turns::kind::ServiceTimes;
 
-/// What an awake entity costs beside its state.
+/// The memory overhead of an awake entity, in addition to its state.
 const AWAKE_BYTES: usize = 768;
 
 /// An entity with the value `V`.
@@ -26,7 +26,7 @@ pub(crate) struct Activation<V> {
     /// the store has answered.
     record: Option<Result<EntityRecord, String>>,
     record_bytes: usize,
-    /// The read of the record follows all that has a lower ticket.
+    /// The record was read after every event with a lower sequence number.
     read_after: u64,
     /// The sequence of the commit with its last write; 0 while the record is as it was read.
     last_write: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Activation<V> {
     wants_to_sleep: bool,
     /// Whether a step of its cleanup waits in its mailbox, or for the store.
     is_cleaning: bool,
-    /// Its ticket among the idle entities.
+    /// Its sequence number among the idle entities.
     idle: Option<u64>,
     /// Its own times, so that a slow entity makes no call to another one late.
     service_times: ServiceTimes,

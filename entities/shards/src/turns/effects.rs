@@ -1,5 +1,6 @@
-//! The effects of committed turns. Those from one entity to one receiver leave one by one, also
-//! after its epoch.
+//! The effects of committed turns, which are messages to children and publications. Effects from
+//! one entity to one receiver are sent one at a time to keep their order, even after the epoch has
+//! ended.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -1,4 +1,5 @@
-//! What waits for a commit, and what becomes of it (rule 3).
+//! The output gate (rule 3), which holds back replies and effects until their commit is confirmed,
+//! and settles them if the epoch ends first.
 
 use alloc::boxed::Box;
 
@@ -15,7 +16,7 @@ use crate::turns::context::Outputs;
 pub(crate) struct Waiter<S: Shell> {
     pub(crate) caller: S::Caller,
     pub(crate) deadline: Time,
-    /// The ticket of its mail.
+    /// The sequence number of its mail.
     pub(crate) sequence_number: u64,
 }
 
@@ -32,7 +33,7 @@ pub(crate) enum Held<S: Shell> {
     Attempt(JobAttempt, Key, Box<JobRun>),
     /// The news that an attempt must stop, or must ask its entity.
     News(AttemptId, JobStep),
-    /// The end of a trial with so many shares. Until its commit, a crash would still count against
+    /// The end of a probation with this many shares. Until its commit, a crash would still count against
     /// that call, so the next suspect must wait.
     ProbationEnd(usize),
 }
@@ -64,7 +65,7 @@ impl<S: Shell> Held<S> {
     }
 
     /// Returns whether it still waits for its commit after the end of its epoch. A caller can ask
-    /// the next owner, but if the commit succeeds, no repetition sends an effect again.
+    /// the next owner, but if the commit succeeds, no retry sends an effect again.
     pub(crate) fn outlives_epoch(&self) -> bool {
         matches!(self, Self::Effect(..) | Self::Turn(_) | Self::Attempt(..))
     }

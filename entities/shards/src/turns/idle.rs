@@ -1,4 +1,4 @@
-//! The entities of one kind that are in memory, and wait for a message.
+//! The entities of one kind that are in memory but have no work, and so can be put to sleep.
 
 use alloc::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::store::Key;
 
 #[derive(Default)]
 pub(crate) struct IdleEntities {
-    /// By ticket, so the least recently used one is first.
+    /// By sequence number, so the least recently used one is first.
     entities: BTreeMap<u64, IdleEntity>,
     bytes: usize,
 }

@@ -1,4 +1,4 @@
-//! The attempts of jobs that run on this node. They outlive the epochs that have begun them.
+//! The job attempts that run on this node. An attempt can outlive the epoch that started it.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -12,7 +12,8 @@ use crate::interface::event::Routine;
 use crate::interface::{KindConfig, ShardId};
 use crate::turns::idle::IdleEntities;
 
-/// After this time without a run, a slow method gets another chance.
+/// How long the measured duration of a method stays valid. Without an expiry, a method that was
+/// slow once could have its calls shed forever, and would never be measured again.
 const SERVICE_TIME_EXPIRY: Duration = Duration::from_secs(30);
 
 pub(crate) struct KindState {
@@ -108,7 +109,7 @@ impl Permits {
         0 < self.free
     }
 
-    /// Returns whether a shard that holds so many permits leaves enough for the others. Under this
+    /// Returns whether a shard that holds `held` permits leaves enough for the others. Under this
     /// rule, `k` shards that hang leave a share of `1 / (k + 1)` (Choudhury and Hahne, "Dynamic
     /// Queue Length Thresholds for Shared-Memory Packet Switches", 1998).
     pub(crate) fn is_modest(&self, held: usize) -> bool {

@@ -16,7 +16,8 @@ use crate::turns::context::Outputs;
 use crate::turns::gate::Waiter;
 
 pub(crate) struct ReadGate<S: Shell> {
-    /// The store has shown the epoch after the arrival of each request with a lower ticket.
+    /// For every request with a lower sequence number, the store has confirmed the epoch since the
+    /// request arrived.
     proven: u64,
     waiting: Vec<(Waiter<S>, Response)>,
     /// Since when a check is in flight.

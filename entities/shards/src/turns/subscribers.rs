@@ -1,4 +1,5 @@
-//! The calls of a shard that wait for a [feed](crate::Reply::Feed). Their turns have ended.
+//! The long polls of log subscribers: calls whose turn has ended, and which wait for a
+//! [feed](crate::Reply::Feed).
 
 use alloc::vec::Vec;
 use core::mem;
@@ -14,7 +15,7 @@ use crate::rows::FeedReply;
 use crate::store::{Key, RowRange};
 use crate::turns::gate::{Held, Waiter};
 
-/// A call gets its reply so long before its deadline, because the reply must still pass the gate.
+/// A long poll ends this long before its deadline, because its reply must still pass the gate.
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct WaitingSubscribers<S: Shell> {
@@ -76,7 +77,7 @@ impl<S: Shell> WaitingSubscribers<S> {
         Some(subscriber.reply(rows))
     }
 
-    /// Returns the replies that tell the followers of changed rows of `key` to ask again.
+    /// Returns the replies that tell the subscribers of changed rows of `key` to ask again.
     pub(crate) fn handle_change(
         &mut self,
         key: &Key,

@@ -1,4 +1,4 @@
-//! Queues of work for each entity of a shard, with the bounds and the deadlines of requests.
+//! The mailboxes of a shard's entities, with their capacity limits and request deadlines.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -17,7 +17,7 @@ use crate::interface::{Config, IncomingRequest, Shell};
 use crate::rows::Rows;
 use crate::store::{Key, RowRange};
 
-/// What a request costs beside its message.
+/// The memory overhead of a request, in addition to its message.
 pub(crate) const REQUEST_BYTES: usize = 1_024;
 
 const SPARE_CAPACITY: usize = 4;
@@ -25,14 +25,14 @@ const SPARE_CAPACITY: usize = 4;
 pub(crate) struct Mailboxes<S: Shell> {
     /// None is empty.
     by_key: Map<Key, Mailbox<S>>,
-    /// The entity of each request, by the expiry and the ticket of that request.
+    /// The entity of each request, by the expiry and the sequence number of that request.
     expiries: Map<(Time, u64), Key>,
     /// The queue of the last mailbox that became empty. Most mailboxes last for only one call.
     spare: VecDeque<Mail<S>>,
 }
 
 struct Mailbox<S: Shell> {
-    /// In the order of their tickets.
+    /// In the order of their sequence numbers.
     mail: VecDeque<Mail<S>>,
     /// How much of that mail is requests. Permits bound the rest.
     requests: usize,
@@ -70,7 +70,7 @@ pub(crate) struct Queued<S: Shell> {
     pub(crate) is_delayed: bool,
 }
 
-/// How far a deletion has come with the messages that it must follow.
+/// The progress of a deletion that is waiting for earlier messages to be handled.
 ///
 /// It walks backwards through the inbox, and waits for the last message of each sender. So it ends
 /// even while further messages keep arriving.

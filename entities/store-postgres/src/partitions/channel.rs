@@ -1,20 +1,21 @@
-//! Brings the writes of a commit to other partitions, once and in order, without a distributed
-//! transaction.
+//! A transactional outbox, which delivers a commit's writes to other partitions exactly once and in
+//! order, without a distributed transaction.
 //!
-//! A **link** leads from a shard to another partition. A commit puts its writes for that partition
-//! into the link's **outbox**, as one **parcel** that is stamped with the id of the commit. The
-//! receiver keeps the stamp of the last parcel that has arrived as its **mark**. One round has
-//! three transactions:
+//! A **channel** leads from one shard to another partition. When a commit has writes for that
+//! partition, such as a message to an entity there, it adds them to the channel's **outbox** as one
+//! **entry**, stamped with the commit's id. The receiver stores the stamp of the last entry that it
+//! has applied, which is called its **mark**. A delivery round consists of three transactions:
 //!
-//! 1. **Fetch** the first parcels, and the last stamp that was acknowledged.
+//! 1. **Fetch** the oldest entries, and the last stamp that was acknowledged.
 //! 2. **Deliver** them, if the mark still equals that stamp, and advance the mark.
 //! 3. **Acknowledge** the mark, which trims the outbox up to it.
 //!
 //! The second step is a compare-and-set, so any node may run a round at any time, and may stop
 //! halfway. It also shows when a server has lost writes. A mark below the acknowledged stamp means
-//! that the receiver has gone back. A mark that the outbox does not know means that the sender has,
-//! because epochs are random, and so its new commits get other stamps. The link then stays blocked
-//! until an operator accepts the loss, which moves the mark to a stamp that the sender knows.
+//! that the receiver has lost writes. A mark that the outbox does not know means that the sender
+//! has, because epochs are random, and so its new commits get other stamps. The channel then stays
+//! blocked until an operator accepts the loss, which moves the mark to a stamp that the sender
+//! knows.
 //!
 //! The tests in `model` explore all interleavings of these steps.
 
@@ -43,16 +44,16 @@ impl fmt::Display for OutboxChannel {
     }
 }
 
-/// Moves the mark of a link, and applies the writes of the parcels that it passes.
+/// Moves the mark of a channel, and applies the writes of the entries that it passes.
 #[derive(Clone)]
 pub(crate) struct OutboxDelivery {
     pub(crate) channel: OutboxChannel,
     pub(crate) old_mark: Blob,
     pub(crate) new_mark: Blob,
     pub(crate) writes: Writes,
-    /// Whether the outbox may have further parcels.
+    /// Whether the outbox may have further entries.
     pub(crate) has_more: bool,
-    /// Whether the next parcel cannot be decoded.
+    /// Whether the next entry cannot be decoded.
     pub(crate) is_stuck: bool,
 }
 
@@ -62,14 +63,15 @@ impl OutboxDelivery {
     }
 }
 
-/// One end of a link.
+/// One end of a channel.
 #[derive(Clone, Copy)]
 pub(crate) enum ChannelEnd {
     Sender,
     Receiver,
 }
 
-/// The procedures of `outbox.sql`. Links must be given in their order, which is that of the locks.
+/// The procedures of `outbox.sql`. Pass channels in sorted order, which is the order in which they
+/// are locked.
 impl Procedures<'_> {
     fn call_on_channels<'c, I>(
         &'c self,
@@ -83,7 +85,8 @@ impl Procedures<'_> {
             .array(items, |item| self.shard(channel(item).receiver))
     }
 
-    /// Returns `None` for the links that had no room in the answer. The first one always has.
+    /// Returns `None` for the channels that did not fit into the response. The first one always
+    /// fits.
     pub(crate) async fn fetch(
         &self,
         channels: &[OutboxChannel],
@@ -120,7 +123,7 @@ impl Procedures<'_> {
         Ok(deliveries)
     }
 
-    /// Returns the mark that each link has afterwards.
+    /// Returns the mark that each channel has afterwards.
     pub(crate) async fn deliver(
         &self,
         deliveries: &[OutboxDelivery],
@@ -141,7 +144,7 @@ impl Procedures<'_> {
         Ok(blobs(&self.add_writes(call, &writes).run(1).await?, "marks").collect())
     }
 
-    /// Returns for each mark that its sender has lost the stamp at which the link can resume.
+    /// For each mark that its sender has lost, returns the stamp at which the channel can resume.
     pub(crate) async fn acknowledge(
         &self,
         marks: &[(OutboxChannel, Blob)],
@@ -154,8 +157,8 @@ impl Procedures<'_> {
         Ok(resumptions.into_iter().map(|stamp| stamp.map(Blob::from)).collect())
     }
 
-    /// Returns the links that have this `end` in the scope and the other one in `others`, each with
-    /// its last stamp at that end. A link with waiting parcels has `None`.
+    /// Returns the channels that have this `end` in the scope and the other one in `others`, each with
+    /// its last stamp at that end. A channel with waiting entries has `None`.
     pub(crate) async fn list_channels(
         &self,
         end: ChannelEnd,

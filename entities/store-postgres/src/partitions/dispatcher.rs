@@ -1,9 +1,9 @@
-//! Decides which [links](super::channel) get a round, and runs those rounds.
+//! Schedules and runs the delivery rounds of the outbox [channels](super::channel).
 //!
-//! A commit queues the links to which it has added a parcel. An **audit** compares both ends of all
-//! links that leave a partition. It finds the parcels of an earlier owner, and losses on links
-//! without traffic. Each pair of servers has its own queue, so a sick server holds up only its own
-//! links.
+//! Normally, a commit queues the channels to which it has added an entry. That misses entries left
+//! behind by a crashed owner, and lost writes on a channel without traffic, so a periodic **audit**
+//! compares both ends of all of a partition's outgoing channels. Each pair of servers has its own
+//! queue, so an unhealthy server holds up only its own channels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -27,7 +27,7 @@ use crate::partitions::{lock, within};
 /// How often the owner of a partition audits it.
 const AUDIT_PERIOD: Duration = Duration::from_secs(10);
 
-/// The most links in one round.
+/// The maximum number of channels in one round.
 const ROUND_CHANNELS: usize = 256;
 
 /// Ends a round or an audit whose connection hangs. Either moves only a few megabytes. A slow
@@ -52,9 +52,9 @@ pub(super) struct Dispatcher {
 struct State {
     queues: BTreeMap<ServerPair, Work>,
     audited_at: BTreeMap<u32, Instant>,
-    /// The partition that has gone back, for each blocked link.
+    /// The partition that has gone back, for each blocked channel.
     losses: BTreeMap<OutboxChannel, u32>,
-    /// The links with a parcel that this build cannot decode.
+    /// The channels with an entry that this build cannot decode.
     stuck: BTreeSet<OutboxChannel>,
     failures: BTreeMap<ServerPair, Failures>,
 }
@@ -86,7 +86,7 @@ struct Work {
 }
 
 impl Dispatcher {
-    /// Follows an open, after which no earlier owner adds a parcel.
+    /// Follows an open, after which no earlier owner adds an entry.
     pub(super) fn queue_audits(
         &self,
         servers: &Servers,
@@ -194,7 +194,7 @@ impl Dispatcher {
         }
     }
 
-    /// Gives each link of `work` one round, and queues again what remains.
+    /// Gives each channel of `work` one round, and queues again what remains.
     async fn serve(
         &self,
         servers: &Servers,
@@ -250,7 +250,7 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Fetches, delivers and acknowledges the first parcels of the sorted `channels`.
+    /// Fetches, delivers and acknowledges the first entries of the sorted `channels`.
     async fn round(
         &self,
         servers: &Servers,
@@ -309,7 +309,7 @@ impl Dispatcher {
         round.unfinished.retain(|channel| !losses.contains_key(channel));
         let mut state = lock(&self.state);
         for channel in &round.served {
-            // Commits have not queued this link while it was blocked.
+            // Commits have not queued this channel while it was blocked.
             if state.losses.remove(channel).is_some() && !losses.contains_key(channel) {
                 round.unfinished.push(channel.clone());
             }
@@ -359,7 +359,7 @@ impl Dispatcher {
         channels.retain(|channel| channel.sender.number() == partition);
         while !channels.is_empty() {
             // The round that has found a loss may have read one end before that loss, and the other
-            // one after an earlier repair. Only a new round knows where the link can resume.
+            // one after an earlier repair. Only a new round knows where the channel can resume.
             let Round { served, repairs, .. } = self.round(servers, &channels, &drop).await?;
             deliver(servers, &repairs).await?;
             channels.retain(|channel| !served.contains(channel));
@@ -372,7 +372,7 @@ impl Dispatcher {
 
 #[derive(Default)]
 struct Round {
-    /// The links that have had room in this round.
+    /// The channels that fitted into this round.
     served: Vec<OutboxChannel>,
     /// Those of them that need another round.
     unfinished: Vec<OutboxChannel>,
@@ -392,7 +392,7 @@ async fn deliver(
     marks.await
 }
 
-/// Returns the links from `senders` to `receivers` whose ends differ, or have differed for a
+/// Returns the channels from `senders` to `receivers` whose ends differ, or have differed for a
 /// moment.
 async fn audit(
     servers: &Servers,

@@ -34,10 +34,10 @@ use crate::partitions::servers::Servers;
 use crate::pool::Pool;
 use crate::schema::Schema;
 
-/// The pause between two probes of the servers.
+/// The interval between probes of the servers.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After this time without an answer of the coordinator, a heartbeat turns to the workers.
+/// If the coordinator does not respond within this time, a heartbeat checks the workers instead.
 const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Partitions {
@@ -141,8 +141,9 @@ impl Partitions {
         Ok(Vec::new())
     }
 
-    /// Nodes serve on without the coordinator. They only miss each other's notes, so the two sides
-    /// of a split can take shards from each other meanwhile, which the epochs keep safe.
+    /// Nodes keep serving without the coordinator. They cannot see each other's heartbeat records
+    /// then, so the two sides of a network partition may take shards from each other, but epochs
+    /// keep that safe.
     pub(crate) async fn heartbeat(
         &self,
         on_coordinator: impl Future<Output = Result<Vec<(u64, Blob)>, StoreError>>,
@@ -215,7 +216,7 @@ async fn within<T>(
     limit: Duration,
     operation: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
-    let silence = |_| Err(StoreError::new("it does not answer; check that it runs, and its load"));
+    let silence = |_| Err(StoreError::new("it is not responding; check that it is running and not overloaded"));
     timeout(limit, operation).await.unwrap_or_else(silence)
 }
 

@@ -1,5 +1,6 @@
-//! Explores all interleavings of one [link](super::channel): commits in several epochs, two relays
-//! that can stop or lag at any step, one server that returns to a backup, and an operator.
+//! Explores all interleavings of one [channel](super::channel): commits in several epochs, two
+//! dispatchers that can stop or lag at any step, one server that is restored from a backup, and an
+//! operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +12,13 @@ type CommitStamp = (u8, u8);
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Design {
     Actual,
-    /// The receiver takes each parcel above its mark, whatever came before it.
+    /// The receiver takes each entry above its mark, whatever came before it.
     HighWaterMark,
     /// An accepted loss resumes after the last stamp below the mark, in any epoch.
     ResumesAcrossEpochs,
     /// A loss is repaired as it was found, without a new round.
     StaleRepair,
-    /// A relay acknowledges what it has fetched, instead of the mark.
+    /// A dispatcher acknowledges what it has fetched, instead of the mark.
     IgnoresTheAnswer,
 }
 
@@ -25,7 +26,7 @@ enum Design {
 struct Sender {
     epoch: u8,
     committed: Vec<CommitStamp>,
-    /// Whether each row still has its parcel.
+    /// Whether each row still has its entry.
     outbox: BTreeMap<CommitStamp, bool>,
 }
 
@@ -58,7 +59,7 @@ enum Backup {
     None,
     OfSender(Sender),
     OfReceiver(Receiver),
-    /// After so many commits.
+    /// After this many commits.
     Restored(u8),
 }
 
@@ -181,7 +182,7 @@ impl World {
         worlds
     }
 
-    /// Lets one relay finish. All must have arrived once and in order, unless a real loss was
+    /// Lets one dispatcher finish. All must have arrived once and in order, unless a real loss was
     /// noticed. Even then, that holds for each commit after the restore.
     fn ends_well(mut self, design: Design) -> bool {
         let mut dispatcher = DispatcherModel::Idle;

@@ -18,7 +18,7 @@ use crate::pool::Pool;
 use crate::procedures::{PartitionScope, Procedures, in_given_order};
 use crate::schema::Schema;
 
-/// How long a server has to answer a probe, with the login.
+/// The timeout of a probe, including the login.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Servers {

@@ -93,7 +93,7 @@ async fn next_owner_delivers_what_is_left_also_through_the_coordinator() {
     send(&store, 1, "b").await;
     store.flush().await.unwrap();
     assert_eq!(arrived(&store).await, "ab");
-    assert_eq!(server.sql("SELECT count(*), count(parcel) FROM ordu_outbox"), "1|0");
+    assert_eq!(server.sql("SELECT count(*), count(payload) FROM ordu_outbox"), "1|0");
 }
 
 #[tokio::test]
@@ -119,7 +119,7 @@ async fn partition_that_goes_back_is_named_and_skips_nothing_after_that() {
         store.flush().await.unwrap();
         in_each_table("DELETE FROM ordu_# OWN; INSERT INTO ordu_# TABLE old_#");
 
-        // No node remembers anything, and the link has no traffic.
+        // No node remembers anything, and the channel has no traffic.
         let store = prepared(&server).await;
         let error = store.flush().await.unwrap_err().to_string();
         assert!(

@@ -97,10 +97,12 @@ BEGIN
         ON CONFLICT (member) DO UPDATE SET heartbeat = excluded.heartbeat;
     END IF;
     DELETE FROM @schema@.ordu_heartbeats WHERE member = ANY (ARRAY(
-        SELECT member FROM @schema@.ordu_heartbeats WHERE member = ANY (removed) FOR UPDATE SKIP LOCKED
+        SELECT member FROM @schema@.ordu_heartbeats WHERE member = ANY (removed)
+        FOR UPDATE SKIP LOCKED
     ));
     -- Of two nodes that start at the same moment, at least one sees the other.
     COMMIT;
-    SELECT array_agg(member), array_agg(heartbeat) INTO members, heartbeats FROM @schema@.ordu_heartbeats;
+    SELECT array_agg(member), array_agg(heartbeat) INTO members, heartbeats
+    FROM @schema@.ordu_heartbeats;
     COMMIT;
 END $$;

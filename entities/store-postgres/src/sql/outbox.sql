@@ -1,6 +1,6 @@
 -- The two ends of the channels between partitions. partitions/channel.rs explains the protocol.
 
--- Lies with the sender. The last acknowledged row of each channel stays, without its parcel.
+-- Lies with the sender. The last acknowledged row of each channel stays, without its payload.
 CREATE TABLE @schema@.ordu_outbox (
     shard bigint,
     receiver bigint,
@@ -10,7 +10,7 @@ CREATE TABLE @schema@.ordu_outbox (
     PRIMARY KEY (shard, receiver, kind, stamp)
 ) WITH (fillfactor = 80, autovacuum_vacuum_scale_factor = 0.02);
 
--- Lies with the receiver. A mark is the stamp of the last parcel that has arrived, and never
+-- Lies with the receiver. A mark is the stamp of the last entry that has arrived, and never
 -- expires.
 CREATE TABLE @schema@.ordu_marks (
     shard bigint,
@@ -24,7 +24,8 @@ CREATE FUNCTION @schema@.ordu_post(
     part bigint, this_kind text, this_receiver bigint, this_stamp bytea, this_payload bytea
 ) RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO @schema@.ordu_outbox VALUES (part, this_receiver, this_kind, this_stamp, this_payload);
+    INSERT INTO @schema@.ordu_outbox
+    VALUES (part, this_receiver, this_kind, this_stamp, this_payload);
     RETURN '';
 END $$;
 
@@ -126,7 +127,7 @@ CREATE PROCEDURE @schema@.ordu_acknowledge(
 DECLARE
     ignored text := @schema@.ordu_enter(anchor, partitions, store);
 BEGIN
-    -- A crash can undo a trim without harm, because the mark rejects those parcels.
+    -- A crash can undo a trim without harm, because the mark rejects those entries.
     ignored := set_config('synchronous_commit', 'off', true);
     FOR item IN 1..cardinality(kinds) LOOP
         DECLARE
@@ -161,7 +162,7 @@ BEGIN
     COMMIT;
 END $$;
 
--- Lists the channels from `partitions` to `others`. Each has its last stamp, or null if parcels
+-- Lists the channels from `partitions` to `others`. Each has its last stamp, or null if entries
 -- wait.
 CREATE PROCEDURE @schema@.ordu_outgoing(
     anchor bigint, partitions bigint[], store bigint, others bigint[],

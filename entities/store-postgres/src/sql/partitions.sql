@@ -176,14 +176,14 @@ BEGIN
     RETURN '';
 END $$;
 
--- The writes are those within the partition of their commit. All others come as parcels.
+-- The writes are those within the partition of their commit. All others come as entries.
 CREATE PROCEDURE @schema@.ordu_commit(
     anchor bigint, partitions bigint[], store bigint,
     kinds text[], shards bigint[], epochs bigint[], sequences bigint[], is_check boolean[],
     ordinals integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
     row_keys bytea[], contents bytea[], queues smallint[], dues bigint[], listed boolean[],
     expected integer[],
-    -- Each parcel has the place of its commit.
+    -- Each entry has the place of its commit.
     senders integer[], receivers bigint[], stamps bytea[], payloads bytea[],
     OUT accepted boolean[]
 ) LANGUAGE plpgsql AS $$
@@ -224,7 +224,8 @@ BEGIN
     FOR item IN 1..cardinality(senders) LOOP
         CONTINUE WHEN NOT is_new[senders[item]];
         ignored := @schema@.ordu_post(
-            shards[senders[item]], kinds[senders[item]], receivers[item], stamps[item], payloads[item]
+            shards[senders[item]], kinds[senders[item]], receivers[item], stamps[item],
+            payloads[item]
         );
     END LOOP;
     ignored := @schema@.ordu_require_local(partitions);

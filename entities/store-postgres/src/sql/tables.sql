@@ -26,7 +26,9 @@ CREATE TABLE @schema@.ordu_shards (
 ) WITH (fillfactor = 20);
 
 -- The heartbeats of the nodes. They need no log, because each node writes its own again.
-CREATE UNLOGGED TABLE @schema@.ordu_heartbeats (member bigint PRIMARY KEY, heartbeat bytea NOT NULL);
+CREATE UNLOGGED TABLE @schema@.ordu_heartbeats (
+    member bigint PRIMARY KEY, heartbeat bytea NOT NULL
+);
 
 -- The free space lets an update stay in its page, and leave the indexes alone. By default, a
 -- vacuum would wait until a fifth of the table is dead.

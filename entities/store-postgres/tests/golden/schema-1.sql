@@ -27,7 +27,9 @@ CREATE TABLE "public".ordu_shards (
 ) WITH (fillfactor = 20);
 
 -- The heartbeats of the nodes. They need no log, because each node writes its own again.
-CREATE UNLOGGED TABLE "public".ordu_heartbeats (member bigint PRIMARY KEY, heartbeat bytea NOT NULL);
+CREATE UNLOGGED TABLE "public".ordu_heartbeats (
+    member bigint PRIMARY KEY, heartbeat bytea NOT NULL
+);
 
 -- The free space lets an update stay in its page, and leave the indexes alone. By default, a
 -- vacuum would wait until a fifth of the table is dead.
@@ -412,11 +414,13 @@ BEGIN
         ON CONFLICT (member) DO UPDATE SET heartbeat = excluded.heartbeat;
     END IF;
     DELETE FROM "public".ordu_heartbeats WHERE member = ANY (ARRAY(
-        SELECT member FROM "public".ordu_heartbeats WHERE member = ANY (removed) FOR UPDATE SKIP LOCKED
+        SELECT member FROM "public".ordu_heartbeats WHERE member = ANY (removed)
+        FOR UPDATE SKIP LOCKED
     ));
     -- Of two nodes that start at the same moment, at least one sees the other.
     COMMIT;
-    SELECT array_agg(member), array_agg(heartbeat) INTO members, heartbeats FROM "public".ordu_heartbeats;
+    SELECT array_agg(member), array_agg(heartbeat) INTO members, heartbeats
+    FROM "public".ordu_heartbeats;
     COMMIT;
 END $$;
 

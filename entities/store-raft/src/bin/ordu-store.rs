@@ -1,4 +1,4 @@
-//! The command line of the stores.
+//! The `ordu-store` command-line tool.
 
 use std::error::Error;
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! The label of a directory names its owner, and the tree with the rows.
+//! The label file, which records the directory's owner and which tree holds the current rows.
 
 use std::io;
 use std::sync::{Arc, Mutex};

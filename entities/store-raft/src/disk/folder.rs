@@ -1,7 +1,7 @@
 //! The real directory of a replica or a backup.
 //!
 //! Windows can refuse a rename or a removal while another program, such as a virus scanner, has the
-//! file open. There, [`retry_transient_io`] repeats the operation for half a second.
+//! file open. There, [`retry_transient_io`] retries the operation for half a second.
 
 use std::fs::{self, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -17,10 +17,10 @@ use crate::engine::{File, Tree, Volume};
 
 const LOCK: &str = "lock";
 
-/// Ends the name of a small file until it is whole.
+/// The suffix of a small file that is still being written.
 const DRAFT: &str = ".partial";
 
-/// Begins the name of a directory beside the store, which holds an earlier replica.
+/// The name prefix of a directory that holds a replica which was set aside.
 const SET_ASIDE: &str = "set-aside-";
 
 pub(super) struct Folder {

@@ -15,8 +15,9 @@ use crate::engine::{Batch, Cursor, File, ScanOrder, Tree, Volume};
 use crate::locks::lock;
 use crate::runtime::sleep;
 
-/// A disk in memory that needs no thread, for [`Raft::simulated`](crate::Raft::simulated). Clones
-/// share it. Each start of a node on it loses what was not synced, as after a power loss.
+/// An in-memory disk for [`Raft::simulated`](crate::Raft::simulated), which needs no threads.
+/// Clones share the same disk. Whenever a node starts on it, unsynced writes are lost, as after a
+/// power failure.
 #[derive(Clone, Default)]
 pub struct SimulatedDisk(Arc<Mutex<Device>>);
 
@@ -63,7 +64,7 @@ impl SimulatedDisk {
         lock(&self.0).delay = delay;
     }
 
-    /// Sets whether all operations wait.
+    /// Sets whether all operations hang.
     pub fn set_hanging(&self, hangs: bool) {
         lock(&self.0).hangs = hangs;
     }

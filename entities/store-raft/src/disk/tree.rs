@@ -21,14 +21,17 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::engine::{Batch, Cursor, ScanOrder, Tree, damage};
 use crate::locks::lock;
 
-/// The system caches the files too. So a miss costs only a copy and a checksum of 4 KiB.
+/// The block cache is small because the operating system caches the files too. A miss costs only
+/// copying and checksumming 4 KiB.
 const CACHE_BYTES: u64 = 16 << 20;
 const FILE_BYTES: u64 = 32 << 20;
 
-/// So many writes are merged at once. Fewer would rewrite the older files more often.
+/// How many checkpoints accumulate before they are compacted. Fewer would rewrite the older files
+/// more often.
 const UNMERGED_WRITES: u8 = 12;
 
-/// A write waits for the compactions at this number. The format allows 255.
+/// At this many uncompacted checkpoints, writes stall until compaction catches up. The format
+/// allows 255.
 const UNMERGED_WRITES_MAX: usize = 128;
 
 /// lsm-tree panics at a longer key. No stored key is nearly as long.

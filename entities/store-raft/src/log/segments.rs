@@ -1,8 +1,9 @@
 //! The files of the log.
 //!
-//! A **segment** is a file with one frame for each entry. Only the last one can be open, and grow.
-//! The **catalog** lists the segments, and has the vote. The **mark** says how many entries of the
-//! open segment were synced. So a missing entry is damage, and never looks like the end of the log.
+//! A **segment** is a file with one frame for each entry. Only the last segment can be open for
+//! appends. The **manifest** lists the segments, and has the vote. The **mark** says how many
+//! entries of the open segment were synced. That distinguishes corruption from a torn write: an
+//! entry missing below the mark is never mistaken for the end of the log.
 
 #[cfg(test)]
 mod tests;
@@ -22,11 +23,11 @@ const MANIFEST: &str = "log";
 const MARK: &str = "log-mark";
 const SEGMENT_PREFIX: &str = "segment-";
 
-/// A segment takes no further append above this size.
+/// Once a segment reaches this size, the next append starts a new one.
 const SEGMENT_BYTES: u64 = 8 << 20;
 
-/// A sync is about twice as slow if the file has grown. So a small append that reaches the end
-/// also writes zeros for its successors.
+/// A sync is about twice as slow if the file has grown, so a small append that reaches the end of
+/// the file preallocates zeros for the following ones.
 const SMALL_APPEND_BYTES: usize = 32 << 10;
 const PADDING_BYTES: u64 = 256 << 10;
 
@@ -37,7 +38,7 @@ struct LogManifest {
     purged: Option<LogId>,
     /// The oldest comes first.
     segments: VecDeque<Segment>,
-    /// Whether the last segment can have more entries than the file of the catalog says.
+    /// Whether the last segment can have more entries than the file of the manifest says.
     is_open: bool,
     /// No number is used twice.
     next_number: u64,
@@ -112,7 +113,7 @@ impl Frames {
         }
         let Self { number, .. } = self;
         Err(damage(format!(
-            "only {} of {count} entries of segment {number} are sound",
+            "only {} of {count} entries of segment {number} are intact",
             self.count()
         )))
     }
@@ -152,7 +153,7 @@ impl Segments {
         if let Some(missing) = listed.iter().find(|name| !names.contains(name)) {
             return Err(damage(format!("it has no file {missing}")));
         }
-        // Leftovers go before the first write, which may need their room.
+        // Remove leftover files before the first write, which may need their space.
         for name in &names {
             if name.starts_with(SEGMENT_PREFIX) && !listed.contains(name) {
                 volume.remove(name)?;

@@ -1,4 +1,4 @@
-//! Compacts the files of the rows, as far as the disk has [room](crate::space) for that.
+//! Compacts the row files, as far as the disk has [space](crate::space) for it.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::machine::StateMachine;
 use crate::rows::RowsSnapshot;
 use crate::space::{COMPACTION_MARGIN, DiskUsage, Pressure};
 
-/// During a long compaction, at most so many checkpoints add their files. Further writes wait.
+/// How many checkpoints may add files during one long compaction. Further writes stall.
 const CHECKPOINTS_AHEAD_MAX: u64 = 100;
 
 /// Copies of the sizes, for tasks, which must not wait for the disk.
@@ -110,7 +110,7 @@ impl StateMachine {
     }
 
     /// Verifies and rewrites all rows, without the deleted and the replaced ones. Returns `false`
-    /// if the disk has no room for that.
+    /// if the disk has no space for that.
     pub(crate) async fn compact_fully(&self) -> Result<bool, StoreError> {
         let fits = async |bytes| {
             self.disk
@@ -124,7 +124,7 @@ impl StateMachine {
         self.checkpoint().await?;
         let machine = self.clone();
         let compact = move |directory: &Directory| {
-            // An earlier job may have used the room, while a backup keeps the files that it has
+            // An earlier job may have used the space, while a backup keeps the files that it has
             // replaced.
             let tree = machine.tree();
             let fits = has_capacity(directory, tree.bytes())

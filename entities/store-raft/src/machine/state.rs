@@ -1,4 +1,5 @@
-//! What a machine has applied, and how a command changes it. It does no I/O.
+//! The applied state of the Raft state machine, and how each command changes it. This module does
+//! no I/O.
 
 use std::sync::{Arc, RwLock};
 

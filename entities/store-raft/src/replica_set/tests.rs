@@ -146,7 +146,8 @@ proptest! {
     #[test]
     fn unfinished_change_precedes_all_others(mut set in any_set()) {
         set.is_settled = false;
-        prop_assert_eq!(set.next_change(Some(RECENT)), Some(MembershipChange::Voters(voters(&set))));
+        let expected = MembershipChange::Voters(voters(&set));
+        prop_assert_eq!(set.next_change(Some(RECENT)), Some(expected));
         for replica in set.status().replicas {
             prop_assert_ne!(replica.state, ReplicaState::Voting);
         }

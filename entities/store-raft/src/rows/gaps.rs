@@ -18,7 +18,8 @@ pub(super) const COST_MIN: Duration = Duration::from_micros(500);
 
 const GAPS_MAX: usize = 1_024;
 
-/// A checkpoint cuts a gap at so many keys, and forgets the part from there up to its last key.
+/// A checkpoint cuts a gap at up to this many keys, and forgets the part from there up to its last
+/// key.
 const CUTS_MAX: usize = 16;
 
 /// A range in which each key of the tree is removed, or hidden by a change in memory.
@@ -54,7 +55,7 @@ pub(super) struct KeyGaps {
     /// No two of them touch.
     sorted: Arc<Vec<Arc<KeyGap>>>,
     /// The cost of the last gap that was evicted. New gaps add it to their own, so that old ones
-    /// cannot stay for ever (GreedyDual; Young, Algorithmica 1994).
+    /// cannot stay forever (GreedyDual; Young, Algorithmica 1994).
     floor: Duration,
 }
 

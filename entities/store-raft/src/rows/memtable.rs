@@ -1,4 +1,4 @@
-//! The rows that have changed since a checkpoint.
+//! The memtable: the rows that have changed since the last checkpoint.
 
 use std::io;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use crate::engine::{Batch, ScanOrder, Tree};
 use crate::rows::{keys, merge};
 
-/// The memory of a changed row beside its keys and its bytes: nodes of trees, and allocations.
+/// The memory overhead of a changed row, for tree nodes and allocations.
 const CHANGE_BYTES: usize = 384;
 
 /// A clone costs nothing, so a reader takes one and holds no lock.

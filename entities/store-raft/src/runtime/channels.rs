@@ -1,4 +1,4 @@
-//! The channels of tokio, as openraft takes them. They need no runtime.
+//! Adapts tokio's channels to openraft's traits. They work without a tokio runtime.
 
 use std::sync::Arc;
 

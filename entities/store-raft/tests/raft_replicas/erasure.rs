@@ -17,7 +17,7 @@ fn secret_ids() -> Vec<RowId> {
     Vec::from_iter((0..2_000_u32).map(|number| id(1, [SECRET, &number.to_be_bytes()].concat())))
 }
 
-/// Writes 2,000 rows of so many `secrets` each, or removes them.
+/// Writes 2,000 rows of the given number of `secrets` each, or removes them.
 async fn write_secrets(writer: &mut Writer<'_>, secrets: Option<usize>) {
     let row = secrets.map(|count| Row::plain(SECRET.repeat(count).into()));
     for page in secret_ids().chunks(1_000) {

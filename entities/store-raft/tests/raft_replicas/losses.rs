@@ -12,7 +12,7 @@ use crate::raw::{Writer, export, id, persist, shard};
 const ANSWERED: &str = "an answered write";
 const LATER: &str = "a later write";
 
-/// Writes the row `key` so many `times`, through the node `index`.
+/// Writes the row `key` the given number of `times`, through the node `index`.
 async fn write(cluster: &Cluster, index: usize, key: &str, times: u32) {
     let mut writer = Writer::open(cluster.raft(index)).await;
     for _ in 0..times {
@@ -51,7 +51,7 @@ async fn assert_rows(cluster: &Cluster, index: usize, keys: &[&str]) {
     assert_eq!(found().await, expected);
 }
 
-/// Only the leader and one follower get a write. That follower loses power after so many `seconds`,
+/// Only the leader and one follower get a write. That follower loses power after the given number of `seconds`,
 /// and a bit of the write flips. Both followers start while the leader is cut off.
 async fn flip_bit(seconds: u64) -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::formed().await;

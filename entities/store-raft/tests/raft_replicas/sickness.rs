@@ -11,7 +11,7 @@ use crate::raw::{Writer, id};
 const SLOW: Duration = Duration::from_millis(1_200);
 const RECOVERY: Duration = Duration::from_secs(5);
 
-/// Calls each counter through each of `nodes`, for so many seconds. Returns the longest wait.
+/// Calls each counter through each of `nodes`, for this many seconds. Returns the longest wait.
 async fn call(cluster: &Cluster, nodes: &[usize], seconds: u64) -> Duration {
     let end = Instant::now() + Duration::from_secs(seconds);
     let caller = async |(node, key): (usize, u64)| {

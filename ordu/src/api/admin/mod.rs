@@ -1,4 +1,4 @@
-//! What operators do to a cluster: joins, drains, evictions, voters, rollouts and credentials.
+//! Cluster administration: joins, drains, evictions, voters, rollouts and credentials.
 
 pub(crate) mod drain;
 pub(crate) mod survey;
@@ -36,11 +36,11 @@ pub struct Admin {
 impl Admin {
     /// Joins this node and the running `nodes` into one cluster. Default timeout: 30 s.
     ///
-    /// Each node has its name, and an address at which this node reaches it. The name of this node
-    /// is skipped. `Ok` means that all these nodes are ready, and have each other as members. That
-    /// takes a few heartbeats. The operation can be repeated.
+    /// Give each node's name and an address at which this node can reach it. An entry for this node
+    /// itself is ignored. `Ok` means that all these nodes are ready, and have each other as
+    /// members. That takes a few heartbeats. It is safe to retry.
     ///
-    /// Each node brings its whole cluster along. The clusters merge like the sides of a split, so
+    /// Each node brings its whole cluster along. The clusters merge like the sides of a network partition, so
     /// the [conflict rule](crate::NodeBuilder::conflict_rule) resolves duplicates, and
     /// [`Node::wait_converged`] waits for that. Stores of entities do not merge. The addresses do
     /// not become [seeds](crate::NodeBuilder::seeds), which a node needs after a restart.
@@ -70,12 +70,12 @@ impl Admin {
     /// ([`Admin::set_members`]). A node can evict itself. The last live member cannot be evicted.
     ///
     /// A node that cannot open a session, for example with outdated credentials, never hears of its
-    /// eviction. It keeps running as the other side of a split, so stop its process.
+    /// eviction. It keeps running as the other side of a network partition, so stop its process.
     ///
     /// The operation completes when this node knows that the member has left. Dropping the future
     /// does not cancel the eviction. It returns an error if the member reports a lost state. A
     /// member that is down, goes down or is evicted at once hands over nothing, as in a crash, and
-    /// that is no error.
+    /// that is not reported as an error.
     pub fn evict(&self, node: &NodeId) -> Evict {
         let this = self.node.clone();
         let node = node.clone();
@@ -104,7 +104,8 @@ impl Admin {
 
     /// Like [`set_members`](Self::set_members), but the list can name nodes that join later.
     ///
-    /// A misspelt name counts as such a node, so the member with the right name leaves.
+    /// Check the spelling: a misspelt name is taken for a node that will join later, so the member
+    /// that you meant is made to leave.
     pub fn set_members_in_advance(&self, nodes: impl IntoIterator<Item = NodeId>) -> Write {
         self.replace_member_list(Some(nodes.into_iter().collect()), true)
     }
@@ -153,7 +154,8 @@ impl Admin {
 
     /// Removes `node` from the voters, even if it is down. See [`add_voter`](Self::add_voter).
     ///
-    /// Succeeds for a member that is no voter. Fails for a name that is neither of the two.
+    /// Succeeds without a change if the node is a member but not a voter, and fails if it is
+    /// neither.
     pub fn remove_voter(&self, node: &NodeId) -> Operation<Result<VoterSet, ChangeVotersError>> {
         let change = VoterChange::Remove(node.clone());
         Operation::request(&self.node, Command::ChangeVoters { change }, MEMBER_TIMEOUT)
@@ -184,11 +186,11 @@ impl Admin {
 
     /// Tells all members that they reach this node at `address` from now on, such as
     /// `10.0.0.9:4101`. Call it when the IP address of a running node has changed. A node that
-    /// [advertises](crate::NodeBuilder::advertise) a host name needs no call.
+    /// [advertises](crate::NodeBuilder::advertise) a host name does not need this.
     ///
     /// The node must already listen there, usually because it listens on all interfaces. Its
-    /// processes go on. The news spreads as soon as the node has a session with one member. A node
-    /// that has begun to leave tells no member.
+    /// processes keep running. The new address spreads as soon as the node has a session with one
+    /// member. A node that has begun to leave tells no member.
     pub async fn advertise(&self, address: Address) {
         self.node.tcp().inspect(|tcp| tcp.advertise(address.clone()));
         self.node.set_local_addr(address.clone());
@@ -246,8 +248,8 @@ impl Admin {
         })
     }
 
-    /// Closes the member `node` to further children. Its children keep running, and rebalancing can
-    /// still move them away. Default timeout: 5 s.
+    /// Stops placing new children on the member `node`. Its existing children keep running, and
+    /// rebalancing can still move them away. Default timeout: 5 s.
     ///
     /// The cordon lasts until [`Admin::uncordon`], even if the member restarts. It also applies to
     /// failovers, so a child does not run while all members that could run it are cordoned.

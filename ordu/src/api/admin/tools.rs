@@ -61,8 +61,8 @@ impl Admin {
         })
     }
 
-    /// Asks this node and each member that is not down for its health and its kinds of entities. A
-    /// member that has not answered has `None`. Default timeout: 5 s.
+    /// Asks this node and each member that is not down for its health and its kinds of entities.
+    /// The entry is `None` for a member that did not reply in time. Default timeout: 5 s.
     pub fn survey(&self) -> Operation<BTreeMap<NodeId, Option<MemberReport>>> {
         let node = self.node.clone();
         Operation::new((), TIMEOUT, |(), timeout| async move { survey::run(&node, timeout).await })

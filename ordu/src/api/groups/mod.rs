@@ -220,7 +220,8 @@ impl Groups {
     /// [sent](crate::Call::send_at_most_once) messages. The result counts the members that the
     /// value was sent to, not those that have received it.
     ///
-    /// In a turn of an entity, the value leaves after the commit, and the result counts nothing.
+    /// Within an entity's turn, the value is sent only after the commit, so the counts in the
+    /// result are zero.
     pub fn publish_at_most_once(
         &self,
         group: impl TryInto<Name, Error: Into<NameError>>,

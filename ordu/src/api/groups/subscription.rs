@@ -1,9 +1,10 @@
 //! Streams of publications, and the stamps by which they detect a loss.
 //!
-//! Each publication names the previous one of its node to the same group, and how long ago that
-//! was. A subscriber has missed something if it has not seen that publication, although it had
-//! subscribed by then. A delay on the way can only add a report. The last publications before a
-//! fault have no successor, so the links report each interruption too.
+//! To detect gaps, each publication names the previous one of its node to the same group, and how
+//! long ago that was. A subscriber has missed something if it has not seen that publication,
+//! although it had subscribed by then. A network delay can cause a false alarm, but cannot hide a
+//! gap. The last publications before a fault have no successor, so the links report each
+//! interruption too.
 
 use std::fmt;
 use std::pin::Pin;
@@ -30,16 +31,17 @@ const AUTHORS_MAX: usize = 1 << 16;
 /// The values that are published to a group, from [`Groups::subscribe`](crate::Groups::subscribe).
 /// Any task can read this stream. Dropping it ends the subscription.
 ///
-/// The values from one node arrive in their order. So do the values from the methods of one child,
-/// wherever it runs, or else a [`Gap`] lies between them. The stream continues after a gap. It ends
-/// when its own node stops, or joins the cluster anew.
+/// Values from one node arrive in the order in which they were published. So do values from one
+/// child's methods, even if the child moves, unless a [`Gap`] is reported between them. The stream
+/// continues after a gap, and ends when its own node stops or has to rejoin the cluster.
 #[must_use = "the subscription ends when it is dropped"]
 pub struct Subscription<T>(BoxStream<'static, Result<T, Gap>>);
 
 /// A subscriber may have missed values, and should read the current state from its source.
 ///
-/// The reader was slower than its [mailbox](crate::NodeBuilder::mailbox_capacity) allows, a value
-/// had another type or was overtaken, or a member was out of reach.
+/// This happens if the reader fell further behind than its
+/// [mailbox](crate::NodeBuilder::mailbox_capacity) allows, if a value had the wrong type or arrived
+/// out of order, or if a member was unreachable.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("the subscription may have missed values; read the current state again")]
 pub struct Gap;

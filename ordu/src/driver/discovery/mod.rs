@@ -171,7 +171,7 @@ impl DiscoveryTask {
                 if was_failing {
                     tracing::debug!(%error, cause, "a discovery still fails");
                 } else {
-                    tracing::warn!(%error, cause, "a discovery failed; its previous addresses are kept");
+                    tracing::warn!(%error, cause, "discovery failed; keeping the previous addresses");
                 }
             }
         }

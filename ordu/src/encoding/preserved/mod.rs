@@ -3,7 +3,7 @@
 //! The top-level fields of a value behave like the columns of an SQL row. If the code does not know
 //! a column, or [misreads](super::loss) anything in it, each write puts the stored bytes back. The
 //! code may then append to that column if it is a list, and may not change it otherwise. A value
-//! that is no struct counts as a single column.
+//! that is not a struct counts as a single column.
 
 use ordu_core::internal::{Map, Set};
 

@@ -18,7 +18,7 @@ use crate::encoding::{Data, EncodingError, decode, encode_as};
 /// [`Versioned`](macro@crate::Versioned) value.
 ///
 /// Conversions form a chain: the `Previous` of version 3 implements this trait too. So the code
-/// reads each version that has ever been written. An earlier type needs no attribute of Ordu.
+/// reads each version that has ever been written. The earlier types need no Ordu attributes.
 ///
 /// ```
 /// use serde::{Deserialize, Serialize};
@@ -111,7 +111,7 @@ impl<T> Versions<T> {
     ///
     /// # Panics
     ///
-    /// Panics if `version` is 0. In a constant, that is an error of the compiler.
+    /// Panics if `version` is 0. In a constant, that is a compile error.
     pub const fn only(version: u32) -> Self {
         assert!(1 <= version, "the first version is 1");
         Self { oldest: version, conversions: &[], downgrade: |_, _| None, removed: &[] }
@@ -215,7 +215,7 @@ impl Stored<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the value is no `T`. Also fails if `T` misreads it, or lacks a field that is not
+    /// Fails if the value is not a `T`. Also fails if `T` misreads it, or lacks a field that is not
     /// declared as removed, because the conversion would lose that data.
     pub fn decode<T: Data>(self) -> Result<T, EncodingError> {
         let value = decode(self.bytes)?;

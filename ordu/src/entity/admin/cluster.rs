@@ -1,4 +1,4 @@
-//! The methods of [`Admin`] that concern entities.
+//! The entity-related methods of [`Admin`].
 
 use crate::api::admin::Admin;
 use crate::call::options::CallOptions;
@@ -25,15 +25,15 @@ impl Admin {
         self.node.entity_store().stuck_calls(self.node.cluster_time())
     }
 
-    /// Lets all shards of the cluster serve again that have halted because the store has
-    /// [lost writes](crate::inspect::Problem::WritesLost). Returns their names.
-    /// Default timeout: 5 s.
+    /// Resumes every shard in the cluster that has halted because the store [lost
+    /// writes](crate::inspect::Problem::WritesLost), and returns their names. Default timeout: 5 s.
     ///
-    /// **Their entities continue from what the store has, and answered calls stay undone.** Timers,
-    /// messages and jobs whose ends were lost run again.
+    /// **Entities continue from whatever the store has, so the effects of some acknowledged calls
+    /// are gone for good.** Timers, messages and jobs whose completion was lost will run again.
     ///
-    /// The operation makes one call to each shard, and fails if one of them does. Some shards may
-    /// serve again by then, so repeat it. After a failover, the result can lack names.
+    /// This calls each shard, and fails if any of those calls fails. Some shards may already have
+    /// resumed by then, and it is safe to retry. After a failover, the returned list can be
+    /// incomplete.
     pub fn accept_lost_writes(&self) -> Operation<Result<Vec<String>, EntityError>> {
         control_shards(&self.node, None, Control::AcceptLoss)
     }
@@ -48,8 +48,9 @@ impl Admin {
         control_shards(&self.node, None, Control::SetPaused(true))
     }
 
-    /// Ends the pause of all kinds, and returns the names of the shards that were paused. Entities
-    /// that were [paused one by one](EntityAdmin::pause) stay paused. Default timeout: 5 s.
+    /// Resumes the stored calls of all kinds, and returns the names of the shards that were paused.
+    /// Entities that were [paused individually](EntityAdmin::pause) stay paused. Default timeout:
+    /// 5 s.
     pub fn resume_calls(&self) -> Operation<Result<Vec<String>, EntityError>> {
         control_shards(&self.node, None, Control::SetPaused(false))
     }

@@ -1,4 +1,4 @@
-//! The move of all rows from one store to another.
+//! Copies all rows from one store to another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub(crate) const MARK: &str = "ordu/copy";
 
 const PAGE: usize = 1_000;
 
-/// A batch of commits takes no further row from this size on.
+/// Once a batch of commits reaches this size, no more rows are added.
 const BATCH_BYTES: usize = 4 << 20;
 
 type Write = (RowId, Option<Row>);
@@ -38,7 +38,7 @@ pub struct CopyReport {
 #[non_exhaustive]
 pub enum CopyError {
     /// The requested number of shards is not within 1 to 1024.
-    #[error("{0} is no valid number of shards; use 1 to 1024")]
+    #[error("{0} is not a valid number of shards; use 1 to 1024")]
     InvalidShards(u32),
     /// An operation of the source has failed.
     #[error("the source has failed: {0}")]
@@ -49,8 +49,8 @@ pub enum CopyError {
     /// The source is the target of a copy that has not ended. Copy from the original.
     #[error("the source is an unfinished copy; copy from the original")]
     SourceUnfinished,
-    /// A node still uses the source. Stop all nodes, and repeat the copy.
-    #[error("a node still uses the source; stop all nodes, and repeat the copy")]
+    /// A node still uses the source. Stop all nodes, and run the copy again.
+    #[error("a node still uses the source; stop all nodes, and run the copy again")]
     SourceInUse,
     /// The record that a shard keeps about itself cannot be decoded.
     #[error("a shard of kind {kind:?} cannot read its own record: {reason}")]
@@ -74,19 +74,20 @@ pub enum CopyError {
         /// The number of shards in the target's manifest.
         shards: u32,
     },
-    /// A node or another copy uses the target. Stop it, and repeat the copy.
-    #[error("a node or another copy uses the target; stop it, and repeat the copy")]
+    /// A node or another copy uses the target. Stop it, and run the copy again.
+    #[error("a node or another copy uses the target; stop it, and run the copy again")]
     TargetInUse,
 }
 
 /// Copies all states, maps, logs, timers, messages, jobs and idempotency keys into an empty store,
 /// while the service is stopped.
 ///
-/// The target gets the cluster of the source, and its number of shards unless `shards` is given.
-/// The rows of the source stay as they are. Repeat a copy that was interrupted.
+/// The target takes the source's cluster name, and its number of shards unless you pass `shards`.
+/// The source's rows are not changed. If a copy is interrupted, run it again.
 ///
-/// The copy fences all shards of the source. At its end it waits 10 s by `sleep`, such as
-/// `tokio::time::sleep`, and fails if a node has taken a shard back.
+/// To detect a node that is still running, the copy fences all shards of the source, waits 10 s at
+/// the end, and fails if a shard has been taken back. It waits by calling `sleep`, for which you
+/// can pass `tokio::time::sleep`.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! Removes the rows of a kind whose code is gone. No shard runs for them, so it owns the shards.
+//! Removes the rows of a kind that no node runs any more. Its shards have no owner, so the deletion
+//! opens them itself.
 
 use ordu_core::RequestError;
 use ordu_core::internal::Map;
@@ -11,8 +12,9 @@ const PAGE: usize = 1_000;
 
 /// The deletion of a kind, from [`EntityAdmin::delete_kind`].
 ///
-/// It removes states, entries, timers, jobs and waiting messages. A store lists its rows only all
-/// together, so the deletion reads those of the other kinds too. Repeat one that was interrupted.
+/// This removes the kind's states, collection entries, timers, jobs and pending messages. Stores
+/// cannot export a single kind, so it has to read the rows of all kinds. If a deletion is
+/// interrupted, run it again.
 #[derive(Debug)]
 #[must_use = "nothing is deleted before `step`"]
 pub struct KindDeletion {
@@ -57,7 +59,8 @@ impl KindDeletion {
     ///
     /// # Errors
     ///
-    /// Fails if a member has got the kind, or if the store fails. That ends the deletion.
+    /// Fails if a member has started running the kind, or if the store fails. Either ends the
+    /// deletion.
     pub async fn step(mut self) -> Result<Self> {
         let store = self.admin.store()?;
         if let Some(partitioned) = store.partitioned().filter(|_| self.after.is_none()) {

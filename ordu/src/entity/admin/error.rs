@@ -1,10 +1,10 @@
-//! Why an operation of an operator on entities has failed.
+//! The errors of administrative operations on entities.
 
 use ordu_core::NameError;
 use ordu_shards::EntityError;
 
-/// Why an operation of an [`EntityAdmin`](super::EntityAdmin) has failed. Only after
-/// [`Call`](Self::Call) and [`Store`](Self::Store) can it have taken effect.
+/// Why an [`EntityAdmin`](super::EntityAdmin) operation failed. After [`Call`](Self::Call) or
+/// [`Store`](Self::Store), it may still have taken effect. After any other error, it has not.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EntityAdminError {
@@ -21,7 +21,7 @@ pub enum EntityAdminError {
     #[error("the kind has no public method {0:?}; operators can call only methods with `pub`")]
     NoPublicMethod(String),
     /// The entity has changed since it was read, or another import has taken it.
-    #[error("the entity has changed meanwhile; look at it again")]
+    #[error("the entity has changed since you read it; reload it and try again")]
     Stale,
     /// A value of the operator does not fit.
     #[error("invalid {what}: {reason}")]

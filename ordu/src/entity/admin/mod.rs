@@ -1,7 +1,8 @@
-//! What operators do to entities. Reads go to the store, and changes to the owner of the entity.
+//! Inspection and repair of entities. Reads go straight to the store, and changes go to the
+//! entity's owner.
 //!
-//! So a stuck or undecodable entity hides nothing. An edit is a turn on the encoded state, without
-//! a value and without hooks.
+//! This lets operators inspect an entity even if it is stuck or cannot be decoded. An edit is a
+//! turn that works on the encoded state and runs no hooks.
 
 mod cluster;
 pub(crate) mod copy;
@@ -46,14 +47,15 @@ use crate::node::operation::TIMEOUT;
 
 type Result<T> = std::result::Result<T, EntityAdminError>;
 
-/// Shows and repairs the entities of one kind without their type, from
+/// Inspects and repairs the entities of one kind without needing their Rust type. Get one from
 /// [`Admin::entities`](crate::admin::Admin::entities). The console builds on it.
 ///
 /// All values are [MessagePack](https://msgpack.org), with the names of fields and variants.
 ///
-/// A read goes to the store, so it needs a node with the store. It wakes nothing and waits for no
-/// turn, and works although no release can decode the entity. A change goes to the owner of the
-/// entity, and takes effect at most once. It needs the kind on this node if it checks a value.
+/// Reads go straight to the store, so this node must have one. They don't wake the entity or wait
+/// for its turn, and they work even if no release can decode it. Changes go to the entity's owner
+/// and take effect at most once. A change that validates a value also requires this node to have
+/// the kind.
 ///
 /// # Errors
 ///
@@ -92,15 +94,16 @@ impl EntityAdmin {
         Ok(self.code()?.public_methods().to_vec())
     }
 
-    /// Counts the stored entities by their versions, while the cluster serves.
+    /// Counts how many stored entities have each version, while the cluster keeps serving. Use it
+    /// to find out whether you can drop support for an old version.
     ///
     /// The operation visits 32 entities at a time. Each runs a turn on its node, and one more for
     /// each further 1,000 entries or 256 KiB in its maps and logs. Calls run between these turns.
     /// A sleeping entity wakes, runs its hooks, and sleeps again.
     ///
-    /// The operation follows moves and failovers. It ignores the timeout, and ends when its
-    /// future is dropped. It can miss an entity or an entry that begins meanwhile. It does not read
-    /// the arguments that timers keep.
+    /// The operation follows moves and failovers. It ignores the timeout, and ends when its future
+    /// is dropped. It can miss an entity or an entry that is created while it runs. It does not
+    /// read the arguments stored in timers.
     ///
     /// # Errors
     ///
@@ -116,7 +119,7 @@ impl EntityAdmin {
     /// its entries in the versions of its node's release, and without their removed fields. So run
     /// this when all nodes have that release.
     ///
-    /// An entity that has that form already writes nothing, so the operation can be repeated. A
+    /// An entity that is already up to date writes nothing, so it is safe to run this again. A
     /// [`Versioned`](macro@crate::Versioned) value stays in the previous version while its
     /// `downgrade` loses nothing.
     ///
@@ -199,9 +202,9 @@ impl EntityAdmin {
         self.repair(Name::new(key)?, id, Repair::Restart).await
     }
 
-    /// Like [`restart_call`](Self::restart_call), with other [arguments](MethodCall::arguments),
-    /// which this node must be able to decode. For an `ask` whose message was discarded, they
-    /// supply the reply.
+    /// Like [`restart_call`](Self::restart_call), but first replaces the call's
+    /// [arguments](MethodCall::arguments), which this node must be able to decode. For an `ask`
+    /// whose message was discarded, they supply the reply.
     pub async fn correct_call(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
@@ -266,8 +269,8 @@ impl EntityAdmin {
         self.ask(Name::new(key)?, Query::Entity(Action::SetPaused(true))).await
     }
 
-    /// Ends the pause of one entity, and returns whether it was paused. Fails while its whole kind
-    /// is paused.
+    /// Resumes one entity's stored calls, and returns whether they were paused. Fails while its
+    /// whole kind is paused.
     pub async fn resume(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> Result<bool> {
         self.ask(Name::new(key)?, Query::Entity(Action::SetPaused(false))).await
     }
@@ -277,7 +280,7 @@ impl EntityAdmin {
         self.set_kind_paused(true).await
     }
 
-    /// Ends the pause of the kind, and returns whether it was paused.
+    /// Resumes the kind's stored calls, and returns whether they were paused.
     pub async fn resume_kind(&self) -> Result<bool> {
         self.set_kind_paused(false).await
     }

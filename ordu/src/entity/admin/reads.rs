@@ -17,10 +17,10 @@ use crate::entity::store::{Key, ROW_KEY_BYTES_MAX, Read, RowRange, Selection};
 const PAGE_MAX: usize = 1_000;
 const CALLS_SHOWN: usize = 100;
 
-/// So many records share an operation of the store. Each can have megabytes.
+/// How many records one store operation reads. It is low because each can be megabytes in size.
 const RECORDS_AT_ONCE: usize = 32;
 
-/// A backlog counts so many rows in all shards together.
+/// The maximum number of rows that a backlog query counts, across all shards.
 const BACKLOG_MAX: usize = 16_384;
 
 /// Which entries [`EntityAdmin::entries`] reads.

@@ -14,12 +14,12 @@ use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
 use crate::entity::protocol::KeysQuery;
 use crate::node::Node;
 
-/// How many entities have a call at once.
+/// How many entities are visited concurrently.
 const CONCURRENCY: usize = 32;
 
 const KEYS_PER_PAGE: usize = 1_000;
 
-/// Each attempt at a call outlasts a failover.
+/// Long enough for a call to survive a failover.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const ATTEMPTS: usize = 3;
 
@@ -125,7 +125,7 @@ impl VersionScanner {
         }
     }
 
-    /// Repeats `query` unless the entity itself has failed. A second sweep does no harm.
+    /// Retries `query` unless the entity itself has failed. A second scan does no harm.
     async fn ask<T: Data>(&self, key: &Name, query: Query) -> Result<T, EntityError> {
         let attempt = || {
             route::operation(&self.node, &self.kind, Ok(key.clone()), query.clone())

@@ -1,4 +1,5 @@
-//! Encodes what a turn leaves behind, and checks that it overwrites nothing that it has misread.
+//! Encodes the state at the end of a turn, and checks that it does not overwrite data that this
+//! release misread.
 
 use ordu_core::Blob;
 use ordu_shards::{RollbackCause, RowChanges};

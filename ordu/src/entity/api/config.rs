@@ -7,8 +7,8 @@ use ordu_core::ConfigError;
 const MAX_TURN_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The settings of one kind of entity on one node, for
-/// [`NodeBuilder::entity_with`](crate::NodeBuilder::entity_with). The start of the node refuses a
-/// value outside its range.
+/// [`NodeBuilder::entity_with`](crate::NodeBuilder::entity_with). The node fails to start if a
+/// value is out of range.
 ///
 /// ```
 /// use std::time::Duration;
@@ -45,29 +45,32 @@ impl EntityConfig {
         self
     }
 
-    /// Sets how long a turn may run before it is rolled back: above zero, and at most one hour. The
-    /// entity answers no other call meanwhile. Default: 60 s.
+    /// Sets how long a turn may run before it is rolled back. An entity handles no other call
+    /// during a turn, so this limits how long a hanging method can block it. Must be above zero and
+    /// at most one hour. Default: 60 s.
     pub const fn turn_timeout(mut self, timeout: Duration) -> Self {
         self.turn_timeout = timeout;
         self
     }
 
-    /// Sets how many timers of this kind run on one node at a time: at least one. Further timers
-    /// fire late. Default: 1,024.
+    /// Sets how many timers of this kind can run on one node at once. Timers beyond the limit fire
+    /// late. Must be at least 1. Default: 1,024.
     pub const fn max_concurrent_timers(mut self, timers: usize) -> Self {
         self.max_concurrent_timers = timers;
         self
     }
 
-    /// Sets how many jobs of this kind run on one node at a time: at least one. Further jobs wait
-    /// in the store. Default: 1,024.
+    /// Sets how many jobs of this kind can run on one node at once. Jobs beyond the limit wait in
+    /// the store. Must be at least 1. Default: 1,024.
     pub const fn max_concurrent_jobs(mut self, jobs: usize) -> Self {
         self.max_concurrent_jobs = jobs;
         self
     }
 
-    /// Sets how long an entity keeps each [idempotency key](crate::EntityCall::idempotency_key) at
-    /// least: above zero. It is removed after at most 1.5 times that. Default: 24 hours.
+    /// Sets the minimum time for which an entity remembers each [idempotency
+    /// key](crate::EntityCall::idempotency_key). Choose a value longer than your clients keep
+    /// retrying. A key is removed after at most 1.5 times this period. Must be above zero. Default:
+    /// 24 hours.
     pub const fn idempotency_retention(mut self, retention: Duration) -> Self {
         self.idempotency_retention = retention;
         self

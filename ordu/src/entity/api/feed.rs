@@ -1,4 +1,4 @@
-//! The methods of entities that return a log, which callers follow.
+//! Entity methods that return a log, to which callers can subscribe.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ impl<E: Entity> Handler<E> {
     }
 }
 
-/// The message of a follower.
+/// The message of a subscriber.
 #[derive(Serialize, Deserialize)]
 struct Follow<M>(M, Cursor);
 

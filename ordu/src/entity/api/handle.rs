@@ -26,8 +26,8 @@ use crate::process::method::Method;
 /// [`entity`](macro@crate::entity) wraps it in a `CartHandle`, which has the methods of the cart.
 /// `cart.as_handle()` returns this type.
 ///
-/// A handle is only a node and a key, so it is cheap and never becomes stale. It can be a part of
-/// arguments, replies and states.
+/// A handle is only a node and a key, so it is cheap and never becomes stale. You can pass it in
+/// arguments and replies, or keep it in a state.
 pub struct EntityHandle<E> {
     node: Node,
     key: Result<Name, NameError>,
@@ -61,15 +61,16 @@ impl<E> EntityHandle<E> {
     ///
     /// # Errors
     ///
-    /// Fails if [`Node::entity`] has received an invalid key. All calls of the handle fail too.
+    /// Fails if the key passed to [`Node::entity`] was invalid. Every call through the handle then
+    /// fails too.
     pub fn key(&self) -> Result<&Name, NameError> {
         self.key.as_ref().map_err(Clone::clone)
     }
 }
 
 impl<E: Entity> EntityHandle<E> {
-    /// Returns whether the entity has a stored state. Runs no hook, and writes nothing. Default
-    /// timeout: 5 s.
+    /// Returns whether the entity has a stored state, without running hooks or writing anything.
+    /// Default timeout: 5 s.
     pub fn exists(&self) -> Operation<Result<bool, EntityError>> {
         route::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Exists))
     }
@@ -81,7 +82,7 @@ impl<E: Entity> EntityHandle<E> {
     /// the entity again. If one of them fails or is too slow, the deletion is refused with
     /// [`DeletionBlocked`](crate::NotRunCause::DeletionBlocked), which names that message.
     ///
-    /// A turn cannot await this, and a job only for its own entity.
+    /// A turn cannot await this operation. A job can, but only for its own entity.
     pub fn delete(&self) -> Operation<Result<bool, EntityError>> {
         route::operation_from(
             &self.origin,
@@ -134,7 +135,8 @@ impl<E: Entity> Serialize for EntityHandle<E> {
 
 impl<'de, E: Entity> Deserialize<'de> for EntityHandle<E> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let advice = "only a node decodes a handle; store the key outside the cluster";
+        let advice = "a handle can only be decoded on a node; outside the cluster, store the entity's key \
+             instead";
         let node = decoding_node().ok_or_else(|| de::Error::custom(advice))?;
         let (kind, key) = <(String, Name)>::deserialize(deserializer)?;
         if kind != E::KIND {

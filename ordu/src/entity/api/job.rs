@@ -25,11 +25,13 @@ use crate::process::context::Clock;
 
 /// One attempt of a job of the entity `E`.
 ///
-/// A job is an `async fn` with `#[ordu(job)]`, which [`Turn::start_job`](crate::Turn::start_job)
-/// starts. It runs outside the turns of its entity, for seconds or hours. **It can run more than
-/// once**, each time from its beginning: after an error, a panic, a crash or a deploy. So give its
-/// [id](Self::id) to each service that it changes, and keep its progress in [its
-/// entity](Self::handle).
+/// A job is an `async fn` marked `#[ordu(job)]` and started by
+/// [`Turn::start_job`](crate::Turn::start_job). It runs outside its entity's turns, so it can take
+/// seconds or hours without blocking calls.
+///
+/// **A job can run more than once.** After an error, a panic, a crash or a deploy, it starts again
+/// from the beginning. Pass its [id](Self::id) as an idempotency key to any service that it
+/// changes, and save its progress in [its entity](Self::handle).
 pub struct Job<E> {
     scope: JobScope,
     entity: PhantomData<fn() -> E>,
@@ -73,8 +75,8 @@ impl<E: Entity> Job<E> {
         Self { scope, entity: PhantomData }
     }
 
-    /// Returns the id of the job, which is the same in each attempt, and differs from that of each
-    /// other job. Use it as the idempotency key of a request.
+    /// Returns the job's unique id, which is the same in every attempt. Use it as the idempotency
+    /// key for requests to other services.
     ///
     /// If a timer or a message runs again after the restore of a backup, the job that it starts has
     /// the same id as before. If the entity has sent that message to itself, or if it is the
@@ -94,8 +96,8 @@ impl<E: Entity> Job<E> {
         self.scope.run.attempt
     }
 
-    /// Returns the environment that [`NodeBuilder::entity`](crate::NodeBuilder::entity) has
-    /// received on this node.
+    /// Returns the environment that was passed to
+    /// [`NodeBuilder::entity`](crate::NodeBuilder::entity) on this node.
     pub fn env(&self) -> &E::Env {
         self.scope.kind.env()
     }
@@ -113,8 +115,8 @@ impl<E: Entity> Job<E> {
     /// Returns a handle to the entity of the job, to store progress or to read it. An awaited call
     /// needs no idempotency key, because a later attempt sees its effect.
     ///
-    /// The entity accepts calls only from the current attempt, and none after its deletion. Such a
-    /// call ends the attempt.
+    /// If a newer attempt has started or the entity has been deleted, the call is rejected and this
+    /// attempt ends.
     pub fn handle(&self) -> E::Handle {
         let handle = EntityHandle::new(self.node(), Ok(self.key().clone()));
         handle.fenced(Arc::clone(&self.scope.fence)).into()
@@ -131,8 +133,8 @@ impl<E: Entity> Job<E> {
         Clock::new(self.node())
     }
 
-    /// Waits for `duration`, which counts as [progress](Self::progress). The entity keeps answering
-    /// meanwhile.
+    /// Waits for `duration`, which counts as [progress](Self::progress). The entity keeps handling
+    /// calls in the meantime.
     pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         let clock = self.clock();
         let fence = Arc::clone(&self.scope.fence);
@@ -150,13 +152,14 @@ impl<E: Entity> Job<E> {
     }
 
     /// Restarts the [timeout of this attempt](JobCall::attempt_timeout). It writes nothing, so call
-    /// it after each step of a long job. An answered call to [its entity](Self::handle) counts too.
+    /// it after each step of a long job. A completed call to [its entity](Self::handle) counts too.
     pub fn progress(&self) {
         self.scope.fence.note_progress();
     }
 
-    /// Returns whether the job is cancelled, or its deadline has passed. No attempt follows. The
-    /// entity still gets a result that this one returns within its [grace](JobCall::grace).
+    /// Returns whether the job has been cancelled or has passed its deadline. It will not be
+    /// retried, but if this attempt returns a result within its [grace period](JobCall::grace), the
+    /// entity still receives it.
     pub fn is_cancelled(&self) -> bool {
         self.scope.notices.cancellation.initialized()
     }
@@ -166,8 +169,9 @@ impl<E: Entity> Job<E> {
         self.scope.notices.cancellation.wait().await;
     }
 
-    /// Returns whether the node leaves, and soon drops the attempt. A long job should return any
-    /// [`JobError::Retry`](crate::JobError::Retry), and then goes on elsewhere at once.
+    /// Returns whether the node is shutting down, and will soon drop this attempt. A long job
+    /// should then return a [`JobError::Retry`](crate::JobError::Retry), which restarts it on
+    /// another node right away.
     pub fn is_node_leaving(&self) -> bool {
         self.scope.notices.leave.initialized()
     }

@@ -20,9 +20,9 @@ use crate::telemetry::spans::current_trace;
 /// What a job returns: its result `T`, a final error `E`, or the reason for another attempt.
 pub type JobResult<T, E = String> = Result<T, JobError<E>>;
 
-/// Why an attempt of a job has no result. The operator `?` turns each error into
-/// [`Retry`](Self::Retry), because a timeout after a charge must not count as a refusal.
-/// [`or_fail`](OrFail::or_fail) makes an error final.
+/// Why a job attempt failed. The `?` operator turns every error into [`Retry`](Self::Retry),
+/// because most errors leave the outcome unknown: a payment request that timed out may still have
+/// charged the card. Use [`or_fail`](OrFail::or_fail) for errors that are final.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum JobError<E = String> {
     /// The job runs again after a pause. Health shows this text if it keeps failing.
@@ -162,29 +162,30 @@ impl<E, O> JobCall<E, O> {
         Self { key, message, policy: JobPolicy::default(), timeout: None, types: PhantomData }
     }
 
-    /// Lets at most so many attempts begin. An attempt also counts if a crash or a leave ends it.
-    /// So with 1, the job runs at most once. Default: no limit.
+    /// Limits the number of attempts. An attempt that is cut short by a crash or a shutdown counts
+    /// too, so with a limit of 1, the job runs at most once. Default: no limit.
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.policy.max_attempts = Some(attempts);
         self
     }
 
-    /// Sets the pause after the first error, and the longest one. Each pause is twice the previous
-    /// one, and is shortened by up to half at random. Default: 1 s and 60 s.
+    /// Sets the backoff after the first error, and the maximum backoff. It doubles with each error,
+    /// and random jitter shortens it by up to half. Default: 1 s and 60 s.
     pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {
         self.policy.backoff = Backoff { min: first, max: longest.max(first) };
         self
     }
 
-    /// Sets the deadline of all attempts together, counted from the turn by the wall clock. The job
-    /// then ends as after a [cancellation](crate::Turn::cancel_job). Default: none.
+    /// Sets a timeout for the whole job, including all retries, measured in wall time from the turn
+    /// that starts it. When it expires, the job ends as if it had been
+    /// [cancelled](crate::Turn::cancel_job). Default: none.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
     /// Sets how long one attempt may run without [progress](crate::Job::progress). It is then
-    /// dropped and retried, so a request that hangs cannot block the job for ever. Default: 5
+    /// dropped and retried, so a request that hangs cannot block the job forever. Default: 5
     /// minutes.
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.policy.attempt_timeout = timeout;
@@ -214,7 +215,7 @@ impl<E, O> JobCall<E, O> {
         now: impl FnOnce() -> WallTime,
     ) -> Result<(EncodedCall, JobPolicy), String> {
         if self.key.as_ref() != Ok(own) {
-            return Err("a job belongs to the entity that starts it; use `cx.handle()`".into());
+            return Err("an entity can only start its own jobs; use `cx.handle()`".into());
         }
         if self.policy.attempt_timeout.is_zero() {
             return Err("no attempt could finish; set an `attempt_timeout` above zero".into());

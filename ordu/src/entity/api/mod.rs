@@ -21,8 +21,9 @@ use crate::process::{Actor, StartError};
 /// [`entity`](macro@crate::entity) implements this trait, and [`manual`](crate::manual) shows how
 /// to do that by hand.
 ///
-/// Nothing starts an entity: a call wakes it, and it sleeps when it is idle. It has the default
-/// value until a turn changes it. Each run of a method or a hook is one [`Turn`].
+/// You never start an entity explicitly. A call wakes it, which loads it from the store, and it
+/// goes back to sleep when it is idle. An entity that has never been changed has its `Default`
+/// value. Each run of a method or hook is one [`Turn`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an entity",
     label = "add `#[ordu::entity(kind = \"..\")]` to its `impl` block",
@@ -42,7 +43,7 @@ pub trait Entity:
     ///
     /// # Errors
     ///
-    /// An error fails the call that has woken the entity. The next call tries again.
+    /// An error fails the call that woke the entity. The next call runs this hook again.
     fn start(
         &mut self,
         cx: &mut Turn<Self>,

@@ -14,8 +14,9 @@ use crate::node::Node;
 use crate::node::decoder::on_node;
 use crate::telemetry::spans::current_trace;
 
-/// A method of the entity `E` that still lacks its last argument, a `V`. [`Turn::ask`] and
-/// [`Turn::start_job`] take it. A handle returns it for each method with `#[ordu(reply)]`.
+/// A callback: a method of the entity `E` with all its arguments except the last, a `V` that
+/// arrives later. You get one by calling a `#[ordu(reply)]` method on a handle, and pass it to
+/// [`Turn::ask`] or [`Turn::start_job`].
 ///
 /// [`Turn::ask`]: crate::Turn::ask
 /// [`Turn::start_job`]: crate::Turn::start_job
@@ -56,7 +57,7 @@ impl<E, V> ReplyTo<E, V> {
     /// Fails unless the method belongs to the entity `own`.
     pub(super) fn into_stored(self, node: &Node, own: &Name) -> Result<EncodedCall, String> {
         if self.key.as_ref() != Ok(own) {
-            return Err("a reply goes to the entity that asks; use `cx.handle()`".into());
+            return Err("a reply can only go to the entity that asks; use `cx.handle()`".into());
         }
         let message = self.message.map_err(|error| error.to_string())?;
         let (_, offset) = Message::Encoded(message.clone().into()).header().expect("it has names");

@@ -1,4 +1,4 @@
-//! Schedules by cron expressions. The crate croner reads them, and jiff knows the time zones.
+//! Cron schedules, built on the crates croner for expressions and jiff for time zones.
 
 use std::fmt;
 
@@ -8,15 +8,16 @@ use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use ordu_core::WallTime;
 
-/// A late timer counts at most so many missed moments.
+/// The maximum number of missed occurrences that a late timer counts.
 const MISSED_MAX: u64 = 10_000;
 
-/// The moments of a cron expression in a time zone, for
-/// [`Turn::set_schedule`](crate::Turn::set_schedule). It travels as text.
+/// A cron expression in a time zone, for [`Turn::set_schedule`](crate::Turn::set_schedule). It is
+/// serialized as text.
 ///
-/// When summer time begins, a fixed time in the skipped hour fires at the end of that hour. When it
-/// ends, a fixed time in the repeated hour fires once. An expression with `*` in its hours or its
-/// minutes follows the real time instead. The rules of the zones are a part of the program.
+/// When daylight saving time begins, a fixed time in the skipped hour fires at the end of that
+/// hour. When it ends, a fixed time in the repeated hour fires once. An expression with `*` in its
+/// hours or its minutes follows the real time instead. The time zone database is compiled into the
+/// program.
 ///
 /// ```
 /// let six_on_workdays = ordu::Schedule::cron("0 6 * * MON-FRI", "Europe/Berlin")?;
@@ -52,8 +53,9 @@ pub enum ScheduleError {
 }
 
 impl Schedule {
-    /// Reads `expression` in the time zone with the IANA name `zone`. The expression has five
-    /// fields: minute, hour, day, month and weekday. A sixth one before them has the seconds.
+    /// Parses `expression` in the time zone with the IANA name `zone`. The expression has five
+    /// fields: minute, hour, day, month and weekday. An optional sixth field at the start gives the
+    /// seconds.
     ///
     /// # Errors
     ///

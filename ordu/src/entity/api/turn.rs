@@ -29,11 +29,14 @@ use crate::util::locks::lock;
 /// One run of a method or a hook of the entity `E`. It gives access to the key, the environment,
 /// the clocks, the timers, the jobs and the other entities.
 ///
-/// The state, the collections, the timers, the messages and the jobs of a turn commit together, or
-/// not at all: **a method that returns `Err` or panics is rolled back.** Its reply waits for that
-/// commit. Its own I/O is never undone, so slow work with an effect belongs into a
-/// [job](Self::start_job). A turn can await the methods of other entities that only read. It
-/// changes them by [`send`](Self::send) and [`ask`](Self::ask).
+/// A turn is a transaction. Its changes to the state and collections, and the timers, messages and
+/// jobs that it creates, commit together or not at all: **a method that returns `Err` or panics is
+/// rolled back.** The caller gets its reply only after the commit.
+///
+/// A rollback only undoes changes to the entity. If your method has already sent an HTTP request,
+/// that request has still happened, so put work with outside effects in a [job](Self::start_job).
+/// For the same reason, a turn can await only the read-only methods of other entities. To change
+/// them, use [`send`](Self::send) or [`ask`](Self::ask).
 pub struct Turn<E> {
     node: Node,
     /// Has the environment.
@@ -75,8 +78,8 @@ impl<E: Entity> Turn<E> {
         }
     }
 
-    /// Returns the environment that [`NodeBuilder::entity`](crate::NodeBuilder::entity) has
-    /// received on this node.
+    /// Returns the environment that was passed to
+    /// [`NodeBuilder::entity`](crate::NodeBuilder::entity) on this node.
     pub fn env(&self) -> &E::Env {
         self.kind.env()
     }
@@ -113,9 +116,9 @@ impl<E: Entity> Turn<E> {
         self.clock().now()
     }
 
-    /// Returns the date and time of the cluster, which timers follow. That is the wall clock of
-    /// this node, unless the other nodes show it to be wrong. It jumps if most clocks do. Nodes can
-    /// differ from it by [`clock_tolerance`](crate::Config::clock_tolerance).
+    /// Returns the cluster's date and time, by which timers fire. This is the wall clock of this
+    /// node, unless the other nodes show it to be wrong. If most clocks jump, it jumps with them.
+    /// Nodes can differ from it by [`clock_tolerance`](crate::Config::clock_tolerance).
     pub fn wall_time(&self) -> WallTime {
         self.clock().wall_time()
     }
@@ -131,16 +134,17 @@ impl<E: Entity> Turn<E> {
     }
 
     /// Sends `call` as a message, which commits with this turn, and then **takes effect exactly
-    /// once**. The receiver handles the messages of one sender in their order. The turn does not
-    /// wait, and gets no reply. To get one, use [`ask`](Self::ask).
+    /// once**. The receiver handles each sender's messages in the order in which they were sent.
+    /// The turn does not wait, and gets no reply. To get one, use [`ask`](Self::ask).
     ///
-    /// The message waits in the store, through any outage, and also after this entity is deleted.
-    /// If its method panics or returns `Err`, it is retried after 1 s, 2 s, and so on up to a
-    /// minute, and health names it. [`EntityCall::ignore_error`] drops an `Err` instead.
+    /// The message is kept in the store, so it survives outages and even the deletion of this
+    /// entity. If its method panics or returns `Err`, it is retried after 1 s, 2 s, and so on up to
+    /// a minute, and appears in the health report. [`EntityCall::ignore_error`] drops an `Err`
+    /// instead.
     ///
     /// This turn is rolled back if the call has an invalid key, a timeout or an idempotency key, or
-    /// cannot be encoded. A turn can write and send 4 MiB, and each message counts about 150 bytes
-    /// more.
+    /// cannot be encoded. A turn can write and send 4 MiB, and each message has about 150 bytes of
+    /// overhead.
     pub fn send<T: Entity, R>(&mut self, call: EntityCall<T, R>) {
         match call.into_stored() {
             Ok(message) => self.commands.push(CallCommand::Send(message)),
@@ -148,10 +152,10 @@ impl<E: Entity> Turn<E> {
         }
     }
 
-    /// Like [`send`](Self::send), and then runs `reply_to` with the reply, exactly once and as a
-    /// turn of its own. That is a method with `#[ordu(reply)]`, whose last parameter has the type
-    /// of the reply. An `Err` of the receiver is a reply too. If this entity is deleted before
-    /// that, it gets no reply.
+    /// Like [`send`](Self::send), but also delivers the reply to `reply_to`, exactly once and in a
+    /// later turn. `reply_to` is a `#[ordu(reply)]` method whose last parameter has the reply's
+    /// type. If the receiver returns `Err`, that error is delivered as the reply. If this entity is
+    /// deleted in the meantime, the reply is dropped.
     ///
     /// ```
     /// # use ordu::Turn;
@@ -194,14 +198,15 @@ impl<E: Entity> Turn<E> {
         }
     }
 
-    /// Starts a [job](crate::Job) with the commit of this turn. **It runs until it has an outcome,
-    /// and `reply_to` gets that outcome exactly once**, as a turn. The entity keeps answering
-    /// meanwhile, and can sleep or move. If it is deleted, the job runs on, and has no way back.
+    /// Starts a [job](crate::Job) when this turn commits. **The job is retried until it has an
+    /// outcome, and `reply_to` receives that outcome exactly once**, in a later turn. In the
+    /// meantime, the entity keeps handling calls, and can sleep or move. If the entity is deleted,
+    /// the job keeps running, but can no longer call it or report its outcome.
     ///
-    /// `name` serves to [cancel](Self::cancel_job) the job. The turn is rolled back if a job of
-    /// that name has not ended. If that job is cancelled, the new one waits for its end instead.
-    /// The turn is also rolled back if it is the start hook, or if the arguments cannot be encoded.
-    /// They count towards the 4 MiB of the turn.
+    /// Use `name` to [cancel](Self::cancel_job) the job. If an unfinished job already has that
+    /// name, this turn is rolled back, unless that job has been cancelled, in which case the new
+    /// one waits for it to end. The turn is also rolled back if it is the start hook, or if the
+    /// arguments cannot be encoded. They count towards the turn's limit of 4 MiB.
     ///
     /// ```
     /// use ordu::{Job, JobOutcome, JobResult, Turn};
@@ -244,17 +249,18 @@ impl<E: Entity> Turn<E> {
         }
     }
 
-    /// Cancels the job `name` with the commit of this turn, unless it has ended. No further attempt
-    /// begins. One that runs [is told](crate::Job::is_cancelled), and is dropped after its
-    /// [grace](JobCall::grace). The [outcome](crate::JobOutcome) then says whether the job never
-    /// began, has finished, or may have had an effect.
+    /// Cancels the job `name` when this turn commits, unless it has already ended. The job is not
+    /// retried any more. A running attempt [is notified](crate::Job::is_cancelled), and is dropped
+    /// after its [grace period](JobCall::grace). The [outcome](crate::JobOutcome) then says whether
+    /// the job never began, has finished, or may have had an effect.
     pub fn cancel_job(&mut self, name: &str) {
         self.commands.push(CallCommand::CancelJob(name.to_owned()));
     }
 
-    /// Makes `call` to this entity after `delay` by the wall clock, and replaces an earlier timer
-    /// called `name`. The timer commits with the turn, and wakes the entity. It fires late after an
-    /// outage. If its method panics or returns `Err`, it is retried like a [message](Self::send).
+    /// Schedules `call` to run on this entity after `delay` in wall time, replacing any timer with
+    /// the same `name`. The timer commits with the turn, so it survives crashes, and it wakes the
+    /// entity if needed. If it falls due during an outage, it fires afterwards. If its method
+    /// panics or returns `Err`, it is retried like a [message](Self::send).
     ///
     /// Each timer is a row, so an entity can have any number. The turn is rolled back if the name
     /// has more than 1,000 bytes, or if the call is for another key or could not be sent.
@@ -262,25 +268,25 @@ impl<E: Entity> Turn<E> {
         self.set_timer_at(name, self.wall_time().saturating_add(delay), call);
     }
 
-    /// Like [`set_timer`](Self::set_timer), at the moment `due`. If that has passed, the timer
-    /// fires at once.
+    /// Like [`set_timer`](Self::set_timer), but fires at the time `due`, or immediately if that is
+    /// in the past.
     pub fn set_timer_at<R>(&mut self, name: &str, due: WallTime, call: EntityCall<E, R>) {
         self.add_timer(name, due, Repeat::Never, call);
     }
 
-    /// Like [`set_timer`](Self::set_timer), at each moment of `schedule`. If the timer exists with
-    /// this schedule, it keeps its next moment, even one that has passed. So a program can set its
-    /// schedules at each start. A late timer fires once, and reports the
-    /// [missed moments](Self::missed_periods), up to 10,000.
+    /// Like [`set_timer`](Self::set_timer), but fires at each occurrence of `schedule`. Setting the
+    /// same schedule again keeps the timer's next due time, even if it is overdue, so you can
+    /// safely do that at every start. A late timer fires only once, and reports how many
+    /// occurrences it [missed](Self::missed_periods), up to 10,000.
     #[cfg(feature = "cron")]
     pub fn set_schedule<R>(&mut self, name: &str, schedule: &Schedule, call: EntityCall<E, R>) {
         let due = schedule.next_after(self.wall_time()).unwrap_or(WallTime::MAX);
         self.add_timer(name, due, Repeat::Schedule(schedule.to_string()), call);
     }
 
-    /// Like [`set_timer`](Self::set_timer), once in every `period` of at least 1 ms. If the timer
-    /// exists with this period, it keeps its schedule. A late timer fires once, and reports the
-    /// [missed periods](Self::missed_periods).
+    /// Like [`set_timer`](Self::set_timer), but fires every `period`, which must be at least 1 ms.
+    /// Setting the same period again keeps the timer's next due time. A late timer fires only once,
+    /// and reports how many periods it [missed](Self::missed_periods).
     pub fn set_periodic_timer<R>(&mut self, name: &str, period: Duration, call: EntityCall<E, R>) {
         let period = period.max(Duration::from_millis(1));
         self.add_timer(name, self.wall_time().saturating_add(period), Repeat::Every(period), call);
@@ -296,15 +302,16 @@ impl<E: Entity> Turn<E> {
         self.missed_periods
     }
 
-    /// Deletes this entity with this turn. The next call finds the default value.
+    /// Deletes this entity when the turn commits. The next call starts from the default value.
     ///
-    /// Its timers, its messages to itself, and the replies that it waits for never run. Its
-    /// messages to others still arrive, and its jobs run on. A message from another sender is never
-    /// dropped, so it reaches a new entity.
+    /// The entity's timers, its messages to itself and the replies that it is waiting for are
+    /// dropped. Its messages to others still arrive, and its jobs keep running. Messages from other
+    /// senders are never dropped, so they can create the entity again.
     ///
-    /// The state leaves the store with the commit, the other rows right after it, and the replies
-    /// to earlier calls after a minute. The ids of recent calls and sends stay for ten minutes.
-    /// Idempotency keys stay for their time, so a retry still does not run.
+    /// The state is removed from the store by the commit, the other rows shortly afterwards, and
+    /// the replies to earlier calls after a minute. The ids of recent calls and sends are kept for
+    /// ten minutes. Idempotency keys survive for their full retention period, so if you create the
+    /// entity again, use fresh ones, or your calls will be taken for retries.
     pub fn delete(&mut self) {
         self.request(TurnEnd::Delete);
     }

@@ -1,4 +1,5 @@
-//! Lets a call wait until its node has room for it. [`ordu_shards::Admission`] makes the decisions.
+//! Lets a call wait until its node has capacity for it. [`ordu_shards::Admission`] makes the
+//! decisions.
 
 use std::sync::MutexGuard;
 use std::time::Duration;

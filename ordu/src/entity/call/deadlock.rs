@@ -1,10 +1,10 @@
-//! Ends the wait of turns that read each other.
+//! Detects and breaks deadlocks between turns that await reads from each other.
 //!
-//! A call knows the turns that wait for it, so it finds a circle within its own chain. But two
-//! turns can also begin apart, and then wait for each other. So a turn that has waited for a while
-//! asks the called entity what that one waits for, and so on. If the way leads back, the entity
-//! that sorts first in the circle gives its read up. This is edge chasing (Chandy, Misra and Haas,
-//! "Distributed Deadlock Detection", 1983).
+//! Each call carries the chain of turns that are waiting for it, which reveals a cycle within that
+//! chain. But two turns can also start independently, as when Alice reads Bob while Bob reads
+//! Alice. So a turn that has waited for a while asks the called entity what that one waits for, and
+//! so on. If the search comes back to its start, the entity that sorts first in the cycle fails its
+//! read. This is edge chasing (Chandy, Misra and Haas, "Distributed Deadlock Detection", 1983).
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::entity::store::Key;
 use crate::instance::current::{PathEntry, entity_entry};
 use crate::node::Node;
 
-/// The pauses before the searches.
+/// The backoff between searches.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(1) };
 
 /// The most entities that one search visits.

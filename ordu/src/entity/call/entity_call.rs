@@ -24,16 +24,17 @@ use crate::node::decoder::{decode_on, encode_for_store};
 use crate::telemetry::observer::{Activity, Fact, Watch};
 use crate::telemetry::spans;
 
-/// The default timeout in a job. It outlasts a failover, because an error begins the job anew.
+/// The default timeout of a call from a job. It is long enough to survive a failover, because an
+/// error would restart the whole job.
 const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A call of a method of the entity `E`, with the reply `R`. Await it for the reply, or
-/// [`send`](Self::send) it. A turn can await only a method that reads. It passes the others to
-/// [`Turn::send`](crate::Turn::send), [`Turn::ask`](crate::Turn::ask) or a
+/// [`send`](Self::send) it. Within a turn, you can only await read-only methods. Pass other calls
+/// to [`Turn::send`](crate::Turn::send), [`Turn::ask`](crate::Turn::ask) or a
 /// [timer](crate::Turn::set_timer).
 ///
 /// If the method returns `Ok`, or no `Result` at all, its turn has committed. If it returns `Err`,
-/// the turn was rolled back, and the caller gets that error as the reply. The call outlives a crash
+/// the turn was rolled back, and the caller gets that error as the reply. The call survives a crash
 /// of the entity's node: the caller's node retries it until the timeout, and it takes effect at
 /// most once. An [`EntityError`] says whether it has not run, was rolled back, or may have run.
 ///
@@ -93,26 +94,27 @@ impl<E, R> EntityCall<E, R> {
         self
     }
 
-    /// Sets the maximum time to wait. Default: 5 s, and 60 s in a job. If a method calls while it
-    /// handles a call, the default ends at the [deadline](crate::Turn::deadline) of that call at
-    /// the latest. The messages and timers of a turn never expire, so they refuse a timeout.
+    /// Sets how long to wait for the reply. Default: 5 s, or 60 s in a job. Within a method that is
+    /// handling a call, the default is capped at that call's [deadline](crate::Turn::deadline).
+    /// Messages and timers never expire, so a turn that gives them a timeout is rolled back.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.untyped.timeout = Some(timeout);
         self
     }
 
-    /// Gives the call a key of up to 512 bytes, such as that of an HTTP request. A later call with
-    /// the same key does not run and gets the same reply, from any node. So the caller can repeat
-    /// it after each error, while the entity remembers the key.
+    /// Makes the call safe to retry after any error, by giving it a key of up to 512 bytes, such as
+    /// the `Idempotency-Key` header of an HTTP request. For as long as the entity remembers the
+    /// key, a later call with the same key, from any node, gets the original reply without running
+    /// again.
     ///
-    /// A call with the same key and another method or other arguments fails with
+    /// A call with the same key and a different method or different arguments fails with
     /// [`NotRunCause::IdempotencyKeyReused`]. Arguments are compared by value, so the order of a
     /// `HashMap` does not matter, nor does a new parameter that has its default.
     ///
-    /// An entity keeps each key with its reply for [24 hours](crate::EntityConfig), at any rate and
-    /// whatever the clocks of the nodes show. A call with a key costs a read and a further row. If
-    /// the reply was [`Later`](crate::Later), or went with the deletion of the entity, a repetition
-    /// fails with [`UnknownCause::ReplyLost`], and does not run.
+    /// An entity keeps each key with its reply for [24 hours](crate::EntityConfig) by default,
+    /// however many keys arrive and even if a node's clock is wrong. A call with a key costs a read
+    /// and an extra row. If the reply was [`Later`](crate::Later), or was removed when the entity
+    /// was deleted, a retry fails with [`UnknownCause::ReplyLost`], and does not run.
     pub fn idempotency_key(mut self, key: impl TryInto<Name, Error: Into<NameError>>) -> Self {
         self.untyped.idempotency_key = Some(Name::new(key));
         self
@@ -129,10 +131,12 @@ impl<E, R> EntityCall<E, R> {
 
     /// Stores the call as a message, and does not wait for its turn. After `Ok`, **it takes effect
     /// exactly once**, as a message of [`Turn::send`](crate::Turn::send) does. All code outside
-    /// entities counts as one sender, so a message follows all that had returned `Ok` before it.
+    /// entities counts as one sender, so this message is handled after every earlier send that has
+    /// already returned `Ok`.
     ///
-    /// This waits for one commit, and normally for no turn of the entity. It fails as an awaited
-    /// call does, and an [idempotency key](Self::idempotency_key) lets you repeat it.
+    /// This waits for one commit, but normally not for the entity's current turn. It can fail in
+    /// the same ways as an awaited call, and an [idempotency key](Self::idempotency_key) makes it
+    /// safe to retry.
     pub fn send(self) -> BoxFuture<Result<(), EntityError>> {
         self.untyped.start(true, |call| Box::pin(call.store()))
     }
@@ -148,7 +152,7 @@ impl<E, R> EntityCall<E, R> {
     /// Returns the stored call, if it goes to the entity `own`.
     pub(crate) fn into_timer(self, own: &Name) -> Result<EncodedCall, String> {
         if self.untyped.key.as_ref() != Ok(own) {
-            return Err("a timer calls its own entity; use `cx.handle()`".into());
+            return Err("a timer can only call its own entity; use `cx.handle()`".into());
         }
         self.untyped.for_turn()
     }
@@ -190,10 +194,10 @@ impl UntypedEntityCall {
     /// Returns the call that a turn stores. Fails for an option that would be ignored.
     fn for_turn(&self) -> Result<EncodedCall, String> {
         if self.idempotency_key.is_some() {
-            return Err("a stored call takes effect once; remove its idempotency key".into());
+            return Err("a stored call already takes effect exactly once; remove its idempotency key".into());
         }
         if self.timeout.is_some() {
-            return Err("a stored call waits as long as it takes; remove its timeout".into());
+            return Err("a stored call never expires; remove its timeout".into());
         }
         self.stored_call().map_err(|error| error.to_string())
     }

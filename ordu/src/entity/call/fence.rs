@@ -1,6 +1,7 @@
 //! Keeps code that can run twice from changing an entity twice.
 //!
-//! A turn cannot await a write, and a job needs an idempotency key for one.
+//! Turns and jobs are both retried after a crash. So a turn may not await a write to another entity
+//! at all, and a job needs an idempotency key to do so.
 
 use ordu_shards::{EntityError, JobAttempt, NotRunCause};
 use std::sync::{Arc, Weak};
@@ -96,7 +97,7 @@ pub(crate) fn check_write(
         return Err(in_turn());
     }
     match current_aside() {
-        // A crash can drop this code after the commit of its turn, and a repetition can run it
+        // A crash can drop this code after the commit of its turn, and a retry can run it
         // twice.
         Some(Aside::LaterReply) => Err(in_turn()),
         Some(Aside::Job(_)) | None if !is_guarded && origin.is_running_job() => {

@@ -1,4 +1,4 @@
-//! The caller's side: how a handle reaches an entity, retries a call, and follows a log.
+//! The caller's side: how a handle reaches an entity, retries a call, and subscribes to a log.
 
 mod admission;
 pub(crate) mod deadlock;

@@ -1,4 +1,4 @@
-//! The way from a handle to an entity, through its shard. [`Retries`] makes the decisions.
+//! Routes a call from a handle to the entity's shard. [`Retries`] decides when to retry.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) enum Query {
     Entity(Action),
     /// What a job wants from its own entity.
     Fenced(Action, Arc<JobFence>),
-    /// The message of the follower of a log.
+    /// The message of the subscriber of a log.
     Feed(Blob),
     /// The key of the call only selects the node that reads the page.
     Keys(KeysQuery),
@@ -49,7 +49,7 @@ impl Query {
         }
     }
 
-    /// Returns whether this is new load. Followers wait on purpose, reports end work that has
+    /// Returns whether this is new load. Subscribers wait on purpose, reports end work that has
     /// already run, and operators must get through especially during an overload.
     fn needs_admission(&self) -> bool {
         let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return false };
@@ -179,7 +179,7 @@ pub(super) async fn request_as_caller(
     .await
 }
 
-/// Repeats `query` under one id until the entity has answered, or the deadline has passed.
+/// Retries `query` under one id until the entity has replied or the deadline has passed.
 pub(super) async fn request(
     node: &Node,
     kind: Cow<'static, str>,
@@ -279,7 +279,7 @@ fn refuse(node: &Node, kind: &str, key: &Name) -> EntityError {
     .into()
 }
 
-/// Names the store as the cause of a vague error, if this node has trouble with it too.
+/// Names the store as the cause of a vague error, if this node is getting store errors too.
 fn explain(node: &Node, error: EntityError) -> EntityError {
     let store = node.entity_store();
     let now = node.runtime().now();

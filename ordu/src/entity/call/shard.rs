@@ -21,7 +21,7 @@ use crate::instance::current::{Waiting, path_to};
 use crate::node::Node;
 use crate::node::shard_kind::SHARDS;
 
-/// After this time, the shard has found the messages of a hint by itself.
+/// A hint is useless after this time, because the shard's own polling will have found the messages.
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Owner {

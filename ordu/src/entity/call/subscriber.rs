@@ -1,11 +1,12 @@
-//! Follows the log of an entity from any node.
+//! Subscribes to an entity's log from any node.
 //!
-//! A follower knows the position of its last entry, and takes only the entry that comes next. So no
-//! repetition and no move can drop or double one. It asks the entity for pages until it has caught
-//! up, and then reads the [tail](crate::entity::node_state::tails) of its node.
+//! A subscriber remembers the position of its last entry, and accepts only the one that comes next,
+//! so retries and moves cannot drop or duplicate entries. It asks the entity for pages until it has
+//! caught up, and then reads the [tail](crate::entity::node_state::tails) of its node.
 //!
-//! Its calls only read. The machine of the shards adds the rows to such a reply, or holds the reply
-//! until a turn changes rows. On each node, one such call for each log fills the tail.
+//! These calls are read-only long polls: the shard machine attaches the requested rows to the
+//! reply, or holds the reply until a turn changes them. Each node has one such call per log, which
+//! fills the tail.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -31,23 +32,24 @@ use crate::node::Node;
 use crate::telemetry::log_limiter::counted;
 use crate::telemetry::spans;
 
-/// How long a follower tries to reach its entity before it reports an error.
+/// How long a subscriber tries to reach its entity before it reports an error.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The pause after an error, so that a loop which ignores errors does not spin.
+/// The backoff after an error, so that a loop which ignores errors does not spin.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The entries of a [`Log`](crate::Log) with their positions: first the stored ones, and then each
-/// new one after its commit. A handle returns it for a method of the entity that returns `&Log<T>`.
+/// A stream of a [`Log`](crate::Log)'s entries with their positions. It yields the stored entries
+/// first, and then each new one once it has committed. You get one by calling, on a handle, an
+/// entity method that returns `&Log<T>`.
 ///
-/// Each entry comes once and in order, also while the entity sleeps, moves or loses its node. A gap
-/// is an error, never a skip.
+/// Each entry arrives exactly once and in order, even if the entity sleeps, moves or loses its
+/// node. If entries are no longer available, you get an error rather than a silent gap.
 ///
-/// A follower holds one page of up to 768 KiB, and reads only while it is polled. So a slow one
-/// delays neither the entity nor other followers. All followers of a log on one node share one
-/// call, which waits for the next entry. That call runs a turn every 25 s, so it keeps the entity
-/// awake by default.
-#[must_use = "a follower reads nothing before it is polled"]
+/// A subscriber buffers one page of up to 768 KiB and reads only while it is polled, so a slow one
+/// delays neither the entity nor other subscribers. All subscribers of a log on one node share a
+/// single call that waits for the next entry. That call runs a turn every 25 s, which keeps the
+/// entity awake under the default settings.
+#[must_use = "a subscriber does nothing unless it is polled"]
 pub struct LogSubscriber<T> {
     state: State,
     entry: PhantomData<fn() -> T>,
@@ -56,7 +58,7 @@ pub struct LogSubscriber<T> {
 enum State {
     Ready(Box<Reader>),
     Filling(BoxFuture<(Box<Reader>, Result<(), SubscribeError>)>),
-    /// The follower has only this error left.
+    /// The subscriber has only this error left.
     Ended(Option<SubscribeError>),
 }
 
@@ -64,17 +66,17 @@ enum State {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscribeError {
-    /// The next entry is truncated, or the log is deleted or is another one. The follower ends.
+    /// The next entry is truncated, or the log is deleted or is another one. The subscriber ends.
     #[error(transparent)]
     Position(#[from] PositionError),
-    /// The next entry does not decode, or the store lacks it. The follower ends.
+    /// The next entry does not decode, or the store lacks it. The subscriber ends.
     #[error("cannot decode {reason}")]
     Undecodable {
         /// The position, the type and the field.
         reason: String,
     },
-    /// The entity has not answered for 30 s, or has refused the call. The next poll tries again,
-    /// and misses nothing. The follower ends if its own node leaves or stops, or if the key or the
+    /// The entity has not replied for 30 s, or has refused the call. The next poll retries without
+    /// missing an entry. The stream ends if its own node leaves or stops, or if the key or the
     /// arguments are invalid.
     #[error(transparent)]
     Call(#[from] EntityError),
@@ -98,18 +100,19 @@ impl<T> LogSubscriber<T> {
         Self { state, entry: PhantomData }
     }
 
-    /// Begins with the entry that follows `position`, such as that of a `Last-Event-ID`. With
-    /// `None`, the default, the follower begins with the oldest entry that the log has.
+    /// Begins with the entry that follows `position`, for example one from a `Last-Event-ID`
+    /// header. With `None`, the default, the subscriber begins with the oldest entry that the log
+    /// has.
     ///
     /// # Panics
     ///
-    /// Panics if the follower has been polled.
+    /// Panics if the subscriber has already been polled.
     pub fn after(mut self, position: impl Into<Option<Position>>) -> Self {
         match &mut self.state {
             State::Ready(reader) if !reader.has_begun => reader.after = position.into(),
             State::Ended(Some(_)) => (),
             State::Ready(_) | State::Filling(_) | State::Ended(None) => {
-                panic!("call `after` before the first entry of a follower")
+                panic!("call `after` before polling the subscriber")
             }
         }
         self
@@ -117,8 +120,8 @@ impl<T> LogSubscriber<T> {
 }
 
 impl<T: Data> LogSubscriber<T> {
-    /// Waits for the next entry. Returns `None` after an error that ends the follower. The future
-    /// can be dropped without the loss of an entry.
+    /// Waits for the next entry. Returns `None` after an error that ends the stream. This method is
+    /// cancel safe: dropping its future loses no entry.
     pub async fn next(&mut self) -> Option<Result<(Position, T), SubscribeError>> {
         StreamExt::next(self).await
     }
@@ -267,14 +270,14 @@ impl State {
     }
 }
 
-/// The part of a follower that is compiled once for all types.
+/// The part of a subscriber that is compiled once for all types.
 struct Reader {
     source: Source,
     /// The position that the page follows. `None` until the log has told where it begins.
     after: Option<Position>,
     page: TailPage,
     tail: Option<Arc<Tail>>,
-    /// When the entity has last answered a call of this follower.
+    /// When the entity has last answered a call of this subscriber.
     answered_at: Time,
     has_begun: bool,
     has_failed: bool,
@@ -331,7 +334,7 @@ impl Reader {
 
     /// Asks the entity, and returns the position that the page follows.
     async fn read_own_page(&mut self) -> Result<Position, SubscribeError> {
-        // The box keeps the future small that a follower allocates for each live entry.
+        // The box keeps the future small that a subscriber allocates for each live entry.
         let read = Box::pin(while_running(&self.source.node, self.source.read(self.after, false)));
         let (after, entries) = read.await??;
         self.answered_at = self.source.node.runtime().now();
@@ -412,7 +415,7 @@ impl Source {
         tail
     }
 
-    /// Runs until a call has ended after the last follower.
+    /// Runs until a call has ended after the last subscriber.
     async fn fill_tail(&self, tail: &Tail, end: Position) {
         let runtime = self.node.runtime();
         let mut after = Some(end);

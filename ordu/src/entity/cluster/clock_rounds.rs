@@ -1,6 +1,6 @@
 //! Asks peers for their time, on each node that runs entities or has called one.
 //!
-//! The answers feed the node's `ClusterClock`, from which entities take their wall time.
+//! The responses feed the node's `ClusterClock`, from which entities take their wall time.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::select;
 
 use crate::node::Node;
 
-/// A later answer would tell little about the clock.
+/// A slower response would say too little about the peer's clock to be useful.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn start_clock(node: &Node) {
@@ -35,7 +35,7 @@ async fn run(node: &Node) {
 
         let own = clock.wrong_clocks(runtime).into_iter().find(|(wrong, _)| wrong == node.id());
         if let Some((_, ahead_ms)) = own.as_ref().filter(|_| !was_wrong) {
-            tracing::warn!(ahead_ms, "the wall clock is wrong; entities use that of the cluster");
+            tracing::warn!(ahead_ms, "this node's wall clock is wrong; entities use the cluster's time instead");
         }
         was_wrong = own.is_some();
         let next = clock.update(runtime, |machine, _| machine.poll_timeout());

@@ -1,7 +1,9 @@
 //! Tells the owners of shards which commits this node has seen.
 //!
-//! Each reply and each request names the last commit of its shard, which the node keeps in
-//! `node_state/shard_table.rs`. The shard machine tells whether the shard has that commit.
+//! Only a node that has seen a commit can notice that the store has lost it. So each reply carries
+//! the shard's latest commit, which the caller's node remembers in `node_state/shard_table.rs` and
+//! sends along with later requests. The shard machine then checks that its history contains that
+//! commit.
 
 use std::time::Duration;
 

@@ -16,10 +16,10 @@ use crate::process::supervisor::Supervisor;
 /// How often a node creates the shards that are missing.
 const ENSURE_PERIOD: Duration = Duration::from_secs(2);
 
-/// The limit of the wait for new shards. They cannot start while too few members are up.
+/// The timeout for new shards to start, which they cannot while too few members are up.
 const FIRST_ROUND_WAIT: Duration = Duration::from_secs(2);
 
-/// A shard sets the deadlines of its stop itself, so its supervisor must not cut it off.
+/// Effectively unlimited, because a shard enforces its own deadlines when it stops.
 const GRACE: Duration = Duration::from_secs(24 * 3_600);
 
 /// Waits until this node has created its missing shards for the first time, so that the first call

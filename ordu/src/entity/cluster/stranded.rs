@@ -1,6 +1,6 @@
-//! Finds the stored calls of a kind that no member has. No shard runs for them, so other nodes
-//! look: at the kinds that were in the store when they started, and at those to which their
-//! entities send.
+//! Finds the stored calls of a kind that no member runs. Such a kind has no shards to report them,
+//! so they would otherwise wait unnoticed. Each node checks the kinds that were in the store when
+//! it started, and the kinds to which its entities send messages.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ pub(crate) async fn watch(node: &Node, store: &dyn Store) {
     }
 }
 
-/// The shell of a machine that runs no code of users.
+/// The shell of a machine that runs no user code.
 struct WithoutCode;
 
 impl Shell for WithoutCode {

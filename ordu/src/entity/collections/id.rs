@@ -4,7 +4,7 @@ use ordu_core::internal::Set;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// Precedes the digits of each id in an encoded state: the field `$rows`, and the start of a text
-/// of 16 bytes. It is no valid UTF-8, so no text contains it.
+/// of 16 bytes. It is not valid UTF-8, so no string can contain it.
 const MARK: &[u8] = b"\xa5$rows\xb0";
 const ID_DIGITS: usize = 16;
 

@@ -1,4 +1,4 @@
-//! A list that grows at its end, and shrinks at its start.
+//! An append-only list that can be truncated at the front.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -19,17 +19,18 @@ use crate::entity::collections::value;
 /// The most entries in one read of the store.
 const PAGE: usize = 1_000;
 
-/// A truncation removes so many entries with its turn. More go in the background.
+/// A truncation removes up to this many entries in its own turn. Larger ones are cleaned up in the
+/// background.
 const REMOVALS_MAX: u64 = 64;
 
-/// For the entries of so many owners, a log can tell a position from that of a lost entry.
+/// How many past shard owners a log remembers, in order to recognise the positions of lost entries.
 const WRITERS_MAX: usize = 32;
 
-/// A list of any length in the state of an entity. It grows at its end, and shrinks at its start.
-/// [The module](super) has the rules and the limits.
+/// An append-only list of any length in an entity's state, such as a chat history or an audit
+/// trail. Old entries can be truncated. See [the module](super) for rules and limits.
 ///
 /// An append costs the same at any length, and needs no read. A method that returns `&Log<T>` lets
-/// callers [follow](crate::LogSubscriber) the log.
+/// callers [subscribe to](crate::LogSubscriber) the log.
 ///
 /// ```
 /// use ordu::{Log, Position};
@@ -75,7 +76,7 @@ pub struct Log<T> {
     entry: PhantomData<fn() -> T>,
 }
 
-/// A log as the state has it, and as a follower sees it.
+/// A log as the state has it, and as a subscriber sees it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "Log")]
 pub(crate) struct LogHeader {
@@ -93,7 +94,7 @@ pub(crate) struct LogHeader {
 /// the divergence of logs in the same way (KIP-320).
 type Writer = (u64, u32);
 
-/// What a follower asks of a log.
+/// What a subscriber asks of a log.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Cursor {
     /// `None` stands for the last truncated entry.
@@ -103,7 +104,7 @@ pub(crate) struct Cursor {
 }
 
 impl<T> Log<T> {
-    /// Creates an empty log. It takes no room in the store before its first entry.
+    /// Creates an empty log. It takes no space in the store before its first entry.
     pub fn new() -> Self {
         Self {
             table: EntryTable::default(),
@@ -124,14 +125,14 @@ impl<T> Log<T> {
         self.len() == 0
     }
 
-    /// Returns the position that all later entries follow: that of the last entry, even if it is
-    /// truncated, or else [`Position::START`]. Return it with a view of the state, so that a
-    /// follower can continue from that view.
+    /// Returns the position of the last entry, even if it has been truncated, or
+    /// [`Position::START`] if there has never been one. Return it along with a snapshot of the
+    /// state, so that a subscriber can continue exactly where the snapshot ends.
     pub fn end(&self) -> Position {
         self.header().end()
     }
 
-    /// Removes all entries up to `through`, and that one. Reads nothing.
+    /// Removes all entries up to and including `through`, without reading from the store.
     ///
     /// # Errors
     ///
@@ -151,14 +152,14 @@ impl<T> Log<T> {
     }
 
     /// Returns this log for the previous version of the state, in
-    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves
-    /// both in its state is rolled back.
+    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). The result refers to the same rows
+    /// instead of copying them, so a turn that keeps both in its state is rolled back.
     #[must_use]
     pub fn for_downgrade(&self) -> Self {
         Self { table: self.table.alias(), writers: self.writers.clone(), ..*self }
     }
 
-    /// Answers a follower. The machine adds the entries after the turn.
+    /// Answers a subscriber. The machine adds the entries after the turn.
     pub(crate) fn feed(&self, cursor: Cursor) -> LogHeader {
         let header = self.header();
         let Some(rows) = TurnRows::current() else { return header };

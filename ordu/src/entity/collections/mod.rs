@@ -4,13 +4,13 @@
 //! numbers there, and each entry is a row of the store. So a turn writes only the entries that it
 //! changes, and reads only those that it asks for.
 //!
-//! * **They commit with the turn.** A turn sees its own writes and those of all earlier turns, and
-//!   none of a rollback.
-//! * **They are values.** A collection can lie in an `Option`, an enum or a `Vec`, and can move
-//!   within the state. If the state no longer has it, its rows go in the background. It cannot be
-//!   an entry of another collection, an argument or a reply.
-//! * **They return no errors of the store.** A read waits while the store is away. A value that
-//!   does not encode or decode, or that exceeds a limit, discards the turn.
+//! * **They commit with the turn.** A turn sees its own writes and those of all earlier turns, but
+//!   never writes that were rolled back.
+//! * **They are values.** A collection can be nested in an `Option`, an enum or a `Vec`, and can
+//!   move within the state. If the state no longer has it, its rows are removed in the background.
+//!   It cannot be an entry of another collection, an argument or a reply.
+//! * **They never return store errors.** A read waits while the store is unavailable. A value that
+//!   does not encode or decode, or that exceeds a limit, rolls back the turn.
 //! * **The type of their values can change** like that of a state. Code never overwrites what it
 //!   has misread. [`Versioned`](macro@crate::Versioned) adds versions and removed fields.
 //!
@@ -20,8 +20,8 @@
 //! | an encoded key of a map | 1,000 bytes |
 //! | the writes of one turn, with about 80 bytes for each entry | 4 MiB |
 //!
-//! Outside a turn, a new collection works in memory, so a unit test needs no node. A stored one
-//! panics there if it must read.
+//! Outside a turn, a newly created collection works in memory, so unit tests don't need a node. A
+//! collection that was loaded from the store panics if it has to read outside a turn.
 
 mod id;
 pub(crate) mod key;

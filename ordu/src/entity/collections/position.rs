@@ -1,4 +1,4 @@
-//! Places in logs.
+//! Positions of entries in logs.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -9,13 +9,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::entity::collections::id::CollectionId;
 
-/// The place of one entry in one [`Log`](super::Log). It stays valid through moves, crashes and
+/// Identifies one entry in one [`Log`](super::Log). It stays valid through moves, crashes and
 /// copies of the store, and no other log accepts it. If the store loses the entry, as in the
 /// restore of an older backup, the position becomes [unknown](PositionError::Unknown), even after a
 /// new entry has taken its number.
 ///
-/// Its text, such as `5f3a9c01d2e47b68-17-9c41e2`, serves as the id of a server-sent event. The
-/// positions of one log have the order of its entries.
+/// Its string form, such as `5f3a9c01d2e47b68-17-9c41e2`, can be used as the id of a server-sent
+/// event. The positions of one log are ordered like its entries.
 #[derive(Clone, Copy, Default)]
 pub struct Position {
     log: CollectionId,
@@ -125,13 +125,19 @@ pub struct ParsePositionError(());
 #[non_exhaustive]
 pub enum PositionError {
     /// The entry after the position has been truncated.
-    #[error("the log has dropped its entries up to {through}; continue after that, or start anew")]
+    #[error(
+        "the log has been truncated up to {through}; continue after that position, or start from \
+         the oldest entry"
+    )]
     Truncated {
         /// The last entry that is gone. The log can continue after it.
         through: Position,
     },
     /// The log has never had the position. It belongs to another log, such as that of an entity
     /// which was deleted since, or to an entry that the store has lost.
-    #[error("the position belongs to another log, or to a deleted or lost entry; start anew")]
+    #[error(
+        "the position belongs to another log, or to a deleted or lost entry; start from the \
+         oldest entry"
+    )]
     Unknown,
 }

@@ -1,4 +1,5 @@
-//! The ordered bytes behind a map or a log: the stored rows, and over them the writes of the turn.
+//! The untyped storage behind a map or a log: the stored rows, overlaid with the current turn's
+//! writes.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -91,7 +92,7 @@ impl EntryTable {
                 rows.add_listing(Listing { rows: rows_of(&collection, &keys()), codec: codec() });
             }
             Purpose::Code => {
-                return Err("a map or a log cannot leave its state; pass its entries".into());
+                return Err("a map or a log cannot be passed out of its entity; pass its entries instead".into());
             }
         }
         Ok(state.id)
@@ -153,7 +154,7 @@ impl EntryTable {
         Ok(stored.after(&Selection::Range { range: keys, is_reversed, limit }, writes))
     }
 
-    /// Returns the way to the stored rows; `None` if there are none.
+    /// Returns the source of the stored rows, or `None` if there are none.
     fn source(&self) -> Result<Option<(Arc<TurnRows>, Collection)>, RollbackCause> {
         let TableState { id, has_rows, .. } = *lock(&self.0);
         if !has_rows {

@@ -1,8 +1,9 @@
 //! Connects the collections in a state with the turn that runs.
 //!
-//! A collection is a plain field, and serde passes no context. So a thread knows the [`TurnRows`]
-//! of the turn that it polls. A collection keeps its writes until the turn ends. The turn then
-//! encodes the state once more, and each collection that it meets hands them over.
+//! A collection is a plain field, and serde offers no way to pass it a context, so a thread-local
+//! holds the [`TurnRows`] of the turn that is being polled. A collection buffers its writes until
+//! the turn ends. The turn then encodes the state once more, and each collection that it meets
+//! hands them over.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -23,7 +24,7 @@ use crate::node::Node;
 use crate::telemetry::observer::TurnSeed;
 use crate::util::locks::lock;
 
-/// How much a turn remembers of the rows that it has read by their keys.
+/// The size of a turn's cache of point reads.
 const CACHE_BYTES_MAX: usize = 1 << 20;
 const CACHE_ENTRY_BYTES: usize = 64;
 
@@ -93,7 +94,7 @@ enum Met {
 pub(crate) enum ReplyKind {
     #[default]
     Plain,
-    /// The caller is a follower, and gets no rows.
+    /// The caller is a subscriber, and gets no rows.
     EmptyFeed,
     Feed(Feed),
 }
@@ -310,7 +311,7 @@ impl TurnRows {
     }
 }
 
-/// Discards the turn that the thread polls, when its code returns or waits.
+/// Rolls back the turn that this thread is polling, as soon as its code returns or yields.
 ///
 /// # Panics
 ///

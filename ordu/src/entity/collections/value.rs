@@ -77,7 +77,7 @@ pub(crate) fn rewrite(codec: Codec, stored: &Blob) -> Result<Blob, RollbackCause
     Ok(new.filter(|new| digest(new) != digest(stored)).unwrap_or_else(|| stored.clone()))
 }
 
-/// Decodes a value for the follower of a log.
+/// Decodes a value for the subscriber of a log.
 pub(crate) fn decode_followed<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, EncodingError> {
     decode_on(node, bytes)
 }

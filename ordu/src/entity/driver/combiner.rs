@@ -16,7 +16,8 @@ use crate::entity::driver::{Duties, ShardDriver};
 use crate::entity::execution::turn::NodeShell;
 use crate::util::locks::lock;
 
-/// How often one task empties the queue. Its outputs wait meanwhile, so a new task then takes over.
+/// How many times one task drains the queue before a new task takes over. Its own outputs have to
+/// wait in the meantime.
 const PASSES_MAX: usize = 4;
 
 #[derive(Default)]

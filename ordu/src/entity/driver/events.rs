@@ -1,4 +1,4 @@
-//! Brings the events of the machine to the log, the metrics and the health.
+//! Turns the shard machine's events into log lines, metrics and health problems.
 
 use std::fmt::Display;
 
@@ -32,7 +32,8 @@ pub(super) fn report(node: &Node, event: &Event) {
         }
         EventKind::Halted => tracing::error!(parent: None,
             shard = %event.shard,
-            "the store has lost answered writes; the shard halts until an operator accepts that"
+            "the store has lost acknowledged writes; the shard is halted until an operator \
+             accepts the loss"
         ),
         EventKind::LossAccepted => {
             tracing::warn!(

@@ -20,11 +20,11 @@ use crate::telemetry::log_limiter::counted;
 use crate::telemetry::spans;
 use crate::util::panics::{Contained, catch_future};
 
-/// The pause before a report is retried.
+/// The backoff before a report is retried.
 const REPORT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Why an entity refuses the calls of an attempt.
-const REFUSED: &str = "its entity is deleted, or has begun another attempt";
+const REFUSED: &str = "its entity was deleted, or has started another attempt";
 
 pub(super) struct JobTask {
     attempt: JobAttempt,
@@ -152,8 +152,8 @@ impl JobTask {
             error = stall => {
                 return self.judge(driver, &job, JobReport::Failed(error), notices.has_any());
             }
-            () = cancellation => (JobReport::Stopped, "it has not ended within its grace"),
-            () = leave => (JobReport::Stopped, "its node could wait no longer"),
+            () = cancellation => (JobReport::Stopped, "it did not end within its grace period"),
+            () = leave => (JobReport::Stopped, "its node shut down before it finished"),
         };
         node.reporter().record_drop(Dropped::Task, self.kind.name(), &self.key, &cause, 1);
         report

@@ -1,7 +1,7 @@
-//! Passes inputs to the machine of the shards, and carries out its outputs. It decides nothing.
+//! Passes inputs to the shard machine and executes its outputs. All decisions are the machine's.
 //!
 //! The task that has an input runs the machine itself, unless that is [busy](combiner). It then
-//! carries out the outputs without the lock, because they run code of users.
+//! carries out the outputs without the lock, because they run user code.
 
 mod combiner;
 mod events;
@@ -55,7 +55,7 @@ use crate::telemetry::queues::{QueueView, Queues};
 use crate::util::locks::lock;
 use crate::util::panics::{catch, catch_future, discard};
 
-/// A tick tells the machine the members, unless it has done so within this time.
+/// The minimum interval at which ticks update the machine's list of members.
 const MEMBERS_PERIOD: Duration = Duration::from_millis(250);
 
 pub(super) struct ShardDriver {
@@ -72,7 +72,7 @@ pub(super) struct ShardDriver {
     store_workers: Mutex<StoreWorkers>,
     /// Wakes an idle store worker.
     has_store_work: Notify,
-    /// What the machine was last told about the room in the store.
+    /// Whether the machine was last told that the store is full.
     is_store_full: AtomicBool,
     /// The store's delay at its last answer, and how long the last turn has waited for a thread.
     store_delay: LatestDelay,
@@ -203,7 +203,7 @@ impl ShardDriver {
         self.read(|machine| machine.overdue_operations(now))
     }
 
-    /// Tells the machine if the store has become full, or has room again.
+    /// Tells the machine if the store has become full, or has space again.
     pub(super) fn follow_store_capacity(self: &Arc<Self>) {
         let is_full = self.node.entity_store().embedded().is_some_and(|store| store.is_full());
         if self.is_store_full.load(Ordering::Relaxed) != is_full {
@@ -336,7 +336,7 @@ impl ShardDriver {
             if let Err(text) = state.apply(self, now, input, duties) {
                 let broken = state.machine.take();
                 drop(state);
-                tracing::error!(text, "the machine of the shards panicked; the node stops");
+                tracing::error!(text, "the shard state machine panicked; stopping the node");
                 discard(broken);
                 return self.node.engine().post(Mail::Abort);
             }
@@ -635,7 +635,7 @@ impl LocalShards for ShardDriver {
         // The program can end before the tasks of these effects notice the stop.
         let sending = mem::take(&mut lock(&self.state).sending);
         for (entity, _) in sending {
-            self.report_lost_effect(&entity, "its node has stopped before the receiver answered");
+            self.report_lost_effect(&entity, "its node stopped before the receiver replied");
         }
     }
 }

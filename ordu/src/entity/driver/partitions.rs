@@ -8,8 +8,8 @@ use ordu_shards::{Input, StoreWatch};
 use crate::engine::mail::Mail;
 use crate::entity::driver::ShardDriver;
 
-/// Runs the relay of the store, and follows the moves of its partitions. Returns at once for any
-/// other store.
+/// Runs the store's deliveries between partitions, and follows the moves of its partitions. Returns
+/// at once for any other store.
 pub(in crate::entity) async fn run(driver: &Arc<ShardDriver>) {
     let Some(store) = driver.store.partitioned() else { return };
     let runtime = driver.node.runtime();

@@ -1,8 +1,8 @@
 //! The long-lived tasks that take batches from the machine, and run them on the store.
 //!
-//! A worker flushes the machine itself, so a batch takes turns until the last moment, and passes no
-//! other task. Workers start on demand. The machine's limit on operations in flight bounds their
-//! number.
+//! A worker flushes the machine itself, so turns can join a batch until the last moment, and the
+//! batch needs no hop through another task. Workers start on demand. The machine's limit on
+//! operations in flight bounds their number.
 
 use std::collections::VecDeque;
 use std::pin::pin;

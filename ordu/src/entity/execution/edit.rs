@@ -24,7 +24,7 @@ pub(crate) enum Edit {
 /// The difference between two states. A whole state can exceed a message.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Splice {
-    /// So many bytes stay at the start and at the end.
+    /// This many bytes stay at the start and at the end.
     start: usize,
     end: usize,
     middle: Blob,

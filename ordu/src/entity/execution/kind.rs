@@ -1,4 +1,4 @@
-//! What a node knows about a kind of entity, without its type.
+//! The type-erased description of an entity kind.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -32,7 +32,7 @@ use crate::process::state::StateOwner;
 use crate::telemetry::observer::{self, Activity, Fact, TurnSeed, Watch};
 use crate::util::panics::{Contained, discard};
 
-/// The most characters of a user's text that an error carries.
+/// The maximum number of characters of user-supplied text in an error.
 const TEXT_MAX: usize = 2_000;
 
 /// The types that this crate leaves with the machine.

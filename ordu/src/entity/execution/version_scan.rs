@@ -15,7 +15,7 @@ use crate::entity::collections::listing::Listing;
 use crate::entity::collections::turn_rows::TurnRows;
 use crate::entity::collections::value::{ANY_ENTRY, rewrite, undecodable};
 
-/// No function of Rust has this name.
+/// Not a valid Rust identifier, so it cannot collide with a user's method.
 const METHOD: &str = "$versions";
 
 const ROWS_PER_TURN: usize = 1_000;

@@ -1,4 +1,5 @@
-//! The entities for which the turns of this node have waited for a while.
+//! Records which entities this node's turns have been waiting on for a while, for deadlock
+//! detection.
 
 use std::sync::Mutex;
 

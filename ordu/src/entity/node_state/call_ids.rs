@@ -1,4 +1,4 @@
-//! Keeps the id of a call to an entity open while the node may repeat that call.
+//! Keeps the id of a call to an entity open while the node may retry that call.
 
 use std::sync::Mutex;
 

@@ -129,7 +129,7 @@ impl ServiceStatus {
     pub(crate) fn decoding_doubt(&self) -> Option<String> {
         match &lock(&self.findings).unreadable {
             Some(kinds) => kinds.values().next().map(Problem::to_string),
-            None => Some("this node still checks that it can decode its entities".into()),
+            None => Some("this node is still checking that it can decode its entities".into()),
         }
     }
 

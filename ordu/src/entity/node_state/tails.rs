@@ -1,7 +1,8 @@
-//! The newest entries of the logs that are followed on this node.
+//! A cache of the newest entries of each log that has subscribers on this node.
 //!
-//! One call for each log waits at its entity, and fills the **tail**. All followers that have
-//! caught up read from there. A follower that falls behind it reads its own pages again.
+//! A thousand subscribers should not cost a thousand calls. So one call per log waits at the entity
+//! and fills this cache, the **tail**, from which all subscribers that have caught up read. A
+//! subscriber that falls behind the tail goes back to reading its own pages.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -32,7 +33,7 @@ pub(crate) struct Tail {
     changed: Notify,
 }
 
-/// The share of the task that fills a tail. Its drop ends the followers that wait there, so they
+/// The share of the task that fills a tail. Its drop ends the subscribers that wait there, so they
 /// need not watch the node themselves.
 pub(crate) struct TailWriter(Arc<Tail>);
 
@@ -90,14 +91,14 @@ impl Tail {
             Some(index) => state.entries.get(index).map(|(position, _)| *position),
             None => Some(start),
         };
-        // The follower can be ahead of the tail, or have seen an entry that the store has lost.
+        // The subscriber can be ahead of the tail, or have seen an entry that the store has lost.
         let skipped =
             skipped.filter(|skipped| own(*skipped).is_some_and(|own| own.is_same_entry(after)));
         (state.version, skipped.map(|skipped| state.entries.range(skipped..).cloned().collect()))
     }
 
     /// Waits for a later version than `seen`. The failure of a call that began before `answered_at`
-    /// does not count, because the follower has reached the entity since.
+    /// does not count, because the subscriber has reached the entity since.
     pub(crate) async fn changed(&self, seen: u64, answered_at: Time) -> Result<(), EntityError> {
         let result = |state: &mut TailState| {
             if state.is_closed {
@@ -136,7 +137,7 @@ impl Tail {
         self.changed.notify_waiters();
     }
 
-    /// Lets each follower ask the entity itself, and so learn of a gap.
+    /// Lets each subscriber ask the entity itself, and so learn of a gap.
     pub(crate) fn reset(&self) {
         let mut state = lock(&self.state);
         state.start = None;

@@ -1,4 +1,5 @@
-//! Drives the [`StoreWatch`] of a node, and brings its verdicts to the shards and to the members.
+//! Drives the node's [`StoreWatch`], and passes its decisions on to the local shards and the other
+//! members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +47,7 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
         // all shards that wait for their first owner.
         let is_early = fitness.is_empty() && !node.entity_store().has_created_shards();
         if fitness != announced && !is_early {
-            tracing::info!(?fitness, "the fitness of this node for shards has changed");
+            tracing::info!(?fitness, "this node's ability to run shards has changed");
             announced.clone_from(&fitness);
             node.engine().send(Mail::Input(Input::Fitness(fitness))).await;
         }
@@ -99,7 +100,7 @@ async fn send(node: Node, driver: Arc<ShardDriver>, probe: StoreProbe) {
     }
 }
 
-/// Removes the note of a leaving node, so that the next start need not wait until it is stale.
+/// Removes the heartbeat record of a leaving node, so that the next start need not wait until it is stale.
 pub(crate) async fn end(node: &Node, deadline: Time) {
     node.entity_store().service_status().leave();
     let Some(store) = node.entity_store().store() else { return };

@@ -1,5 +1,6 @@
-//! Decodes a sample of the stored entities before the node is ready, so that the rollout of a
-//! release that cannot read them stops at its first node. Nothing is written, and no hook runs.
+//! The preflight check, which decodes a sample of the stored entities before the node becomes
+//! ready. If a release cannot read existing data, for example because a new field has no default,
+//! its rollout then stops at the first node. The check writes nothing and runs no hooks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,17 +21,17 @@ use crate::node::Node;
 use crate::process::state::UNFINISHED_IMPORT;
 use crate::telemetry::problem::Problem;
 
-/// Keys have the order of their hashes, so the first ones are a fair sample.
+/// Keys are ordered by their hashes, so the first ones are an unbiased sample.
 const SAMPLE_SIZE: usize = 32;
 
-/// Of so many maps and logs of each entity, the sample has the last entry.
+/// The sample includes the last entry of up to this many maps and logs per entity.
 const COLLECTIONS_MAX: usize = 4;
 
 /// The kinds that a node samples at once. Each can read [`SAMPLE_SIZE`] large records.
 const KINDS_AT_ONCE: usize = 4;
 
-/// A kind is unreadable with so many failures, if they are most of its sample, or with a quarter
-/// of a full sample.
+/// One corrupt entity must not block a deploy. So a kind counts as unreadable only if a quarter of
+/// a full sample fails, or if at least this many entities fail and they are most of the sample.
 const FAILURES_MIN: usize = 2;
 
 /// The timeout for one kind doubles up to its maximum, so that a slow store gets through.
@@ -38,7 +39,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(3);
 const TIMEOUT_MAX: Duration = Duration::from_secs(96);
 const FAILURE_BACKOFF: Duration = Duration::from_millis(500);
 
-/// How often a node looks whether an operator has repaired an unreadable kind.
+/// How often a node checks whether an operator has repaired an unreadable kind.
 const PERIOD: Duration = Duration::from_secs(5);
 
 /// Completes once the node can decode all `kinds`.

@@ -81,7 +81,7 @@ impl RequestHandler {
         let node = self.local.node();
         let seen = (request.store_id == Some(self.store_id)).then(|| self.seen.clone());
         let method = self.kind.method_of(&request.action);
-        // A follower waits on purpose.
+        // A subscriber waits on purpose.
         let is_metered = method.is_some() && request.id != EntityCallId::SUBSCRIBER;
         let metered = is_metered.then(|| self.kind.meter().begin_call(node.runtime(), at));
         let arrival = IncomingRequest {

@@ -1,5 +1,5 @@
-//! The child that holds the place of a shard in the cluster. It owns the shard for as long as it
-//! runs. Requests bypass its task and its mailbox.
+//! The child that represents a shard for placement. Its node owns the shard for as long as the
+//! child runs, but requests bypass the child's task and mailbox.
 
 use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
@@ -24,10 +24,11 @@ use crate::process::runner::ProcessFn;
 /// How many pages of the keys of one kind a node reads at a time.
 const SCANS_MAX: usize = 2;
 
-/// The grace of a shard that another node already runs, or of a node that stops.
+/// The grace period when another node already runs the shard, or when this node is stopping.
 const SHORT_GRACE: Duration = Duration::from_secs(1);
 
-/// A move has no hurry, so its grace lets a start hook, a method and a stop hook take their time.
+/// A planned move is not urgent, so its grace period is long enough for a start hook, a method and
+/// a stop hook to finish.
 const MOVE_GRACE_IN_TURNS: u32 = 4;
 const MOVE_GRACE_MIN: Duration = Duration::from_secs(30);
 
@@ -98,7 +99,8 @@ impl ShardChild {
         }
     }
 
-    /// Owns the shard until its release. Returns `None` if the node has yielded it to a rival.
+    /// Owns the shard until its release. Returns `None` if the node has yielded it to the other
+    /// side of a network partition.
     async fn serve(&self) -> Option<ProcessEvent> {
         let service_status = self.local.node().entity_store().service_status();
         let ownership = self.driver.own(&self.local, &self.kind, self.shard.clone(), self.store_id);

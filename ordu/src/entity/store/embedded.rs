@@ -12,8 +12,8 @@ use crate::entity::store::{Manifest, StoreError};
 
 /// The part of a [`Store`](crate::store::Store) that runs inside each node.
 ///
-/// Such a store needs other nodes, so the start of a node does not wait for it. The node is not
-/// [ready](crate::Node::wait_ready) until the store is.
+/// An embedded store needs other nodes to work, so [`start`](crate::NodeBuilder::start) does not
+/// wait for it. Instead, the node is not [ready](crate::Node::wait_ready) until the store is.
 #[async_trait]
 pub trait Embedded: Send + Sync + 'static {
     /// Opens the files of `node`, before it starts. An error stops the start.
@@ -27,34 +27,35 @@ pub trait Embedded: Send + Sync + 'static {
     /// Returns the work of the store, as the node starts. The node drops it when it stops.
     fn run(self: Arc<Self>, peers: Arc<dyn Peers>) -> BoxFuture<()>;
 
-    /// Answers a [`Peers::call`] with up to [`PEER_BYTES_MAX`] bytes. The node drops this future
-    /// at the deadline of the call.
+    /// Handles a [`Peers::call`] from another node, and returns a response of up to
+    /// [`PEER_BYTES_MAX`] bytes. The node drops this future at the deadline of the call.
     async fn handle_request(&self, from: &NodeId, request: &[u8]) -> Vec<u8>;
 
     /// Returns why the node is not ready yet. After `None`, it stays `None`.
     fn not_ready_reason(&self) -> Option<String>;
 
-    /// Returns what an operator must mend, although calls may still succeed.
+    /// Describes a problem that an operator should fix, even if calls still succeed.
     fn problem(&self) -> Option<String>;
 
-    /// Returns whether the latest answer of the store has said that it is full. The node asks after
-    /// each operation, and rolls back the turns that would add data while this is `true`.
+    /// Returns whether the store's latest response said that it is full. The node asks after each
+    /// operation, and rolls back the turns that would add data while this is `true`.
     fn is_full(&self) -> bool;
 
     /// Hands over the duties of a leaving node, after its shards have moved.
     async fn transfer_leadership(&self);
 }
 
-/// The way from an [`Embedded`] store to the same store on other nodes.
+/// Lets an [`Embedded`] store talk to its counterparts on other nodes.
 #[async_trait]
 pub trait Peers: Send + Sync + 'static {
     /// Returns all members, or `None` while the node is still joining.
     fn members(&self) -> Option<Vec<NodeId>>;
 
-    /// Returns the [answer](Embedded::handle_request) of another node. Returns `None` at once if
-    /// there is no session or no store. After any other failure, the request may have taken effect.
+    /// Sends `request` to another node, and returns its [response](Embedded::handle_request).
+    /// Returns `None` at once if there is no session or no store. After any other failure, the
+    /// request may have taken effect.
     async fn call(&self, to: &NodeId, request: &[u8], timeout: Duration) -> Option<Payload>;
 }
 
-/// The largest request to an [`Embedded`] store, and its largest answer.
+/// The maximum size of a request to an [`Embedded`] store, and of its response.
 pub const PEER_BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX;

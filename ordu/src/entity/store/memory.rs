@@ -22,13 +22,13 @@ use crate::entity::store::{
 use crate::telemetry::observer::StagedCommit;
 use crate::util::locks::lock;
 
-/// A [`Store`] in the memory of one program. Clones share their rows, so give each node of a
-/// test a clone. It panics if a batch opens a shard twice.
+/// An in-memory [`Store`] for tests. Clones share their rows, so give each node of a test a clone.
+/// It panics if a batch opens the same shard twice.
 #[derive(Clone, Default)]
 pub struct MemoryStore {
     content: Arc<Mutex<MemoryTables>>,
     faults: Option<FaultSource>,
-    /// Wakes the relays of a partitioned store.
+    /// Wakes the delivery tasks of a partitioned store.
     has_entries: Arc<Notify>,
 }
 
@@ -50,7 +50,7 @@ pub enum Fault {
     Refuse,
     /// Like `Refuse` if the operation writes. A read succeeds at once.
     ReadOnly,
-    /// A commit that writes more than so many bytes never arrives, as on a network with a wrong
+    /// A commit that writes more than this many bytes never arrives, as on a network with a wrong
     /// MTU. All other operations succeed at once.
     DropAbove(usize),
     /// The operation fails at once, and takes effect after this time.

@@ -1,4 +1,4 @@
-//! Where [entities](crate::Node::entity) keep their rows.
+//! The storage interface for [entities](crate::Node::entity).
 //!
 //! The cluster proposes an owner for each shard, and the store decides. An owner begins with
 //! [`Store::open`], which raises the epoch of the shard. The store refuses each commit of an older
@@ -31,19 +31,19 @@ pub use crate::node::store_error::{StoreError, StoreErrorKind};
 /// Durable, ordered rows, which only the latest owner of a shard can write.
 ///
 /// Each row belongs to one entity, and has a key within it. The row with the empty key is the
-/// record of the entity. One entity can have billions of rows. No operation may take longer for
-/// the rows that it does not return.
+/// record of the entity. One entity can have billions of rows, so operations must use an index
+/// instead of scanning rows that they don't return.
 ///
 /// Each operation must be linearizable for each shard. It can fail or hang at any point, and can
-/// still take effect after its future was dropped. The node repeats it until it succeeds.
+/// still take effect after its future was dropped. The node retries it until it succeeds.
 ///
 /// A batch has up to 4,096 items, and should cost one round trip. Batches of several nodes can name
 /// the same shards in any order, and must not deadlock. The commits of one batch have up to 16 MiB
 /// together, in up to 200,000 writes.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// Creates or migrates the store. A new store keeps `proposed` forever. Returns what the store
-    /// keeps. Many nodes can do this at the same moment.
+    /// Creates or migrates the store, and returns its manifest. A new store adopts `proposed`
+    /// permanently. Several nodes may call this concurrently.
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError>;
 
     /// Raises the epoch of each shard durably by `step`, and returns the new epochs in order. Each
@@ -57,12 +57,14 @@ pub trait Store: Send + Sync + 'static {
     /// Returns a page for each read, in order. All parts of a page are of one moment.
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError>;
 
-    /// Returns for each commit, in order, whether its epoch is the current one of its shard, and
-    /// all lower sequences of that epoch have taken effect. [`Fence`] has these rules as code.
+    /// Applies `commits`, and returns for each one, in order, whether it was accepted. A commit is
+    /// accepted if its epoch is the shard's current epoch and all lower sequence numbers of that
+    /// epoch have been applied. [`Fence`] implements these rules.
     ///
-    /// If so, its writes are durable. They take effect all at once, and only if no commit with
-    /// writes, the same epoch and the same or a higher sequence has taken effect. So a commit can
-    /// be repeated. A shard can occur several times, with different epochs.
+    /// An accepted commit's writes must be atomic and durable. Skip the writes if a commit with
+    /// writes, the same epoch and the same or a higher sequence number has already been applied,
+    /// which makes retries idempotent. A batch can contain the same shard several times, with
+    /// different epochs.
     ///
     /// A commit can write rows of other shards, and only its own epoch counts for them. Two commits
     /// that write to each other's shards must not deadlock. In a [`Partitioned`] store, those rows
@@ -96,7 +98,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns up to `limit` rows of all kinds, in a fixed order of the store's choice. `after` is
     /// the last row of the previous page, which may be gone. A page can be short to bound its
-    /// bytes. Only an empty page is the end.
+    /// bytes. Only an empty page marks the end.
     ///
     /// A store that was never prepared returns no rows, and stays unprepared.
     async fn export(
@@ -105,11 +107,12 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<(RowId, Row)>, StoreError>;
 
-    /// Applies `heartbeat`, and then returns each member with its note, in any order. Each node
-    /// calls this twice a second, so it should be cheap.
+    /// Applies `heartbeat`, and then returns each member with its heartbeat record, in any order.
+    /// Each node calls this twice a second, so it should be cheap.
     ///
-    /// A store that only one side of a split can reach may keep no notes, and return none. It must
-    /// still fail or hang while the node cannot reach it.
+    /// The records decide which side of a network partition keeps the shards. A store that only one
+    /// side can reach, such as one based on Raft, may keep no records and return none. The call
+    /// must still fail or hang while the node cannot reach the store.
     async fn heartbeat(&self, heartbeat: &HeartbeatUpdate) -> Result<Vec<(u64, Blob)>, StoreError>;
 
     /// Returns how many commits one node may have in flight. Reads have the same number again, so
@@ -123,8 +126,8 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Returns the further duties of a store on several servers. A store that wraps another one
-    /// must pass this on. Default: `None`.
+    /// Returns the additional interface of a store that spans several servers. A store that wraps
+    /// another one must forward this method. Default: `None`.
     fn partitioned(&self) -> Option<&dyn Partitioned> {
         None
     }

@@ -1,15 +1,15 @@
-//! A store whose rows lie on several servers.
+//! A store whose rows are spread over several servers.
 
 use async_trait::async_trait;
 
 use crate::entity::store::{RowId, StoreError};
 
-/// The further duties of a [`Store`](crate::store::Store) that spans several servers. Only the
-/// authors of stores need this trait.
+/// The additional interface of a [`Store`](crate::store::Store) that spans several servers. You
+/// only need it if you implement a store.
 ///
-/// The shards with one number, of all kinds, form a **partition**, which lies on one server. A
-/// commit is atomic within its partition. Its writes to each other partition may take effect later,
-/// but they do so exactly once, together, and in the order of that shard's commits.
+/// The shards of all kinds that have the same number form a **partition**, which is stored on one
+/// server. A commit is atomic within its partition. Its writes to each other partition may take
+/// effect later, but they do so exactly once, together, and in the order of that shard's commits.
 #[async_trait]
 pub trait Partitioned: Send + Sync {
     /// Returns a number for the server of each partition, or nothing before the store is prepared.
@@ -40,7 +40,7 @@ pub trait Partitioned: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Fails if a server does. The operation can be repeated.
+    /// Fails if a server fails. It is safe to retry.
     async fn accept_losses(&self, partition: u32) -> Result<(), StoreError>;
 
     /// Names the servers that this node cannot use, and says why.

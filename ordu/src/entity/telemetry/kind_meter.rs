@@ -16,7 +16,8 @@ use crate::util::locks::lock;
 /// The numbers cover the current window, and the one before it.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// A window finds each entity that has more than one of so many turns.
+/// The number of counters for finding hot keys. An entity with more than 1/64 of a window's turns
+/// is always found.
 const COUNTERS: usize = 64;
 
 /// The length of a reason in [`KindStats`].

@@ -42,7 +42,8 @@ pub(super) async fn report_difference(
         let name = found.name.map(|name| name.to_string());
         counted!(
             node.reporter().log_limiter(), warn,
-            "a child keeps other arguments than `ensure` was given; see `replace_args`",
+            "`ensure` found a child with different arguments, and kept the old ones; see \
+             `replace_args`",
             %child, name
         );
     }

@@ -35,17 +35,17 @@ impl Supervisor {
     }
 
     /// Returns a handle to the child `name`, and creates that child from `args` unless it exists.
-    /// Waits until it runs, on some node of the cluster. Default timeout: 10 s. The start of a new
-    /// child succeeds however soon its process then finishes or fails.
+    /// Waits until it runs, on some node of the cluster. Default timeout: 10 s. Starting a new
+    /// child counts as a success even if its process finishes or fails right afterwards.
     ///
-    /// The name is the child. Any number of nodes can do this at the same moment, or repeat it
-    /// after an error. If the existing child is of another kind, the operation fails.
+    /// The name identifies the child, so any number of nodes can call this concurrently, or retry
+    /// it after an error. If the existing child is of another kind, the operation fails.
     ///
     /// An existing child keeps its settings. It also keeps its arguments, unless you ask for
     /// [`replace_args`](StartChild::replace_args). If they differ from `args`, the node logs a
     /// warning and shows it in its health, and [`Handle::has_other_args`] returns `true`.
     ///
-    /// If the child has ended, a call by the returned handle creates it again.
+    /// If the child has ended, a call through the returned handle creates it again.
     pub fn ensure<P: Process>(
         &self,
         name: impl TryInto<Name, Error: Into<NameError>>,

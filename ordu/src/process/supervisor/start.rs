@@ -65,12 +65,12 @@ impl<H> StartChild<H> {
         Self { timeout, ..self }
     }
 
-    /// Repeats the start while this node joins, the supervisor has no quorum, or the child waits
+    /// Retries the start while this node joins, the supervisor has no quorum, or the child waits
     /// for a member to run it. Use it for a child that each node ensures when its program starts.
     ///
     /// The [timeout](Self::timeout) then applies to each attempt, and the wait has no limit. It
     /// ends with any other error, or when this node stops. The start of a child without a name is
-    /// repeated only while it has created nothing.
+    /// retried only while it has created nothing.
     ///
     /// [`UnknownKind`](StartChildError::UnknownKind) also ends the wait, so that a missing
     /// [`kind`](crate::NodeBuilder::kind) does not hang the program.

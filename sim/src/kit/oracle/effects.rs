@@ -15,7 +15,7 @@ enum Origin<'a> {
     Job(&'a str),
     /// All calls with one idempotency key.
     Key(&'a EntityId, &'a Name),
-    /// The call that has begun at this tick, and its repetitions by its client.
+    /// The call that has begun at this tick, and its retries by its client.
     Call(Tick),
     /// A message, or the firing of a timer.
     Stored(&'a EntityId, Cause),

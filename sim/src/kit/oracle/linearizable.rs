@@ -24,7 +24,7 @@ use crate::kit::oracle::{Case, Finding};
 
 /// How often the search may go back. The true order needs no step back, and comes first.
 const RETREATS_MAX: usize = 100;
-/// How many repetitions with other dates and other hash maps must confirm a contradiction.
+/// How many replays with other dates and other hash maps must confirm a contradiction.
 const CONFIRMATIONS: u64 = 8;
 const TURNS_SHOWN: usize = 4;
 /// The encoding of `()`.
@@ -41,14 +41,14 @@ struct Effect<'a> {
     span: (i64, i64),
 }
 
-/// Why a repetition does not match its turn.
+/// Why a replay does not match its turn.
 enum Mismatch {
     /// The turn depends on the outside world.
     Unrepeatable,
     Differs {
         /// A clause about the difference.
         text: String,
-        /// Stands for what the repetition has done, apart from the order within collections.
+        /// Stands for what the replay has done, apart from the order within collections.
         digest: u64,
     },
 }

@@ -121,7 +121,7 @@ impl<'a> Bench<'a> {
         Ok(is_unchanged(&with) && !is_unchanged(&self.after(Some(&without), &[turn])?))
     }
 
-    /// Notes a repetition that has failed.
+    /// Notes a replay that has failed.
     fn judge<T>(&mut self, repeated: Result<T, String>) -> Option<T> {
         self.is_judged &= repeated.is_ok();
         repeated.ok()

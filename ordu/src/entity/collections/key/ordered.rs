@@ -11,10 +11,10 @@ use ordu_core::{Blob, WallTime};
 
 /// A key that a [`Map`](crate::Map) stores in the order of its `PartialOrd`. Ranges need this.
 ///
-/// A map sorts its keys by their serialized parts. That is not the order of each type: a decimal
-/// serializes as a text, and "100" sorts before "99". A range would then skip entries. So convert
-/// such a key into a number, such as cents, milliseconds or `Uuid::as_u128`. If the order does not
-/// matter, [`Map::scan`](crate::Map::scan) lists keys of any type.
+/// A map sorts its keys by their serialized parts. For some types, that differs from their natural
+/// order: a decimal serializes as a string, and "100" sorts before "99". A range would then skip
+/// entries. So convert such a key into a number, such as cents, milliseconds or `Uuid::as_u128`. If
+/// the order does not matter, [`Map::scan`](crate::Map::scan) lists keys of any type.
 ///
 /// For your own types, use [`#[ordu::ordered_key]`](macro@crate::ordered_key), which checks them.
 /// An implementation by hand is a promise, like that of `Eq`. A range rolls its turn back if the

@@ -28,15 +28,14 @@ use crate::entity::collections::value;
 /// How many reads [`Map::extend`] makes at once. More would delay those of other entities.
 const READS_MAX: usize = 128;
 
-/// A sorted map of any size in the state of an entity. [The module](super) has the rules and the
-/// limits.
+/// A sorted map of any size in an entity's state. Each entry is stored separately and loaded on
+/// demand. See [the module](super) for rules and limits.
 ///
 /// An access to one key takes one round trip to the store, unless the turn has used that key
 /// before. The entity runs no other turn meanwhile.
 ///
-/// A key can be a number, a text, bytes, or a tuple, struct, enum, `Option` or `Vec` of these.
-/// Ranges need an [`OrderedKey`].
-/// A text takes an eighth more than its bytes.
+/// A key can be a number, a string, bytes, or a tuple, struct, enum, `Option` or `Vec` of these.
+/// Ranges need an [`OrderedKey`]. Encoding makes a string about an eighth longer.
 ///
 /// A release can widen a number in the key, add a variant at the end of an enum, or rename a part
 /// with an alias. After other changes, a turn that would misread a key is rolled back until
@@ -90,7 +89,7 @@ struct MapHeader {
 }
 
 impl<K, V> Map<K, V> {
-    /// Creates an empty map. It takes no room in the store before its first entry.
+    /// Creates an empty map. It takes no space in the store before its first entry.
     pub fn new() -> Self {
         Self { table: EntryTable::default(), len: 0, keys: Shape::Unused, entry: PhantomData }
     }
@@ -111,8 +110,8 @@ impl<K, V> Map<K, V> {
     }
 
     /// Returns this map for the previous version of the state, in
-    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves
-    /// both in its state is rolled back.
+    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). The result refers to the same rows
+    /// instead of copying them, so a turn that keeps both in its state is rolled back.
     #[must_use]
     pub fn for_downgrade(&self) -> Self {
         Self { table: self.table.alias(), keys: self.keys.clone(), ..*self }
@@ -143,8 +142,8 @@ impl<K: Data, V: Data> Map<K, V> {
         or_discard(async move { Ok(self.table.get(&key?).await?.is_some()) })
     }
 
-    /// Sets the value of `key`, and returns the one before. As in an SQL `UPDATE`, the entry keeps
-    /// the top-level fields that only another release knows. To replace the entry completely,
+    /// Sets the value of `key`, and returns the previous value. As in an SQL `UPDATE`, the entry
+    /// keeps the top-level fields that only another release knows. To replace the entry completely,
     /// [`discard`](Self::discard) it first.
     pub async fn insert(&mut self, key: K, value: V) -> Option<V> {
         or_discard(async move {
@@ -280,8 +279,8 @@ impl<K: Data, V: Data> Map<K, V> {
         .await;
     }
 
-    /// Returns the entries with a key in `keys`, from the lowest one. Reads nothing yet. A range
-    /// that ends before it starts is empty.
+    /// Returns the entries whose keys are in `keys`, in ascending order. Nothing is read until you
+    /// ask for an entry. A range that ends before it starts is empty.
     ///
     /// The turn is rolled back if this release has moved a variant or a field of the stored keys.
     pub fn range(&self, keys: impl RangeBounds<K>) -> Range<'_, K, V>

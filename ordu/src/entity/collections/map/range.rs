@@ -15,7 +15,8 @@ use crate::entity::collections::map::Map;
 use crate::entity::collections::table::end_of_keys;
 use crate::entity::collections::turn_rows::{fail, or_discard};
 
-/// The entries in the first read of a range. Each further read doubles that, up to the limit.
+/// The number of entries in a range's first read. It doubles with each further read, up to the
+/// maximum.
 const PAGE_MIN: usize = 32;
 const PAGE_MAX: usize = 1_000;
 
@@ -57,7 +58,7 @@ impl<'a, K: Data, V: Data> Range<'a, K, V> {
         range
     }
 
-    /// Begins at the other end.
+    /// Reverses the order of iteration.
     ///
     /// # Panics
     ///

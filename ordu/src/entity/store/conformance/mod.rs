@@ -1,6 +1,6 @@
 //! The tests that each [`Store`] must pass. They need no particular runtime, and no clock.
 //!
-//! They cannot show that a commit survives a crash. Test that with the means of your store.
+//! They cannot check that a commit survives a crash, so test that separately for your store.
 
 mod rows;
 
@@ -112,7 +112,7 @@ async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {
     Ok(())
 }
 
-/// One note stays, which no export may show.
+/// One heartbeat record stays, which no export may show.
 async fn heartbeats_share_their_records(a: &dyn Store, b: &dyn Store) -> Checked {
     let beat = |member, record: &Blob, removed: &[u64]| HeartbeatUpdate {
         record: Some((member, record.clone())),

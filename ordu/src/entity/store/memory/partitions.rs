@@ -42,36 +42,36 @@ impl Partitions {
         self.frozen.contains(&(partition % self.servers))
     }
 
-    fn open_links(&self) -> Vec<(Shard, u32)> {
+    fn open_channels(&self) -> Vec<(Shard, u32)> {
         let is_open = |(sender, receiver): &&(Shard, u32)| {
             !self.is_frozen(sender.number()) && !self.is_frozen(*receiver)
         };
         self.outboxes.keys().filter(is_open).cloned().collect()
     }
 
-    /// Takes the older half of an outbox, so that a busy link falls behind the others.
-    fn take(&mut self, link: &(Shard, u32)) -> Writes {
-        let Some(mut entries) = self.outboxes.remove(link) else { return Vec::new() };
+    /// Takes the older half of an outbox, so that a busy channel falls behind the others.
+    fn take(&mut self, channel: &(Shard, u32)) -> Writes {
+        let Some(mut entries) = self.outboxes.remove(channel) else { return Vec::new() };
         let later = entries.split_off(entries.len().div_ceil(2));
         if !later.is_empty() {
-            self.outboxes.insert(link.clone(), later);
+            self.outboxes.insert(channel.clone(), later);
         }
         entries.into_iter().flatten().collect()
     }
 }
 
 impl MemoryTables {
-    fn open_links(&self) -> Vec<(Shard, u32)> {
-        self.partitions.as_ref().map(Partitions::open_links).unwrap_or_default()
+    fn open_channels(&self) -> Vec<(Shard, u32)> {
+        self.partitions.as_ref().map(Partitions::open_channels).unwrap_or_default()
     }
 
     fn deliver(&mut self) -> Vec<RowId> {
         let mut arrived = Vec::new();
-        for link in self.open_links() {
-            let writes = self.partitions.as_mut().map(|partitions| partitions.take(&link));
+        for channel in self.open_channels() {
+            let writes = self.partitions.as_mut().map(|partitions| partitions.take(&channel));
             for (id, row) in writes.unwrap_or_default() {
                 arrived.push(id.clone());
-                self.write(id, row, link.0.count());
+                self.write(id, row, channel.0.count());
             }
         }
         arrived
@@ -79,9 +79,9 @@ impl MemoryTables {
 }
 
 impl MemoryStore {
-    /// Creates an empty store that behaves as if it had so many `servers`, at least one. The shards
-    /// with the number `n` lie on the server `n % servers`. A message between different numbers
-    /// arrives by a further operation after its commit, as it does on Citus.
+    /// Creates an empty store that behaves as if it had the given number of `servers`, at least
+    /// one. The shards with the number `n` are on the server `n % servers`. A message between
+    /// different numbers arrives by a further operation after its commit, as it does on Citus.
     pub fn with_servers(servers: u32) -> Self {
         let partitions = Some(Partitions { servers: servers.max(1), ..Partitions::default() });
         let content = MemoryTables { partitions, ..MemoryTables::default() };
@@ -126,7 +126,7 @@ impl Partitioned for MemoryStore {
     async fn deliver(&self, arrived: &(dyn Fn(Vec<RowId>) + Sync)) {
         loop {
             let posted = self.has_entries.notified();
-            if lock(&self.content).open_links().is_empty() {
+            if lock(&self.content).open_channels().is_empty() {
                 posted.await;
             } else if let Ok(rows) =
                 self.run(Access::Write { bytes: 0 }, MemoryTables::deliver).await
