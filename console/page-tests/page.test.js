@@ -241,7 +241,7 @@ describe("entities", () => {
     await sees("#editor .error", "cents");
     await call("7", "note", { text: "the customer has called" });
     await submit("Save", json.replace("EURO", "USD"));
-    await sees("#editor .error", "has changed meanwhile");
+    await sees("#editor .error", "has changed since you read it");
     assert.match(await field.inputValue(), /USD/);
     await button("Close", editor).click();
   });

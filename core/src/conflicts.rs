@@ -37,8 +37,9 @@ use crate::wire::message::{
     ChunkId, ClaimKey, ConflictNotice, LoserState, Message, StateChunk, StateId,
 };
 
-/// The maximum size of [`Conflicts::notified`]. After a network partition, a node can win tens of thousands of
-/// conflicts. Their notices and the answers would otherwise fill the queues at each heartbeat.
+/// The maximum size of [`Conflicts::notified`]. After a network partition, a node can win tens of
+/// thousands of conflicts. Their notices and the answers would otherwise fill the queues at each
+/// heartbeat.
 const NOTIFIED_MAX: usize = 1_024;
 
 /// How many notices, and how many offers, a node repeats at one heartbeat. An unanswered message

@@ -140,8 +140,8 @@ impl Node {
     /// wait for that time.
     ///
     /// A node with entities is ready only while it can serve them. It must reach the store of its
-    /// cluster, decode a sample of each kind, and be on the side of a network partition that keeps the shards.
-    /// It also waits for up to 2 s until the shards that it creates have started.
+    /// cluster, decode a sample of each kind, and be on the side of a network partition that keeps
+    /// the shards. It also waits for up to 2 s until the shards that it creates have started.
     ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
     /// of a peer.

@@ -155,9 +155,9 @@ pub struct Config {
     /// The durable store for this node's votes on changes of the voter set. Default: none. If the
     /// stored voter set is newer than `voters`, the node uses the stored set.
     pub voter_store: VoterStore,
-    /// How each supervisor behaves when the network is partitioned. Default: each side of the partition runs
-    /// all children. Nodes may list different supervisors, but reject each other if they list the
-    /// same one with different modes. Maximum: 1,024 supervisors.
+    /// How each supervisor behaves when the network is partitioned. Default: each side of the
+    /// partition runs all children. Nodes may list different supervisors, but reject each other if
+    /// they list the same one with different modes. Maximum: 1,024 supervisors.
     pub modes: BTreeMap<Scope, Mode>,
     /// The names of the supervisors in `modes`, for error messages. A [`Scope`] is only a hash.
     pub supervisor_names: BTreeMap<Scope, String>,

@@ -1,8 +1,8 @@
 //! Credit-based flow control for the one-way messages to the processes of peers.
 //!
 //! A mailbox accepts only [`CREDITS`] such messages beyond its capacity, and would drop further
-//! ones. So the driver asks for capacity after each batch, and refuses new messages while too many are
-//! unconfirmed. A slow process then holds up only its own senders.
+//! ones. So the driver asks for capacity after each batch, and refuses new messages while too many
+//! are unconfirmed. A slow process then holds up only its own senders.
 
 use alloc::vec::Vec;
 

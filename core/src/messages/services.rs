@@ -25,8 +25,8 @@ pub const ASK_MAILBOX: &[u8] = b"\xffordu/mailbox";
 /// Asks for the state of the process, as text.
 pub const ASK_STATE: &[u8] = b"\xffordu/state";
 
-/// Asks for an answer once the mailbox has capacity again, which returns the [`CREDITS`] of all earlier
-/// messages. A process that stops refuses the question.
+/// Asks for an answer once the mailbox has capacity again, which returns the [`CREDITS`] of all
+/// earlier messages. A process that stops refuses the question.
 pub const ASK_CAPACITY: &[u8] = b"\xffordu/room";
 
 /// When a question for capacity is repeated, because it or its answer may be lost.

@@ -563,9 +563,9 @@ impl Node {
     /// the state have restarted or were removed, and then reports
     /// [`Event::StateMissing`](crate::Event::StateMissing).
     ///
-    /// A node that bootstraps a cluster is ready immediately. A node can rejoin as a new incarnation,
-    /// for example after the other members have forgotten it. The node is then not ready until it
-    /// has copied their state again.
+    /// A node that bootstraps a cluster is ready immediately. A node can rejoin as a new
+    /// incarnation, for example after the other members have forgotten it. The node is then not
+    /// ready until it has copied their state again.
     pub fn is_ready(&self) -> bool {
         self.readiness.is_ready()
     }
@@ -577,9 +577,9 @@ impl Node {
         self.readiness.progress(&cluster!(self))
     }
 
-    /// Returns whether the node has bootstrapped its own cluster and is still alone. A node bootstraps such
-    /// a cluster if no seed answers. The node is alone until it connects to a peer. The seeds may
-    /// belong to a separate cluster, which may run the same children as this node.
+    /// Returns whether the node has bootstrapped its own cluster and is still alone. A node
+    /// bootstraps such a cluster if no seed answers. The node is alone until it connects to a peer.
+    /// The seeds may belong to a separate cluster, which may run the same children as this node.
     pub fn is_alone(&self) -> bool {
         self.membership.is_alone()
     }

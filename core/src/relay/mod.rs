@@ -43,8 +43,8 @@ const BACKLOG_MAX: usize = 32 << 20;
 /// How many neighbours get a probe for one member in each round.
 const PROBES_MAX: usize = 3;
 
-/// How many missed members get probes in each round. Further members take turns. In a network partition or an
-/// overload, the probes would otherwise be many times the heartbeats.
+/// How many missed members get probes in each round. Further members take turns. In a network
+/// partition or an overload, the probes would otherwise be many times the heartbeats.
 const SEARCHES_MAX: usize = 4;
 
 /// When a frame tries a full session again.

@@ -140,8 +140,8 @@ impl ClusterClock {
         self.last_round + if self.is_settled() { PERIOD } else { FIRST_PERIOD }
     }
 
-    /// Takes each member with whether it is up. Returns those to ask for their
-    /// [answers](Self::answer).
+    /// Starts a round, given each member and whether it is up. Returns the members to ask for their
+    /// [readings](Self::answer).
     pub fn begin_round(&mut self, now: Now, mut members: Vec<(NodeId, bool)>) -> Vec<NodeId> {
         members.retain(|(node, _)| *node != self.own);
         self.last_round = now.time();

@@ -17,7 +17,7 @@ pub enum RollbackCause {
         /// The message of the panic.
         message: String,
     },
-    /// The turn has asked for a rollback, or has misused its context.
+    /// The turn called `fail`, or made an invalid request, such as a timer for another entity.
     #[error("{reason}")]
     Failed {
         /// The text that the turn has given.
@@ -36,7 +36,7 @@ pub enum RollbackCause {
         /// The error of the hook.
         reason: String,
     },
-    /// The turn has taken longer than its kind allows.
+    /// The turn ran longer than the turn timeout of its kind.
     #[error(
         "its turn did not end within {timeout:?}; move slow work into a job, or raise \
          `turn_timeout`"
@@ -45,7 +45,7 @@ pub enum RollbackCause {
         /// The turn timeout of the kind.
         timeout: Duration,
     },
-    /// The turn has left more state than a record holds.
+    /// The entity's encoded state would exceed the size limit.
     #[error(
         "its state has {bytes} bytes, over the limit of {limit}; move growing data into a `Map` \
          or a `Log`"
@@ -53,26 +53,26 @@ pub enum RollbackCause {
     StateTooLarge {
         /// The encoded size.
         bytes: usize,
-        /// The largest size that commits.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The turn has written a value to a map or a log that no row holds.
+    /// The turn wrote a value to a map or log that exceeds the size limit of an entry.
     #[error("a value in a map or a log has {bytes} bytes, over the limit of {limit}; split it")]
     EntryTooLarge {
         /// The encoded size.
         bytes: usize,
-        /// The largest size that commits.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The turn has used a key of a map that no row has.
+    /// The turn used a map key that exceeds the length limit.
     #[error("a key of a map has {bytes} bytes, over the limit of {limit}; use a hash of it")]
     KeyTooLong {
         /// The encoded size.
         bytes: usize,
-        /// The largest size that commits.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The turn has written and sent more than one commit holds.
+    /// The turn's writes and messages together exceed the size limit of a turn.
     #[error(
         "it writes {bytes} bytes to maps, logs and stored calls, over the limit of {limit}; spread \
          the work over several turns"
@@ -81,10 +81,11 @@ pub enum RollbackCause {
         /// The encoded keys and values, about 80 bytes for each entry, and 128 for each stored
         /// call.
         bytes: usize,
-        /// The largest size that commits.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The turn drops a map or a log, but too many earlier ones have not left the store yet.
+    /// The turn dropped a map or log while too many earlier ones were still being removed from the
+    /// store.
     #[error(
         "{ranges} of its dropped maps and logs are still being removed from the store; try again \
          later"
@@ -98,10 +99,11 @@ pub enum RollbackCause {
     ReplyTooLarge {
         /// The encoded size.
         bytes: usize,
-        /// The largest size that travels.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The turn sends to a child or a group, but too many earlier such messages have not left yet.
+    /// The turn sent a message to a child or group while too many of its earlier ones were still
+    /// unsent.
     #[error(
         "{unsent} of its earlier messages are still unsent, because their receivers are too slow"
     )]
@@ -131,10 +133,10 @@ pub enum RollbackCause {
     Misread {
         /// The path to the part that is dropped or misread, such as `best_bid.card`.
         field: String,
-        /// What this release makes of that part.
+        /// How this release drops or misreads that part.
         reason: String,
     },
-    /// The turn has started a job under the name of one that has not ended.
+    /// The turn started a job with the same name as one that has not finished.
     #[error("its job {name:?} has not ended; cancel it first, or give the new one another name")]
     JobExists {
         /// The name of both jobs.

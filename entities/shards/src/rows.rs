@@ -183,7 +183,7 @@ pub(crate) fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String>
 pub struct RowChanges {
     /// Each row occurs once. `None` removes it.
     pub writes: Vec<(Blob, Option<Blob>)>,
-    /// Rows that no later turn reads or writes. They go in the background.
+    /// Rows that no later turn reads or writes. They are removed in the background.
     pub garbage: Vec<RowRange>,
 }
 

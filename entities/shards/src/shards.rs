@@ -84,8 +84,8 @@ pub struct Shards<S: Shell> {
 }
 
 impl<S: Shell> Shards<S> {
-    /// Creates the machine of a node that owns no shard. `seed` varies its pauses and its epochs,
-    /// and must differ between nodes.
+    /// Creates the machine of a node that owns no shard. `seed` randomises its backoffs and its
+    /// epochs, and must differ between nodes.
     pub fn new(config: Config, seed: u64, now: Now) -> Self {
         Self {
             now,
@@ -522,7 +522,8 @@ impl<S: Shell> Shards<S> {
         self.with_shard(id, |owned, cx| act(owned.epoch_mut(), cx));
     }
 
-    /// The one way to change a shard: it acts, and then asks for all that follows from that.
+    /// Every change to a shard goes through this method, which afterwards schedules any follow-up
+    /// work.
     fn with_shard(
         &mut self,
         id: ShardId,

@@ -51,9 +51,9 @@ pub enum Operation {
     /// Raise the epoch of each shard durably by this step, from 0. Each commit of an older epoch
     /// takes effect before this operation ends, or never.
     Open(Vec<Shard>, u64),
-    /// Read rows of an entity and the [`Fence`] of its shard, both of one moment.
+    /// Read rows of an entity and the [`Fence`] of its shard, from one consistent snapshot.
     Read(Vec<Read>),
-    /// Apply each commit that [advances](Fence::advance) its shard, durably and all at once.
+    /// Apply each commit that [advances](Fence::advance) its shard, durably and atomically.
     Commit(Vec<Commit>),
     /// Find the rows that are due soon.
     Due(Vec<DueQuery>),
@@ -72,7 +72,7 @@ pub enum OperationResult {
     Due(Vec<Vec<DueRow>>),
 }
 
-/// Why an [`Attempt`] has no answer. It may still take effect.
+/// Why an [`Attempt`] has no result. It may still take effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum Failure {
     /// The store has returned this error.
@@ -122,9 +122,9 @@ pub enum Selection {
     Range {
         /// The keys of the rows.
         range: RowRange,
-        /// Whether the page begins with the highest key, and falls.
+        /// Whether the rows come in descending order of their keys.
         is_reversed: bool,
-        /// The most rows in the page, from 1.
+        /// The maximum number of rows in the page, which is at least 1.
         limit: usize,
     },
 }
@@ -180,7 +180,7 @@ impl RowRange {
     }
 }
 
-/// The answer to a [`Read`].
+/// The result of a [`Read`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Page {
     /// The epoch of the shard; 0 if it was never opened.
@@ -204,15 +204,15 @@ impl Page {
 pub struct DueQuery {
     /// The shard of the entities.
     pub shard: Shard,
-    /// Only rows that follow this one count. It belongs to the same queue.
+    /// Return only rows after this one, which belongs to the same queue.
     pub after: Option<DueRow>,
-    /// Only the rows of this queue count, and only those that are due before this time.
+    /// Return only rows of this queue that are due before this time.
     pub until: Due,
-    /// The most rows in the answer. A shorter answer is the last one.
+    /// The maximum number of rows to return. Fewer rows mean that there are no more.
     pub limit: usize,
 }
 
-/// The place of a row in the due index, which a store keeps sorted for each shard.
+/// The position of a row in the due index, which a store keeps sorted for each shard.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Due {
     /// Separates the sorts of work, so that a backlog of one never hides another.
@@ -228,7 +228,8 @@ impl DueQuery {
     }
 }
 
-/// A row with a [due time](Row::due). The order is that of the fields.
+/// A row with a [due time](Row::due). These are ordered by their fields, in the order of
+/// declaration.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct DueRow {
     /// Its queue and its due time.
@@ -381,7 +382,7 @@ impl RowId {
 /// What a store keeps under a [`RowId`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// Up to 8 MiB, and possibly none.
+    /// The row's value, which can be empty and has at most 8 MiB.
     pub bytes: Blob,
     /// When the shard must look at the row.
     pub due: Option<Due>,
@@ -401,7 +402,7 @@ impl Row {
 pub struct Commit {
     /// The shard that commits.
     pub shard: Shard,
-    /// The result of the open of the shard.
+    /// The epoch that the owner got when it opened the shard.
     pub epoch: u64,
     /// One more than the number of earlier commits with writes in the epoch.
     pub sequence: u64,
@@ -430,7 +431,7 @@ impl Commit {
         Self { shard, epoch, sequence, writes, expected: Vec::new(), grows }
     }
 
-    /// Returns its place in the history of its shard.
+    /// Returns the commit's position in its shard's history.
     pub fn id(&self) -> CommitId {
         CommitId { epoch: self.epoch, sequence: self.sequence }
     }

@@ -104,7 +104,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Returns the way of the first attempt, and any that follows a refusal.
+    /// Returns the TLS mode of the first attempt, and the fallback if the server refuses it.
     pub(crate) fn attempts(&self) -> &'static [SslMode] {
         match self.mode {
             Mode::Disable => &[SslMode::Disable],

@@ -53,8 +53,11 @@ pub(crate) fn next_step(
         }
     }
     let obstacle = if !replicas.is_empty() && backups.contains(own) {
-        format!("this node has a backup, but {} have a replica; remove either the backup or those \
-             replicas", list(&replicas))
+        format!(
+            "this node has a backup, but {} have a replica; remove either the backup or those \
+             replicas",
+            list(&replicas)
+        )
     } else if !replicas.is_empty() {
         return BootstrapStep::Wait;
     } else if !missing.is_empty() {
@@ -123,7 +126,9 @@ mod tests {
             for ((own, NodeReport { named, .. }), heard) in cluster.iter().zip(heard) {
                 let mut answers = cluster.clone();
                 answers.retain(|node, _| node == own || heard.contains(node));
-                if !named.contains(own) || next_step(own, named, &answers) != BootstrapStep::Create {
+                if !named.contains(own)
+                    || next_step(own, named, &answers) != BootstrapStep::Create
+                {
                     continue;
                 }
                 prop_assert!(claimed.is_disjoint(named));

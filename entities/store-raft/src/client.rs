@@ -46,7 +46,7 @@ pub(crate) struct Client {
 
 #[derive(Default)]
 struct View {
-    /// The first store that this node has met. It never uses another.
+    /// The first store that this node has connected to. It never uses another.
     group_id: Option<u64>,
     /// `None` after the last known leader has failed to answer.
     leader: Option<NodeId>,
@@ -209,7 +209,11 @@ impl Client {
             let advice = "check those links, and the health of the replicas";
             format!("this node finds no leader, and cannot reach {}; {advice}", list(&missing))
         } else {
-            format!("it needs a majority of {}, but cannot reach {}", list(&replicas), list(&missing))
+            format!(
+                "it needs a majority of {}, but cannot reach {}",
+                list(&replicas),
+                list(&missing)
+            )
         }
     }
 
@@ -288,8 +292,7 @@ impl Client {
                     let advice = "add its replica, or remove its name from the settings";
                     Some(format!("{own} is named as a replica, but has none; {advice}"))
                 } else {
-                    let advice = "add them, because otherwise nodes with empty disks could form a second \
-                         store";
+                    let advice = "add them, or nodes with empty disks could form a second store";
                     let lack = format!("the settings lack the replicas {}", list(&unnamed));
                     (!unnamed.is_empty()).then(|| format!("{lack}; {advice}"))
                 }
@@ -309,7 +312,9 @@ fn degradation(status: &Status) -> Option<String> {
     let reverted = status.replicas.iter().filter(|replica| replica.has_reverted);
     let reverted = list(reverted.map(|replica| &replica.node));
     if !missing.is_empty() {
-        Some(format!("the replicas of {missing} are unreachable; start these nodes, or check their health"))
+        Some(format!(
+            "the replicas of {missing} are unreachable; start these nodes, or check their health"
+        ))
     } else if !reverted.is_empty() {
         Some(format!(
             "the replicas of {reverted} have lost confirmed writes, which the leader sends \

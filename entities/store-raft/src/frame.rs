@@ -28,7 +28,7 @@ pub(crate) fn push(bytes: &mut Vec<u8>, seed: u64, write: impl FnOnce(&mut Vec<u
     header[4..].copy_from_slice(&xxh3_64_with_seed(content, seed).to_le_bytes());
 }
 
-/// Returns the content of the frame with which `bytes` begin, if it is sound.
+/// Returns the content of the frame with which `bytes` begin, if it is intact.
 pub(crate) fn first(bytes: &[u8], seed: u64) -> Option<&[u8]> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (checksum, rest) = rest.split_first_chunk()?;

@@ -49,7 +49,8 @@ const QUIET_TICKS: u64 = 15;
 /// How long the jobs of the log have taken lately.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum DiskSpeed {
-    /// It has had no stall. Only such a replica takes the lead from a slow one.
+    /// The disk has had no recent stall. Only such a replica can take over leadership from a slow
+    /// one.
     #[default]
     Fast,
     Uneven,
@@ -156,7 +157,7 @@ impl ReplicaHealth {
         }
     }
 
-    /// Returns `false` if the last one is too recent.
+    /// Records a leadership transfer, or returns `false` if the previous one is too recent.
     pub(crate) fn begin_leadership_transfer(&mut self) -> bool {
         let is_allowed =
             self.transferred_at.is_none_or(|at| at + TRANSFER_INTERVAL_TICKS <= self.now);
@@ -164,5 +165,70 @@ impl ReplicaHealth {
             self.transferred_at = Some(self.now);
         }
         is_allowed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets `ticks` pass while the log works on `job`, and returns the last policy.
+    fn pass(
+        health: &mut ReplicaHealth,
+        ticks: u64,
+        job: Option<u64>,
+        role: RaftRole,
+    ) -> ReplicaPolicy {
+        let jobs = Jobs { log: job, read: None, write: None };
+        for _ in 1..ticks {
+            health.tick(jobs, role);
+        }
+        health.tick(jobs, role)
+    }
+
+    #[test]
+    fn disk_is_slow_only_after_several_stalls_and_then_recovers() {
+        let mut health = ReplicaHealth::default();
+        let mut speed = |ticks, job| pass(&mut health, ticks, job, RaftRole::Leads).disk_speed;
+        assert_eq!(speed(STALL_TICKS - 1, Some(1)), DiskSpeed::Fast);
+        assert_eq!(speed(SLOW_TICKS, Some(2)), DiskSpeed::Uneven);
+        assert_eq!(speed(STALL_TICKS, Some(3)), DiskSpeed::Slow);
+        assert_eq!(speed(MEMORY_TICKS + 1, None), DiskSpeed::Fast);
+    }
+
+    #[test]
+    fn replica_is_muted_while_its_disk_hangs() {
+        let mut health = ReplicaHealth::default();
+        assert!(!pass(&mut health, HANG_TICKS, Some(1), RaftRole::Leads).is_muted);
+        assert!(pass(&mut health, 1, Some(1), RaftRole::Leads).is_muted);
+        assert!(!pass(&mut health, 1, None, RaftRole::Leads).is_muted);
+    }
+
+    #[test]
+    fn steadily_slow_disk_is_not_muted_but_delays_its_candidacy() {
+        let mut health = ReplicaHealth::default();
+        pass(&mut health, HANG_TICKS + 1, Some(1), RaftRole::Follows);
+        assert!(!pass(&mut health, HANG_TICKS + 1, Some(2), RaftRole::Follows).is_muted);
+        assert!(pass(&mut health, 1, None, RaftRole::Waits).holds_back);
+        assert!(!pass(&mut health, MEMORY_TICKS, None, RaftRole::Waits).holds_back);
+    }
+
+    #[test]
+    fn leader_without_a_majority_alternates_between_silence_and_heartbeats() {
+        let mut health = ReplicaHealth::default();
+        let is_quiet = [GRACE_TICKS - 1, 1, QUIET_TICKS, QUIET_TICKS]
+            .map(|ticks| pass(&mut health, ticks, None, RaftRole::LacksMajority).is_quiet);
+        assert_eq!(is_quiet, [false, true, false, true]);
+        assert!(!pass(&mut health, 1, None, RaftRole::Leads).is_quiet);
+    }
+
+    #[test]
+    fn leadership_transfers_are_rate_limited() {
+        let mut health = ReplicaHealth::default();
+        assert!(health.begin_leadership_transfer());
+        pass(&mut health, TRANSFER_INTERVAL_TICKS - 1, None, RaftRole::Leads);
+        assert!(!health.begin_leadership_transfer());
+        pass(&mut health, 1, None, RaftRole::Leads);
+        assert!(health.begin_leadership_transfer());
     }
 }

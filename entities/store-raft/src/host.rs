@@ -212,7 +212,8 @@ impl ReplicaHost {
     }
 
     /// Returns whether this node may begin to use a store. A named node first binds its file to it.
-    /// Otherwise it could use that store today, and found an empty one when it is alone tomorrow.
+    /// Otherwise it could use that store today, and bootstrap an empty one when it is alone
+    /// tomorrow.
     pub(crate) fn may_use(&self, group_id: u64) -> bool {
         if self.location.is_some() && self.named.contains(&self.node) {
             self.invite(group_id);
@@ -391,7 +392,9 @@ impl ReplicaHost {
                     && let Some(successor) = set.successor()
                     && health.begin_leadership_transfer()
                 {
-                    tracing::warn!("the disk of this node is slow, so it is transferring leadership");
+                    tracing::warn!(
+                        "the disk of this node is slow, so it is transferring leadership"
+                    );
                     replica.pass_lead_to(successor);
                 }
                 replica.expire_backups();
@@ -470,12 +473,11 @@ impl ReplicaHost {
         }
         loop {
             if let Some(answers) = self.probe_all(wire).await {
-                lock(&self.state).obstacle =
-                    match next_step(&self.node, &self.named, &answers) {
-                        BootstrapStep::Create => return,
-                        BootstrapStep::Wait => None,
-                        BootstrapStep::Blocked(obstacle) => Some(obstacle),
-                    };
+                lock(&self.state).obstacle = match next_step(&self.node, &self.named, &answers) {
+                    BootstrapStep::Create => return,
+                    BootstrapStep::Wait => None,
+                    BootstrapStep::Blocked(obstacle) => Some(obstacle),
+                };
             }
             self.tick().await;
         }

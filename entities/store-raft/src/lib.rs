@@ -289,7 +289,9 @@ impl Embedded for Raft {
         runtime: &Arc<dyn Runtime>,
     ) -> Result<(), StoreError> {
         if self.client().is_ok() {
-            return Err(StoreError::new("this `Raft` value already belongs to another node; create one for each node"));
+            return Err(StoreError::new(
+                "this `Raft` value already belongs to another node; create one for each node",
+            ));
         }
         *lock(&self.parts) = Parts::default();
         let named: NodeNames = match &self.named {
@@ -336,17 +338,19 @@ impl Embedded for Raft {
     }
 
     fn not_ready_reason(&self) -> Option<String> {
-        let waiting = || self.problem().unwrap_or_else(|| "this node has not caught up yet".into());
+        let waiting = || {
+            let first = self.problems().into_iter().next();
+            first.unwrap_or_else(|| "this node has not caught up yet".into())
+        };
         (!self.client().is_ok_and(|client| client.is_ready())).then(waiting)
     }
 
-    fn problem(&self) -> Option<String> {
-        let host = self.host()?;
+    fn problems(&self) -> Vec<String> {
+        let Some(host) = self.host() else { return Vec::new() };
         let problem = host.last_error().or_else(|| host.obstacle());
         let problem = problem.or_else(|| self.client().ok()?.problem());
         let space = self.client().ok().and_then(|client| client.space_warning());
-        let problems = Vec::from_iter(problem.into_iter().chain(space).chain(host.warnings()));
-        (!problems.is_empty()).then(|| problems.join("; also, "))
+        problem.into_iter().chain(space).chain(host.warnings()).collect()
     }
 
     fn is_full(&self) -> bool {

@@ -289,7 +289,9 @@ impl Replica {
                     Arc::clone(&backup.snapshot)
                 };
                 let Some(snapshot) = lock(&self.backups).get_mut(&number).map(keep) else {
-                    return Some(Response::Refused("its leader changed during the backup; try again".into()));
+                    return Some(Response::Refused(
+                        "its leader changed during the backup; try again".into(),
+                    ));
                 };
                 let rows = snapshot.page(after).await.ok()?;
                 if rows.is_empty() {
@@ -390,7 +392,8 @@ impl Replica {
     }
 
     /// Fails if the leader with `vote` has `entries` that contradict a committed one. Then a
-    /// majority has lost that entry. Openraft would skip the entries of the leader without a look.
+    /// majority has lost that entry. Openraft would skip the entries of the leader without
+    /// comparing them.
     async fn check_history(&self, vote: Vote, entries: Vec<LogId>) -> Option<()> {
         let agrees = move |committed: Option<LogId>| {
             committed.is_none_or(|own| entries.iter().all(|entry| can_share_log(*entry, own)))

@@ -309,7 +309,7 @@ fn export_page(rows: impl Iterator<Item = io::Result<(Vec<u8>, Row)>>) -> io::Re
     Ok(page)
 }
 
-/// Merges two sequences in the same `order`. Of two equal keys, that of `newer` stays.
+/// Merges two sequences in the same `order`. Of two equal keys, the one from `newer` wins.
 fn merge<'a, T: 'a>(
     newer: impl Iterator<Item = (Vec<u8>, T)> + 'a,
     older: Pairs<'a, T>,

@@ -529,9 +529,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets what happens to the children of a supervisor when the network is partitioned. By default, each
-    /// side of the partition runs all children. A later configuration of the same supervisor replaces
-    /// the earlier one.
+    /// Sets what happens to the children of a supervisor when the network is partitioned. By
+    /// default, each side of the partition runs all children. A later configuration of the same
+    /// supervisor replaces the earlier one.
     pub fn supervisor(mut self, supervisor: SupervisorConfig) -> Self {
         let SupervisorConfig { name, mode, on_lease_expiry } = supervisor;
         let scope = Scope::named(&name);

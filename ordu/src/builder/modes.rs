@@ -17,8 +17,8 @@ pub struct SupervisorConfig {
 
 impl SupervisorConfig {
     /// Configures an exclusive supervisor called `name`, which runs each child only under a lease.
-    /// A child never runs twice at the same time, even if the network is partitioned. On a side of the
-    /// split without a majority of the [`voters`](crate::NodeBuilder::voters), no child of this
+    /// A child never runs twice at the same time, even if the network is partitioned. On a side of
+    /// the split without a majority of the [`voters`](crate::NodeBuilder::voters), no child of this
     /// supervisor runs. See [`Voters`](ordu_core::Voters) for the assumptions, and
     /// [`Context::fencing_token`](crate::Context::fencing_token) for how a child protects its
     /// writes.

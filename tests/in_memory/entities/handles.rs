@@ -143,7 +143,7 @@ async fn timer_for_another_key_discards_its_turn() {
     let node = node().await;
     let note = node.entity::<Note>("7");
     note.remind(note.clone()).await.unwrap();
-    assert_discarded(note.remind(node.entity::<Note>("8")).await, "calls its own entity");
+    assert_discarded(note.remind(node.entity::<Note>("8")).await, "only call its own entity");
     pass(3).await;
     assert_eq!(note.read().await.unwrap(), "due");
 }

@@ -289,7 +289,7 @@ async fn each_dropped_turn_message_and_task_has_a_log_line_and_a_metric() {
     customer(&node, 3).start_endless_work().await.unwrap_err();
     pass(10).await;
     for line in [
-        "may have run kind=\"customer\" key=1 cause=its turn did not end within 2s",
+        "is not undone kind=\"customer\" key=1 cause=its turn did not end within 2s",
         "dropped a message kind=\"customer\" key=2 cause=it was for ",
         "dropped a task kind=\"customer\" key=3 cause=its caller has stopped waiting",
     ] {

@@ -165,7 +165,10 @@ async fn dropped_work_has_kind_key_and_cause() {
     for (text, cause) in [
         ("dropped a message", "the process ended before"),
         ("dropped a task", "its process has ended"),
-        ("dropped a turn, whose own I/O may have run", "the method \"sleep\" was cut off"),
+        (
+            "dropped an unfinished turn; its external I/O is not undone",
+            "the method \"sleep\" was cut off",
+        ),
     ] {
         let line = format!("{text} kind=\"idler\" key=ida cause={cause}");
         assert_eq!(log.counts(&line), [1], "{line}");
@@ -191,7 +194,7 @@ async fn drops_of_a_hundred_keys_have_their_own_lines() {
     }
     pass(12).await;
     assert_eq!(log.counts("cause=the method \"panic\" panicked: on demand"), [1; 100]);
-    assert_eq!(log.counts("dropped a turn")[100..], [2]);
+    assert_eq!(log.counts("dropped an unfinished turn")[100..], [2]);
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -67,7 +67,7 @@ async fn operations_on_undeclared_registry_fail() {
     let error = RequestError::from(unknown.clone());
     assert_name_is_refused(&node, ["crats", "x"], &process, &error).await;
     let freed = registry.unregister_matching(&process, |_, _| true).await.unwrap_err();
-    let text = "\"crats\" is not declared on this node; declared are carts, default";
+    let text = "\"crats\" is not declared on this node; the declared names are carts, default";
     assert_eq!((freed.to_string(), freed), (text.into(), error.clone().into()));
     let alias = node.registry("carts").register("x", &registry.get::<Counter>("x")).await;
     assert_eq!(alias, Err(error.into()));

@@ -47,7 +47,7 @@ fn check_halt(run: &Run<'_>, nodes: &[NodeProcess]) {
     for counts in take_counts("after the promotion", nodes) {
         assert!(counts.iter().all(|count| count.result.is_err()), "{counts:?}");
         let error = counts.last().unwrap().result.as_ref().unwrap_err();
-        assert!(error.contains("has lost answered writes"), "{error}");
+        assert!(error.contains("has lost acknowledged writes"), "{error}");
     }
     let healths = Vec::from_iter(nodes.iter().map(|node| ask::<Condition>(node, &Order::Health)));
     println!("health: {healths:?}");

@@ -31,7 +31,7 @@ fn break_links(run: &Run<'_>, host: usize, seed: u64) {
     println!("the health of {host} says {:?}", run.health(host));
     for (end, other) in peers.iter().flat_map(|peer| [(host, *peer), (*peer, host)]) {
         let health = run.health(end);
-        let link = format!("the link to node {other} is broken, and its messages pass through");
+        let link = format!("the link to node {other} is broken, and its messages are relayed");
         let is_named = health.problems.iter().any(|(_, text)| text.starts_with(&link));
         assert!(health.is_ready && is_named, "{end}: {health:?}");
     }

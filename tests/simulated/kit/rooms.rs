@@ -98,7 +98,7 @@ async fn follow(client: &Client, back: usize, quiet: Duration) -> Result<(), Sub
     while let Ok(Some(next)) = timeout(quiet, messages.next()).await {
         let (position, Message { id }) = match next {
             Err(error @ SubscribeError::Call(_)) => return Err(error),
-            next => next.unwrap_or_else(|error| panic!("a follower fails: {error}")),
+            next => next.unwrap_or_else(|error| panic!("a subscriber fails: {error}")),
         };
         let mut seen = seen();
         if index == seen.len() {

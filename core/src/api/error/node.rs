@@ -111,7 +111,10 @@ pub enum ChangeVotersError {
     /// A majority of the voters must have a durable store, both before and after the change. The
     /// request failed because too few voters have a store. The voter set is unchanged. Restart each
     /// voter in `nodes` with a durable store.
-    #[error("too many voters have no voter storage; configure it on these nodes: {}", listed(nodes))]
+    #[error(
+        "too many voters have no voter storage; configure it on these nodes: {}",
+        listed(nodes)
+    )]
     NoStore {
         /// The voters that have no durable store.
         nodes: Vec<NodeId>,

@@ -190,7 +190,8 @@ impl<T> Admission<T> {
     fn follow_delay(&mut self, now: Time) {
         let middle = self.round.delays.len() / 2;
         let delay = *self.round.delays.select_nth_unstable(middle).1;
-        // So few calls cause no queue, and show whether the cluster itself has become slower.
+        // This few calls cannot cause a queue, so their latency shows whether the cluster itself
+        // has become slower.
         if self.round.most_open.min(self.limit) <= LIMIT_MIN {
             self.base_delay = BASE_DELAY_MAX;
         }
@@ -206,7 +207,8 @@ impl<T> Admission<T> {
             // The headroom lets nodes converge to equal shares.
             (most_open as f64, proven.max(most_open as f64) + self.limit.isqrt() as f64)
         } else {
-            // The cuts go on until the queue is gone, or the delay turns out to be the baseline.
+            // Keep lowering the limit until the queue is gone, or the delay turns out to be the
+            // baseline.
             let used = most_open.min(self.limit) as f64;
             (used, used * gradient)
         };

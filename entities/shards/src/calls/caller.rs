@@ -178,8 +178,9 @@ impl Retries {
         if at < self.deadline { Next::Retry { at, correction } } else { self.give_up(error) }
     }
 
-    /// A full mailbox can be a short burst. But in an overload, each attempt adds to the load. So
-    /// the pauses are random and grow fast, and the attempts end after half of the time.
+    /// A mailbox may be full because of a short burst, which is worth waiting out. But under
+    /// overload, every retry adds to the load. So the backoff is random and grows quickly, and the
+    /// call gives up after half of its time.
     fn wait_for_capacity(&mut self, now: Time, error: EntityError) -> Next {
         let waited = now.since(self.began);
         let longest = waited.saturating_mul(4).clamp(FULL_BACKOFF_MIN, FULL_BACKOFF_MAX);

@@ -43,7 +43,7 @@ struct CallsOfOrigin {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct HandledCall {
     number: u64,
-    /// That of the entity when the call began.
+    /// The entity's generation when the call began.
     generation: EntityGeneration,
     reply: Option<KeptReply>,
 }

@@ -18,8 +18,8 @@ pub enum EntityError {
     /// The method has not run, and never will for this call.
     #[error(transparent)]
     NotRun(#[from] NotRunCause),
-    /// The turn has failed, so the entity is as it was before. Any I/O that the method did itself
-    /// has still happened.
+    /// The turn failed and was rolled back, so the entity is unchanged. Any I/O that the method did
+    /// itself, such as an HTTP request, has still happened.
     #[error("entity {key} of kind {kind:?} has rolled back the turn: {cause}")]
     RolledBack {
         /// The kind of the entity.
@@ -39,7 +39,8 @@ pub enum EntityError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotRunCause {
-    /// No node has run the shard of the entity before the deadline.
+    /// No node was running the entity's shard before the deadline. That is normal for a moment
+    /// during startup or a failover.
     #[error(
         "no node runs this entity of kind {kind:?} yet; try again, and if this lasts, check \
          `NodeBuilder::entity` and health"
@@ -60,7 +61,7 @@ pub enum NotRunCause {
         /// The key of the called entity.
         key: Name,
     },
-    /// The entity has refused the call, for example in an overload.
+    /// The entity refused the call, for example because it is overloaded.
     #[error("entity {key} of kind {kind:?} {failure}")]
     Refused {
         /// The kind of the entity.
@@ -70,7 +71,8 @@ pub enum NotRunCause {
         /// Why the method has not begun.
         failure: CallFailure,
     },
-    /// The entity has handled a different call with the same idempotency key.
+    /// The idempotency key was already used for a call with a different method or different
+    /// arguments.
     #[error(
         "this idempotency key was already used with a different method or different arguments; \
          use a new key"
@@ -100,14 +102,14 @@ pub enum NotRunCause {
         /// The called method.
         method: String,
     },
-    /// An attempt of a job has called its entity, which waits for a later attempt or is deleted.
-    /// The node drops the attempt.
+    /// A job attempt called its entity, but a newer attempt has replaced it or the entity has been
+    /// deleted. The node drops the attempt.
     #[error(
         "this job attempt is obsolete, because its entity was deleted or no longer waits for it"
     )]
     JobSuperseded,
-    /// The store has lost writes that it had confirmed, for example in a failover to a standby that
-    /// lagged. The shard serves again once an operator accepts the loss.
+    /// The store has lost writes that it had acknowledged, for example in a failover to a lagging
+    /// standby. The shard serves again once an operator accepts the loss.
     #[error(
         "the store has lost acknowledged writes of {shard}, so that shard has halted; restore \
          the writes, or accept the loss with `ordu accept-lost-writes`"
@@ -116,8 +118,9 @@ pub enum NotRunCause {
         /// The name of the shard of the entity.
         shard: String,
     },
-    /// A deletion must follow the messages in the inbox, or they would create the entity again.
-    /// One of them keeps failing, is paused, or has not run before the deadline.
+    /// A deletion has to wait for the messages that are already in the inbox, because otherwise
+    /// they would create the entity again. One of them keeps failing, is paused, or has not run
+    /// before the deadline.
     #[error(
         "the deletion is blocked by an earlier message; try again later, or repair or discard \
          the message {id}: {reason}"
@@ -128,7 +131,8 @@ pub enum NotRunCause {
         /// The method and the sender of the message, and why it waits.
         reason: String,
     },
-    /// The request has an option or asks for a repair that does not apply to it.
+    /// The request is invalid, because one of its options, or the repair that it asks for, does not
+    /// apply.
     #[error("{reason}")]
     Invalid {
         /// What does not apply, and what to do instead.
@@ -162,14 +166,14 @@ pub enum UnknownCause {
         /// Why the last attempt has failed.
         reason: String,
     },
-    /// The entity has replied with another type than the caller expects, so the caller cannot tell
-    /// an `Ok` from an `Err`.
+    /// The entity replied with a different type from the one that the caller expects, so the caller
+    /// cannot tell an `Ok` from an `Err`.
     #[error("cannot decode {reason}")]
     MalformedReply {
         /// The entity, the type and the field.
         reason: String,
     },
-    /// This node has stopped or begun to leave during the call.
+    /// This node stopped or began to shut down during the call.
     #[error("the node has stopped during the request, which may have taken effect")]
     Interrupted,
 }

@@ -26,7 +26,7 @@ pub(crate) struct KeyedCall {
     fingerprint: Option<u64>,
     /// By the clock of the shard.
     expiry: WallTime,
-    /// That of the entity when the call began.
+    /// The entity's generation when the call began.
     generation: EntityGeneration,
     reply: Option<Blob>,
 }

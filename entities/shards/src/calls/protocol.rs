@@ -18,8 +18,8 @@ pub const REPLY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64;
 /// One attempt of a call to an entity.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Request {
-    /// The store that the caller uses; `None` until it knows one. A shard of another store lacks
-    /// what the caller was told before, so it refuses the request.
+    /// The store that the caller uses; `None` until it knows one. A shard that uses a different
+    /// store refuses the request, because it lacks the writes that the caller has seen.
     pub store_id: Option<u64>,
     /// The key of the entity.
     pub key: Name,

@@ -190,7 +190,7 @@ impl<T> CommitQueue<T> {
         self.pop_sent()
     }
 
-    /// Removes the batch that is on its way, if there is one, and returns its outputs.
+    /// Removes the batch that is in flight, if there is one, and returns its outputs.
     pub(crate) fn take_sent(&mut self) -> Vec<T> {
         if self.is_sent() { self.pop_sent().into_vec() } else { Vec::new() }
     }
@@ -224,7 +224,7 @@ impl<T> CommitQueue<T> {
         sequence <= self.confirmed
     }
 
-    /// Returns whether a write or an output waits. A check of the epoch is no work.
+    /// Returns whether a write or an output is waiting. An epoch check does not count.
     pub(crate) fn has_work(&self) -> bool {
         self.batches.iter().any(|batch| 0 < batch.bytes || !batch.held.is_empty())
     }

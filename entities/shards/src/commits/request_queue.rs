@@ -76,7 +76,7 @@ struct Sent<T> {
     at: Time,
 }
 
-/// A batch as it leaves.
+/// A batch that is about to be sent.
 pub(crate) struct Outgoing<'a, T> {
     pub(crate) requests: &'a mut [T],
     pub(crate) since: Time,
@@ -118,7 +118,7 @@ impl<T: Batched> RequestQueue<T> {
         });
     }
 
-    /// Returns from when a batch can leave. `has_more` tells that `more` in
+    /// Returns the earliest time at which a batch can be sent. `has_more` says whether `more` in
     /// [`send`](Self::send) would return a request.
     pub(crate) fn ready_at(&self, has_more: bool) -> Option<Time> {
         let first = self.first_attempts.ready_at().filter(|_| has_more || !self.new.is_empty());
@@ -126,7 +126,8 @@ impl<T: Batched> RequestQueue<T> {
         first.into_iter().chain(retry).min()
     }
 
-    /// Begins the attempt `id`, if a batch can leave. `more` makes requests at the last moment.
+    /// Starts the attempt `id`, if a batch is ready. `more` supplies further requests at the last
+    /// moment.
     pub(crate) fn send(
         &mut self,
         now: Time,

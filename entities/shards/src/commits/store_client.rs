@@ -103,7 +103,8 @@ pub(crate) struct StoreClient {
     /// The commits without writes. Reads wait for these, and must not wait for the disk.
     checks: RequestQueue<Pending<Outbound>>,
     due: RequestQueue<Pending<(Scan, DueQuery)>>,
-    /// The epochs with a batch to commit, and since when. A batch grows until there is capacity for it.
+    /// The epochs with a batch to commit, and since when. A batch grows until there is capacity for
+    /// it.
     announced: VecDeque<(EpochId, Time)>,
     announced_checks: VecDeque<(EpochId, Time)>,
     /// Draws the steps of the opens.

@@ -34,8 +34,8 @@ pub(super) struct Plan {
     /// The jobs that were cancelled before they had a row.
     pub(super) cancelled: Vec<(NewJob, CallIdentity)>,
     pub(super) used: UsedRows,
-    /// Whether something will come back to the entity. It must then exist, so that a deletion can
-    /// end this life of it.
+    /// Whether the entity expects a reply or another call from this turn. It must then exist in the
+    /// store, so that a deletion can end this generation and cancel that call.
     pub(super) needs_entity: bool,
     /// Whether the whole turn [adds data](super::growth).
     pub(super) grows: bool,
@@ -100,7 +100,7 @@ pub(super) struct Planner<'a> {
     generation: EntityGeneration,
     routine: Routine,
     now: WallTime,
-    /// That of the turn.
+    /// The identity of the turn, from which those of its calls are derived.
     identity: CallIdentity,
     /// How many calls with each label the turn has stored.
     labels: Map<CallIdentity, u32>,
@@ -215,7 +215,7 @@ impl<'a> Planner<'a> {
 
     fn start_job(&mut self, new: NewJob) -> Result<(), RollbackCause> {
         let row = self.row(JOBS, &new.name)?;
-        // A loop that works through a queue can meet other items after a restore.
+        // A loop that works through a queue can find different items after a restore.
         let item = self.is_loop.then_some(&new.call.message);
         let identity = self.identify(("job", &new.name, &new.call.method, item));
         let call = match self.current(&row)? {

@@ -51,7 +51,7 @@ enum Step {
     Rest,
     /// It has mail, but the shard admits no such turn now.
     Block,
-    /// Its turn runs, or a row that it needs is on its way.
+    /// Its turn is running, or a row that it needs is being read.
     Wait,
 }
 
@@ -511,7 +511,7 @@ impl<S: Shell> ShardEpoch<S> {
         let own = Some(self.name_of(key));
         let mut drain = rows.rest.map_or(Drain::Done, |rest| Drain::Before(rest.end));
         for (row, bytes) in rows.found {
-            // Own messages and replies go with the deletion.
+            // The deletion drops the entity's messages to itself, and replies to it.
             match CallRow::decode(&row, &bytes).as_ref().map(CallRow::envelope) {
                 Ok(envelope) if envelope.sender == own => {
                     drain = Drain::Before(SenderQueue::of(&row).start())
@@ -735,9 +735,9 @@ impl<S: Shell> ShardEpoch<S> {
         Some(match reply {
             Some(reply) if request.action == Action::Delete => Response::Exists(*reply == *EXISTED),
             Some(reply) => Response::Reply(reply),
-            None => {
-                Response::ReplyLost("the entity has already handled this call, but no longer has its reply".into())
-            }
+            None => Response::ReplyLost(
+                "the entity has already handled this call, but no longer has its reply".into(),
+            ),
         })
     }
 
@@ -776,8 +776,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// A request that nothing has delayed gets its chance, however slow the last turns were. So the
-    /// typical time recovers.
+    /// A request that has not had to wait is always admitted, however slow recent turns were. That
+    /// lets the estimate of the service time recover.
     fn latest_start(&self, entity: &Activation<S::Value>, queued: &Queued<S>) -> Time {
         let IncomingRequest { at, deadline, method, .. } = queued.arrival;
         if !queued.is_delayed {

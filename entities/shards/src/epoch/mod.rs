@@ -178,8 +178,8 @@ struct Finishing<S: Shell> {
 }
 
 enum Purpose<S: Shell> {
-    /// Wakes the entity for the mail with this sequence number, which stays in the mailbox. Without a
-    /// sequence number, it wakes for the first message of its inbox.
+    /// Wakes the entity for the mail with this sequence number, which stays in the mailbox. Without
+    /// a sequence number, it wakes for the first message of its inbox.
     Start {
         mail: Option<u64>,
     },
@@ -589,7 +589,7 @@ impl<S: Shell> ShardEpoch<S> {
             }
             ReadPurpose::Follower(turn) => {
                 let reply = self.subscribers.handle_rows(turn, rows.found);
-                self.commits.hold(reply.expect("the follower waits"));
+                self.commits.hold(reply.expect("the subscriber waits"));
             }
             ReadPurpose::Cleanup => {
                 let Selection::Range { range, .. } = selection else {
@@ -753,7 +753,7 @@ impl<S: Shell> ShardEpoch<S> {
                 EntityRecord::decode(bytes).map_err(|reason| format!("its record: {reason}"))
             }
             (OwnRecord::Damaged(reason), _) => Err(reason.clone()),
-            // The record is read again after that of the shard.
+            // The entity's record is read again after the shard's record.
             (OwnRecord::Unread | OwnRecord::Reading, _) => return,
         };
         match &record {
@@ -947,7 +947,7 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     /// Drops all entities, and sends their callers to the next owner. Returns what still waits for
-    /// the commit that is on its way.
+    /// the commit that is in flight.
     pub(crate) fn end(mut self, cx: &mut Context<'_, S>, loss: AbortCause) -> Vec<Held<S>> {
         for (_, finishing) in mem::take(&mut self.finishing) {
             cx.outputs.drop_value(finishing.value);

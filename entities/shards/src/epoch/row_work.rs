@@ -132,7 +132,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
         Ok(None)
     }
 
-    /// Ends the probation of a call that has outlasted it. A job is still running then, and is cleared.
+    /// Ends the probation of a call that has outlasted it. A job is still running then, and is
+    /// cleared.
     pub(super) fn end_long_probation(&mut self, row: &Blob) {
         if CallRole::of(row) == Some(CallRole::Job)
             && let Ok(Some(call)) = self.get(row)
@@ -198,7 +199,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
             }
             (_, RoleData::Job(job)) if job.end.is_some() => {
                 return Ok(invalid(
-                    "the job was cancelled or has passed its deadline, so it cannot run again".into(),
+                    "the job was cancelled or has timed out, so it cannot run again".into(),
                 ));
             }
             (Repair::Restart, _) => self.restart(row, call),

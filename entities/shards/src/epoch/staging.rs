@@ -500,8 +500,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Removes the first message of an entity without a turn: it was meant for an earlier life, or
-    /// only says that an `ask` gets no reply.
+    /// Removes the first message of an entity without a turn: it was meant for an earlier
+    /// generation, or only says that an `ask` gets no reply.
     pub(super) fn drop_message(&mut self, cx: &mut Context<'_, S>, key: &Key) {
         let (row, message) = self.inboxes.pop(key, true, cx.inbox_bytes);
         let envelope = message.envelope();

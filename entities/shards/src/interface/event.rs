@@ -87,7 +87,7 @@ pub enum EventKind {
     TurnLost(AbortCause),
     /// The work on a later reply was dropped.
     ReplyLost(AbortCause),
-    /// An effect never leaves, although its turn may have committed.
+    /// An effect is dropped, although its turn may have committed.
     EffectLost(AbortCause),
     /// The record cannot be decoded, for this reason.
     RecordDamaged(String),
@@ -187,7 +187,7 @@ impl fmt::Display for Routine {
 pub struct Report {
     /// The shards that the node owns.
     pub shards: usize,
-    /// Those that serve nothing, because the store has lost commits of them.
+    /// The shards that reject all calls, because the store has lost some of their commits.
     pub halted: Vec<Shard>,
     /// The entities in memory, also those that are just waking or going to sleep.
     pub awake: usize,

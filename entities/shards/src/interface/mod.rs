@@ -25,8 +25,8 @@ use crate::stored_calls::job::{AttemptId, JobRun, NewJob};
 use crate::stored_calls::message::{Delivery, Message};
 use crate::stored_calls::timer::Timer;
 
-/// The types of a shell that the machine keeps for it, and never looks into. Each caller, value and
-/// effect returns in an [`Output`], so no destructor of a user runs within the machine.
+/// The shell's own types, which the machine stores but treats as opaque. Each caller, value and
+/// effect is handed back in an [`Output`], so that no user destructor runs inside the machine.
 pub trait Shell {
     /// A handle for responding to a request.
     type Caller;
@@ -73,7 +73,8 @@ pub struct Config {
     /// How many operations of each type, such as commits, can be in flight at once. Retries have
     /// the same number again. Default: 2.
     pub store_concurrency: NonZeroUsize,
-    /// Whether each open, turn and commit is an [`Event`]. Default: only what goes wrong is.
+    /// Whether to emit an [`Event`] for each open, turn and commit. By default, only failures are
+    /// reported.
     pub reports_steps: bool,
     /// Pauses the stored calls of each shard that this node opens, unless an operator has
     /// [resumed](Control::SetPaused) that shard since this time. Default: `None`.
@@ -180,8 +181,8 @@ pub enum Input<S: Shell> {
         /// may have killed it, which costs one write if such a call is due.
         is_planned_move: bool,
     },
-    /// This node should give a shard up, once its turns and stop hooks have committed. It serves on
-    /// while it waits for a slow turn. A further release can only bring the end nearer.
+    /// This node should give a shard up, once its turns and stop hooks have committed. It keeps
+    /// serving while it waits for a slow turn. A further release can only bring the end nearer.
     Release {
         /// The shard.
         id: ShardId,
@@ -218,7 +219,7 @@ pub enum Input<S: Shell> {
     },
     /// Answers [`JobStep::Run`] and [`JobStep::Withdraw`], once the entity has the report.
     JobEnded(AttemptId),
-    /// The node is about to leave, so it begins no further attempt. Its shards serve on.
+    /// The node is shutting down, so it starts no more job attempts. Its shards keep serving.
     Leave,
     /// Tells whether the store is full. While it is, turns that add data are rolled back.
     StoreFull(bool),
@@ -226,8 +227,8 @@ pub enum Input<S: Shell> {
     /// Each server gets its own batches, timeouts and retries. Without this input, every shard is
     /// on server 0.
     Servers(Vec<u32>),
-    /// Such a store has delivered these rows from other partitions, some time after their commits.
-    /// Without this input, the receivers find their messages by polling.
+    /// A partitioned store has delivered these rows from other partitions, some time after their
+    /// commits. Without this input, the receivers find their messages by polling.
     Delivered {
         /// The rows, which can belong to shards of other nodes.
         rows: Vec<RowId>,
@@ -321,7 +322,7 @@ pub enum Output<S: Shell> {
     Rows {
         /// The turn.
         turn: TurnId,
-        /// That of the read.
+        /// The number that was given in [`Input::Read`].
         number: u64,
         /// The rows after all earlier turns, without the writes of this one.
         rows: Rows,
@@ -337,7 +338,7 @@ pub enum Output<S: Shell> {
     /// entity for that receiver waits until then.
     Send(EntityId, S::Effect),
     /// These entities have new messages. Pass that to the owner of their shard as [`Input::Hint`].
-    /// The loss of a hint delays the messages by a second, and beside a backlog by up to ten.
+    /// A lost hint delays the messages by a second, or by up to ten if the shard has a backlog.
     Hint(Shard, Vec<Key>),
     /// The store has this commit, and later responses can reveal it. Keep the highest one of each
     /// shard, and send it along with those responses, for [`Request::seen`] and [`Input::Seen`].
@@ -384,14 +385,14 @@ pub struct Turn<S: Shell> {
     pub value: Option<S::Value>,
     /// The encoded state after the previous turn; `None` if the entity does not exist.
     pub state: Option<Blob>,
-    /// The epoch of the shard. A store that goes back never continues an epoch, so this number
-    /// tells new entries of a log from lost ones.
+    /// The epoch of the shard. An epoch never continues after the store has lost writes, so this
+    /// number tells new entries of a log from lost ones.
     pub epoch: u64,
     /// Has the collections of the entity.
     pub generation: EntityGeneration,
     /// A random number, from which the shell derives the ids of new collections.
     pub seed: u64,
-    /// That of the request for which the turn runs.
+    /// The context of the request that the turn handles.
     pub context: Option<S::Context>,
     /// When the shell must drop the turn, and report [`TurnOutcome::TimedOut`].
     pub deadline: Time,
@@ -427,7 +428,7 @@ pub enum TurnOutcome<S: Shell> {
     /// The code has returned.
     Finished(Finished<S>),
     /// The method has returned an `Err`, so the turn is rolled back. If a caller or an `ask` waits
-    /// for the reply, that answer commits. Otherwise the stored call has failed.
+    /// for the reply, that reply commits. Otherwise the stored call has failed.
     Erred {
         /// The encoded reply.
         reply: Blob,
@@ -455,10 +456,9 @@ pub struct Finished<S: Shell> {
     pub rows: RowChanges,
     /// What becomes of the stored calls, in this order.
     pub commands: Vec<CallCommand>,
-    /// Counts for a call, for an edit, and for a message that wants a reply. That one must
-    /// get [`Reply::Now`].
+    /// The reply to a call, an edit or an `ask`. For an `ask`, it must be [`Reply::Now`].
     pub reply: Reply,
-    /// These leave after the commit, in their order for each [`Receiver`].
+    /// The effects to send after the commit, in order for each [`Receiver`].
     pub effects: Vec<S::Effect>,
     /// Whether the entity wants to go to sleep.
     pub sleeps: bool,
@@ -516,8 +516,8 @@ pub enum Reply {
     Now(Blob),
     /// The reply follows [`Output::AwaitReply`]. The entity runs other turns meanwhile.
     Later,
-    /// A [`FeedReply`](crate::FeedReply) for the subscriber of a log: a few bytes, and then rows. The
-    /// entity runs other turns meanwhile, and can sleep. It does not keep this reply.
+    /// A [`FeedReply`](crate::FeedReply) for the subscriber of a log: a few bytes, and then rows.
+    /// The entity runs other turns meanwhile, and can sleep. It does not keep this reply.
     Feed(Blob, Feed),
 }
 
@@ -526,7 +526,7 @@ pub enum Reply {
 pub enum Feed {
     /// These rows, as this turn leaves them.
     Read(Selection),
-    /// None. The reply waits until a turn changes one of these rows or deletes the entity, or until
-    /// 5 s before the deadline of the call.
+    /// No rows yet. The reply waits until a turn changes one of these rows or deletes the entity,
+    /// or until 5 s before the deadline of the call.
     Watch(RowRange),
 }

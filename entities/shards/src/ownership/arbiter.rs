@@ -35,7 +35,8 @@ struct HeartbeatRecord {
     beat: u64,
     /// Whether the node could run shards if it won.
     is_able: bool,
-    /// Above those of all heartbeat records that were there before its cluster. The first heartbeat has none.
+    /// Above those of all heartbeat records that were there before its cluster. The first heartbeat
+    /// has none.
     arrival: Option<u64>,
     /// The lowest member on its side.
     side: u64,

@@ -114,8 +114,8 @@ impl StoreWatch {
         }
     }
 
-    /// Lets a period pass. A late tick does not count against the store, because the node itself
-    /// was frozen or overloaded. Its load would follow its shards.
+    /// Advances by one period. A late tick is not held against the store, because it means that the
+    /// node itself was frozen or overloaded, and moving its shards would only move that load.
     pub fn tick(&mut self, now: Time) {
         self.ticks = self.ticks.saturating_add(1);
         let last = self.last_tick.replace(now).unwrap_or(now);
@@ -150,7 +150,8 @@ impl StoreWatch {
         Some(StoreProbe { number, own, up, heartbeat, timeout })
     }
 
-    /// Ends `probe` with the heartbeat records that the store has returned, or with `None` after a failure.
+    /// Ends `probe` with the heartbeat records that the store has returned, or with `None` after a
+    /// failure.
     pub fn handle_probe(&mut self, probe: StoreProbe, records: Option<Vec<(u64, Blob)>>) {
         self.long_probe.take_if(|number| *number == probe.number);
         self.short_probe.take_if(|number| *number == probe.number);

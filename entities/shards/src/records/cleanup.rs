@@ -33,13 +33,13 @@ pub(crate) struct Clocks {
 pub(crate) struct RowCleanup {
     /// When the next step is due by the wall clock. It only tells the owner when to look.
     due: Option<WallTime>,
-    /// Rows of collections that no turn can reach. The first range goes first.
+    /// The rows of collections that no turn can reach any more, in the order of their removal.
     garbage: Vec<RowRange>,
     /// Garbage and a scan take turns, so that neither starves the other.
     has_scanned_last: bool,
     /// `None` if the entity has no row of an idempotency key.
     keys: Option<KeptKeys>,
-    /// The replies of earlier generations go, or are gone.
+    /// The oldest generation whose replies are kept.
     first_kept: EntityGeneration,
     /// When that mark rises, and to which generation.
     next_mark: Option<(WallTime, EntityGeneration)>,
@@ -48,7 +48,7 @@ pub(crate) struct RowCleanup {
 /// The keys have no index by time. A scan visits all of them twice in each retention.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct KeptKeys {
-    /// These two are by the clock of the shard.
+    /// This time and the next are measured on the shard clock.
     last_expiry: WallTime,
     next_scan: WallTime,
     scan: Option<Scan>,

@@ -124,7 +124,8 @@ impl EntityRecord {
         !self.exists() && self.due().is_none()
     }
 
-    /// Returns whether the entity existed. Its rows go later, and its jobs run on.
+    /// Deletes the entity, and returns whether it existed. Its rows are removed later, and its jobs
+    /// keep running.
     pub(crate) fn delete(&mut self, wall: WallTime) -> bool {
         let used = core::mem::take(&mut self.used);
         if used.timers {
@@ -140,7 +141,8 @@ impl EntityRecord {
         self.state.take().is_some()
     }
 
-    /// Lets the replies of a deleted entity go later, also that of the call that has deleted it.
+    /// Schedules the removal of a deleted entity's replies, including the reply to the call that
+    /// deleted it.
     pub(crate) fn plan_reply_removal(&mut self, wall: WallTime) {
         if self.calls.expiry().is_some() || self.cleanup.has_keys() {
             self.cleanup.add_deletion(wall, self.generation);

@@ -31,17 +31,19 @@ pub(crate) const PAUSED_ENTITIES_MAX: usize = 256;
 /// The content of the record of the [shard itself](crate::store::Shard::own_key).
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ShardRecord {
-    /// That of each entity without a record. It covers the calls of all removed records.
+    /// The low watermark of every entity that has no record. It covers the calls of all removed
+    /// records.
     low_watermark: u64,
     clock: WallTime,
     /// No idempotency key of the shard expires later, by its clock.
     keys_until: WallTime,
-    /// That of the last [`MessageStamp`]. Unlike an epoch, it survives a copy into another store.
+    /// The era of the last [`MessageStamp`]. Unlike an epoch, it survives a copy into another
+    /// store.
     era: u64,
     /// The kinds to which its entities have sent messages, in their order.
     receivers: Vec<Arc<str>>,
     history: History,
-    /// That of each entity without a record. No removed record has used it.
+    /// The generation of every entity that has no record. No removed record has used it.
     generation: EntityGeneration,
     /// How often an operator has accepted the loss of commits.
     losses: u32,
@@ -88,8 +90,8 @@ impl ShardRecord {
         Row::plain(encode_row(self))
     }
 
-    /// Returns the record for a shard that has entities of both shards. It forgets no call of them
-    /// earlier than they would.
+    /// Returns the record for a shard that has entities of both shards. It remembers each call at
+    /// least as long as its original shard would have.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let clocks = [self, other].into_iter().filter(|record| record.has_keys());
@@ -138,7 +140,8 @@ impl LiveShardRecord {
         EntityRecord::empty(self.saved.low_watermark, self.saved.generation)
     }
 
-    /// Covers a record that goes. The result must commit with that removal.
+    /// Takes over the watermark and generation of an entity record that is being removed. The
+    /// result must commit together with that removal.
     pub(crate) fn cover(&mut self, now: Time, record: &EntityRecord) -> Row {
         self.saved.generation = self.saved.generation.max(record.generation());
         self.raise_watermark(now, record.calls().high_watermark())
@@ -193,7 +196,8 @@ impl LiveShardRecord {
         self.saved.clock = self.saved.clock.saturating_add(time);
     }
 
-    /// Covers the calls of a dedup table that goes. The result must commit with that removal.
+    /// Covers the calls of a dedup table that is being removed. The result must commit with that
+    /// removal.
     pub(crate) fn raise_watermark(&mut self, now: Time, high_watermark: u64) -> Row {
         self.saved.low_watermark = self.saved.low_watermark.max(high_watermark);
         self.save(now)

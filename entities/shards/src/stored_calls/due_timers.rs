@@ -32,7 +32,7 @@ struct TimerBacklog {
     /// For how many of the first timers the shard has pinned the row.
     pinned: usize,
     skipped: Option<Skipped>,
-    /// The last due time of the skipped part, while a page of it is on its way.
+    /// The last due time of the skipped part, while a page of it is being read.
     reading: Option<WallTime>,
 }
 

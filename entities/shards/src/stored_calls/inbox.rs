@@ -137,8 +137,8 @@ impl Inbox {
             {
                 held_sender_queue = Some(sender_queue);
             }
-            // A deletion also ends the wait of a message for one life, and only the record tells
-            // that.
+            // A message that is tied to one generation need not wait once the entity is deleted,
+            // which only the record can tell.
             if let Some(message) = message
                 && (message.is_ready(wall) || message.envelope().generation.is_some())
             {
@@ -208,7 +208,8 @@ impl Inbox {
         (row, message)
     }
 
-    /// Takes the first message, which stays in the store. The later ones of its sender queue must wait.
+    /// Takes the first message, which stays in the store. The later ones of its sender queue must
+    /// wait.
     pub(crate) fn pop_failed(&mut self) -> (Blob, CallRow) {
         let (row, message) = self.page.pop_front().expect("a message has failed");
         self.page.retain(|(other, _)| SenderQueue::of(other) != SenderQueue::of(&row));

@@ -61,7 +61,7 @@ enum Stage {
     OutOfMemory,
 }
 
-/// One round after another through the index of messages.
+/// The repeated scan of the message index.
 #[derive(Default)]
 struct Poll {
     has_ended: bool,

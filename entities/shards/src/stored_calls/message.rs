@@ -86,8 +86,8 @@ impl MessageStamp {
 pub(crate) struct MessageHeader {
     /// `None` stands for all code outside entities.
     pub(crate) sender: Option<EntityName>,
-    /// Set if the message is meant for one life of its receiver, and goes with a deletion: a reply,
-    /// the outcome of a job, or a message of an entity to itself.
+    /// Set if the message is meant for one generation of its receiver, and is dropped by a
+    /// deletion: a reply, the outcome of a job, or a message of an entity to itself.
     pub(crate) generation: Option<EntityGeneration>,
     pub(crate) exchange: Exchange,
     /// The last argument of a reply or an outcome.

@@ -120,7 +120,11 @@ impl CallRow {
             RoleData::Job(_) => JOBS,
             RoleData::Ask(_) => ASKS,
         };
-        if row.first() == Some(&tag) { Ok(call) } else { Err("its content does not match its key".into()) }
+        if row.first() == Some(&tag) {
+            Ok(call)
+        } else {
+            Err("its content does not match its key".into())
+        }
     }
 
     pub(crate) fn encode(&self) -> Row {

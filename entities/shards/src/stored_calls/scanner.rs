@@ -29,7 +29,7 @@ pub(crate) struct Scanner {
     by_row: Map<(Key, Blob), Due>,
     /// `None` before the first page, which sorts before all rows.
     horizon: Option<DueRow>,
-    /// The horizon that the page on its way can reach. That page can miss a concurrent commit.
+    /// The horizon that the page being read can reach. That page can miss a concurrent commit.
     next_horizon: Option<DueRow>,
     rescan_at: Option<WallTime>,
     must_restart: bool,

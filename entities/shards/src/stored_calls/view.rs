@@ -90,7 +90,7 @@ impl CallRole {
     /// All roles, in the order of their rows.
     pub const ALL: [Self; 4] = [Self::Message, Self::Timer, Self::Job, Self::Ask];
 
-    /// Returns the role of the row with the key `row`; `None` if it is no stored call.
+    /// Returns the role of the row with the key `row`; `None` if it is not a stored call.
     pub fn of(row: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|role| row.first() == Some(&(*role as u8)))
     }

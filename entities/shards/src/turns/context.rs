@@ -30,7 +30,7 @@ pub(crate) struct Context<'a, S: Shell> {
     pub(crate) inbox_bytes: &'a mut usize,
     pub(crate) totals: &'a mut MessageTotals,
     pub(crate) store: &'a mut StoreClient,
-    /// Whether this shard can lose its server while other shards go on.
+    /// Whether this shard can lose its server while other shards keep working.
     pub(crate) is_partitioned: bool,
     pub(crate) sequencer: &'a mut Sequencer,
     pub(crate) outputs: &'a mut Outputs<S>,
@@ -48,7 +48,7 @@ impl Sequencer {
     }
 }
 
-/// All that leaves the machine.
+/// The machine's pending outputs.
 pub(crate) struct Outputs<S: Shell> {
     queue: VecDeque<Output<S>>,
     effect_queues: EffectQueues<S::Effect>,
@@ -86,7 +86,7 @@ impl<S: Shell> Outputs<S> {
         self.queue.extend(effects.into_iter().map(Output::DropEffect));
     }
 
-    /// Lets the effect of a committed turn leave, after the earlier ones for its receiver.
+    /// Sends the effect of a committed turn, after the earlier ones for the same receiver.
     pub(crate) fn send(&mut self, entity: EntityId, effect: S::Effect) {
         if let Some(effect) = self.effect_queues.push(&entity, S::receiver(&effect), effect) {
             self.push(Output::Send(entity, effect));

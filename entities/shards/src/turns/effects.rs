@@ -33,7 +33,7 @@ impl<E> EffectQueues<E> {
         Self { effect_queues: Map::new() }
     }
 
-    /// Returns the effect if it can leave at once.
+    /// Returns the effect if it can be sent at once.
     pub(crate) fn push(&mut self, entity: &EntityId, receiver: Receiver, effect: E) -> Option<E> {
         let effect_queue = self.effect_queues.get_or_default(entity.clone());
         effect_queue.length += 1;

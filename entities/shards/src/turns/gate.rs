@@ -33,8 +33,8 @@ pub(crate) enum Held<S: Shell> {
     Attempt(JobAttempt, Key, Box<JobRun>),
     /// The news that an attempt must stop, or must ask its entity.
     News(AttemptId, JobStep),
-    /// The end of a probation with this many shares. Until its commit, a crash would still count against
-    /// that call, so the next suspect must wait.
+    /// The end of a probation with this many shares. Until its commit, a crash would still count
+    /// against that call, so the next suspect must wait.
     ProbationEnd(usize),
 }
 

@@ -19,9 +19,9 @@ use crate::turns::gate::{Held, Waiter};
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct WaitingSubscribers<S: Shell> {
-    /// These wait for a change of some rows of their entity.
+    /// The subscribers that wait for some of their entity's rows to change.
     waiting: Map<Key, Vec<(RowRange, WaitingSubscriber<S>)>>,
-    /// These wait for the store.
+    /// The subscribers whose rows are being read from the store.
     reading: Map<TurnId, WaitingSubscriber<S>>,
     count: usize,
 }

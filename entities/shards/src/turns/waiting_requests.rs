@@ -23,7 +23,7 @@ pub(crate) const REQUEST_BYTES: usize = 1_024;
 const SPARE_CAPACITY: usize = 4;
 
 pub(crate) struct Mailboxes<S: Shell> {
-    /// None is empty.
+    /// Contains no empty mailbox.
     by_key: Map<Key, Mailbox<S>>,
     /// The entity of each request, by the expiry and the sequence number of that request.
     expiries: Map<(Time, u64), Key>,

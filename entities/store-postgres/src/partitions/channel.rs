@@ -157,8 +157,8 @@ impl Procedures<'_> {
         Ok(resumptions.into_iter().map(|stamp| stamp.map(Blob::from)).collect())
     }
 
-    /// Returns the channels that have this `end` in the scope and the other one in `others`, each with
-    /// its last stamp at that end. A channel with waiting entries has `None`.
+    /// Returns the channels that have this `end` in the scope and the other one in `others`, each
+    /// with its last stamp at that end. A channel with waiting entries has `None`.
     pub(crate) async fn list_channels(
         &self,
         end: ChannelEnd,

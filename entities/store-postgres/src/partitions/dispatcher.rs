@@ -114,8 +114,8 @@ impl Dispatcher {
         }
     }
 
-    /// Follows accepted commits. An idle owner checks its epochs by commits too, so this also keeps
-    /// its audits going.
+    /// Queues the channels to which accepted commits have written. An idle owner checks its epochs
+    /// by commits too, so this also keeps its audits going.
     pub(super) fn handle_commits<'a>(
         &self,
         servers: &Servers,
@@ -374,7 +374,7 @@ impl Dispatcher {
 struct Round {
     /// The channels that fitted into this round.
     served: Vec<OutboxChannel>,
-    /// Those of them that need another round.
+    /// The served channels that need another round.
     unfinished: Vec<OutboxChannel>,
     /// What would accept the losses that it has found.
     repairs: Vec<OutboxDelivery>,

@@ -216,7 +216,9 @@ async fn within<T>(
     limit: Duration,
     operation: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
-    let silence = |_| Err(StoreError::new("it is not responding; check that it is running and not overloaded"));
+    let silence = |_| {
+        Err(StoreError::new("it is not responding; check that it is running and not overloaded"))
+    };
     timeout(limit, operation).await.unwrap_or_else(silence)
 }
 

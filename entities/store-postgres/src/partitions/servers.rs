@@ -246,7 +246,8 @@ impl Target<'_> {
         }
     }
 
-    /// Prefers the direct way. If both ways fail, the server itself is sick, and the way stays.
+    /// Prefers a direct connection to forwarding through the coordinator. If both fail, the server
+    /// itself is unhealthy, so the choice stays as it is.
     async fn choose_way(&self) -> Result<(), StoreError> {
         let direct = self.ping(false).await;
         if let Err(error) = &direct

@@ -86,7 +86,7 @@ async fn next_owner_delivers_what_is_left_also_through_the_coordinator() {
     let (reporter, mut reports) = tokio::sync::mpsc::unbounded_channel();
     let report = |rows| reporter.send(rows).unwrap();
     let rows = tokio::select! {
-        () = store.deliver(&report) => panic!("the relay has ended"),
+        () = store.deliver(&report) => panic!("the delivery has ended"),
         rows = timeout(Duration::from_secs(120), reports.recv()) => rows.unwrap().unwrap(),
     };
     assert_eq!(rows, [shard(7).row_id(shard(7).own_key(), "a".into())]);

@@ -104,13 +104,13 @@ async fn idle_service_and_interruption_leave_a_target_that_no_node_serves() {
     let taken_back =
         |_| eventually(async || of_the_copy < from.read(&reads).await.unwrap()[0].epoch);
     assert_eq!(copy_store(&from, &to, None, taken_back).await, Err(CopyError::SourceInUse));
-    assert_refused(node(to.clone()).shards(4), "repeat that copy").await;
+    assert_refused(node(to.clone()).shards(4), "run that copy again").await;
     running.leave().await.unwrap();
     let (other, larger) = filled().await;
     tally(&larger, 20).arm(DAY).await.unwrap();
     larger.leave().await.unwrap();
     assert!(copy_store(&other, &to, None, |_| pending()).now_or_never().is_none());
-    assert_refused(node(to.clone()).shards(4), "repeat that copy").await;
+    assert_refused(node(to.clone()).shards(4), "run that copy again").await;
     assert_eq!(copy_now(&to, &other, 4).await, Err(CopyError::SourceUnfinished));
     assert_eq!(copy_now(&from, &to, 0).await, Err(CopyError::InvalidShards(0)));
     let differs = CopyError::TargetDiffers { cluster: "ordu".into(), shards: 4 };

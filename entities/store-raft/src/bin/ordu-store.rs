@@ -67,7 +67,7 @@ async fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// A closed pipe is no failure.
+/// A closed pipe is not a failure.
 fn print(report: String) -> Outcome<()> {
     match io::stdout().write_all(report.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {

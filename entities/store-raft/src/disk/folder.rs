@@ -81,7 +81,7 @@ impl Volume for Folder {
     }
 
     fn open_tree(&self, name: &str) -> io::Result<Arc<dyn Tree>> {
-        // The reason is that of `Folder::open`.
+        // See `Folder::open` for why this is needed.
         sync_directory(&self.path.join(name))?;
         Ok(Arc::new(LsmTree::open(self.path.join(name), &self.shared)?))
     }

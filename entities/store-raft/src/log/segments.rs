@@ -60,8 +60,9 @@ impl Segment {
     }
 }
 
-/// It is written after each sync of a segment, and synced later. So it never says too much. After a
-/// power loss, it can lack the last appends.
+/// How much of the open segment is durable. The mark is written after each sync of the segment, and
+/// is itself synced later. So it never overstates, but after a power failure it can miss the last
+/// appends.
 #[derive(Default)]
 struct Mark {
     /// The number of the segment.
@@ -83,7 +84,7 @@ impl Mark {
     }
 }
 
-/// The sound frames with which the file of a segment begins.
+/// The intact frames at the start of a segment file.
 struct Frames {
     number: u64,
     bytes: Vec<u8>,

@@ -121,8 +121,8 @@ impl Memtable {
         tree.write(self.to_batch(self.removals(tree)?, head))
     }
 
-    /// Returns the sorted keys that must leave `tree`. A row that it has never had needs no
-    /// tombstone.
+    /// Returns the sorted keys that must be removed from `tree`. A row that it has never had needs
+    /// no tombstone.
     fn removals(&self, tree: &dyn Tree) -> io::Result<Vec<Vec<u8>>> {
         let mut removals = Vec::new();
         let written = self.rows.iter().map(|(key, change)| (key, Some(change)));

@@ -84,7 +84,7 @@ impl<T: Send + 'static> rt::Mutex<T> for AsyncMutex<T> {
     }
 }
 
-/// An end of a watch channel. That of tokio wakes its receivers in a random order, which would make
+/// An end of a watch channel. Tokio's own wakes its receivers in a random order, which would make
 /// simulations irreproducible. So they wait on a `Notify`.
 #[derive(Clone)]
 pub(crate) struct Watched<T> {

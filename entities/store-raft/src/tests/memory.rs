@@ -26,7 +26,8 @@ pub(super) fn log_id(index: u64) -> LogId {
     LogId::new(Vote::new(1.into(), 1).leader_id, index)
 }
 
-/// Entry 0 opens the shard. Each other one gives `rows` the given number of `bytes`, or removes them.
+/// Entry 0 opens the shard. Each other one gives `rows` the given number of `bytes`, or removes
+/// them.
 fn entry(index: u64, rows: Range<u64>, bytes: Option<usize>) -> Entry {
     let shard = Shard::new("account", 0, 1);
     let write = |number: u64| {

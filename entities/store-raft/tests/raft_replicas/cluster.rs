@@ -67,7 +67,7 @@ pub(crate) async fn refusal(node: &Node) -> String {
 pub(crate) async fn degradation(node: &Node) -> String {
     let reason =
         |problem| if let Problem::StoreDegraded { reason } = problem { Some(reason) } else { None };
-    node.health().await.problems.into_iter().find_map(reason).unwrap_or_default()
+    Vec::from_iter(node.health().await.problems.into_iter().filter_map(reason)).join("\n")
 }
 
 pub(crate) async fn pass(seconds: u64) {

@@ -245,7 +245,7 @@ async fn trial(template: &Template, seed: u64) -> Outcome {
         assert_eq!(count.await, Ok(3), "after {what}");
     }
     nodes[2].0.wait_ready().timeout(Duration::from_secs(60)).await.unwrap();
-    let has_noticed = nodes[victim].1.problem().is_some_and(|text| text.contains("damaged"));
+    let has_noticed = nodes[victim].1.problems().iter().any(|text| text.contains("damaged"));
     stop(root, &nodes).await;
 
     check_backup(&root.join("backup"), &content, &what).await;
@@ -331,7 +331,7 @@ async fn only_replica_serves_its_sound_rows_after_an_erasure_has_found_damage() 
         if is_explained(&error) { Ok(()) } else { Err(error) }
     })
     .await;
-    assert!(raft.problem().unwrap().contains("serves its sound rows"));
+    assert!(raft.problems().iter().any(|text| text.contains("serves its intact rows")));
     let read = [Read::record(shard(), id(0, "").key)];
     assert_eq!(persist(async || raft.read(&read).await).await[0].rows.len(), 1);
 }

@@ -58,7 +58,10 @@ async fn restart_of_all_with_a_late_node_loses_nothing() {
 
     // The node that lacks the last writes returns first, and is called at once.
     cluster.start(0).await;
-    assert_eq!(refusal(cluster.node(0)).await, "it needs a majority of a, b, c, and misses b, c");
+    assert_eq!(
+        refusal(cluster.node(0)).await,
+        "it needs a majority of a, b, c, but cannot reach b, c"
+    );
     cluster.start(1).await;
     add(cluster.node(0), 3).await;
     pass(45).await;
@@ -86,7 +89,7 @@ async fn isolated_leader_answers_nothing_and_overwrites_nothing() {
     cluster.cut(leader, far);
     add(cluster.node(near), 2).await;
     pass(10).await;
-    assert!(refusal(cluster.node(leader)).await.contains("misses"));
+    assert!(refusal(cluster.node(leader)).await.contains("cannot reach"));
 
     cluster.network.hub.heal();
     add(cluster.node(leader), 3).await;
@@ -155,7 +158,7 @@ async fn hanging_or_full_disk_costs_only_its_own_replica() {
         add(cluster.node(leader), count).await;
         pass(5).await;
         assert!(degradation(cluster.node(leader)).await.contains(text));
-        let missing = format!("misses the replicas of {};", NAMES[leader]);
+        let missing = format!("the replicas of {} are unreachable;", NAMES[leader]);
         assert!(degradation(cluster.node(follower)).await.contains(&missing));
 
         fault(&cluster.disks[leader], false);

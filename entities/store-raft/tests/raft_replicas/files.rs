@@ -146,7 +146,8 @@ async fn backup_keeps_states_and_timers_through_a_restore_and_a_copy() {
         node.abort().await;
     }
 
-    // The node with the backup bootstraps the store. The others get the records, and then keep them.
+    // The node with the backup bootstraps the store. The others get the records, and then keep
+    // them.
     let network = Network::at(3);
     Backup::restore(path("backup"), path("new/b")).await.unwrap();
     let new = three(&network, &path("new")).await;

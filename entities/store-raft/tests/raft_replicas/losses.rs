@@ -51,8 +51,8 @@ async fn assert_rows(cluster: &Cluster, index: usize, keys: &[&str]) {
     assert_eq!(found().await, expected);
 }
 
-/// Only the leader and one follower get a write. That follower loses power after the given number of `seconds`,
-/// and a bit of the write flips. Both followers start while the leader is cut off.
+/// Only the leader and one follower get a write. That follower loses power after the given number
+/// of `seconds`, and a bit of the write flips. Both followers start while the leader is cut off.
 async fn flip_bit(seconds: u64) -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::formed().await;
     let roles @ [leader, damaged, behind] = cluster.roles().await;

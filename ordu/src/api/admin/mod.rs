@@ -40,10 +40,10 @@ impl Admin {
     /// itself is ignored. `Ok` means that all these nodes are ready, and have each other as
     /// members. That takes a few heartbeats. It is safe to retry.
     ///
-    /// Each node brings its whole cluster along. The clusters merge like the sides of a network partition, so
-    /// the [conflict rule](crate::NodeBuilder::conflict_rule) resolves duplicates, and
-    /// [`Node::wait_converged`] waits for that. Stores of entities do not merge. The addresses do
-    /// not become [seeds](crate::NodeBuilder::seeds), which a node needs after a restart.
+    /// Each node brings its whole cluster along. The clusters merge like the sides of a network
+    /// partition, so the [conflict rule](crate::NodeBuilder::conflict_rule) resolves duplicates,
+    /// and [`Node::wait_converged`] waits for that. Stores of entities do not merge. The addresses
+    /// do not become [seeds](crate::NodeBuilder::seeds), which a node needs after a restart.
     ///
     /// # Errors
     ///

@@ -151,8 +151,8 @@ async fn is_unfinished_copy(store: &dyn Store, shards: u32) -> Result<bool, Stor
     has_mark(store, mark_shards(store, shards)).await
 }
 
-/// Like [`is_unfinished_copy`], by the first server that answers, so that a sick one stops no
-/// start.
+/// Like [`is_unfinished_copy`], but trusts the first server that responds, so that an unhealthy
+/// server cannot keep nodes from starting.
 pub(crate) async fn seems_unfinished_copy(
     store: &dyn Store,
     shards: u32,

@@ -27,11 +27,11 @@ const BACKLOG_MAX: usize = 16_384;
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum EntrySelection {
-    /// Those with the lowest keys.
+    /// The entries with the lowest keys.
     First,
-    /// Those that follow this [raw key](StoredEntry::raw_key).
+    /// The entries after this [raw key](StoredEntry::raw_key).
     After(Blob),
-    /// Those with the highest keys.
+    /// The entries with the highest keys.
     Last,
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn pack<E: Entity>(cx: &mut Turn<E>, value: &E) -> Result<Blob, Rollb
     Err(RollbackCause::Misread { field: loss.field, reason })
 }
 
-/// Lets each collection in `value` meet the encoder exactly once.
+/// Passes each collection in `value` through the encoder exactly once.
 pub(crate) fn visit<E: Entity>(value: &E) -> Result<(), RollbackCause> {
     codec().encode_current(value).map(drop).map_err(unencodable)
 }

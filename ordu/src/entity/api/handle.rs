@@ -100,7 +100,7 @@ impl<E: Entity> EntityHandle<E> {
         call.with_guards(self.origin.or_current(), M::ONLY_READS, self.fence.clone())
     }
 
-    /// Follows the log of a method that is [written by hand](crate::manual).
+    /// Subscribes to the log of a method that is [written by hand](crate::manual).
     pub fn subscribe<M: LogMethod<E>>(&self, arguments: M) -> LogSubscriber<M::Entry> {
         LogSubscriber::new(
             &self.node,

@@ -40,7 +40,7 @@ pub struct Job<E> {
 /// The part of a [`Job`] that does not depend on its type.
 pub(crate) struct JobScope {
     pub(crate) node: Node,
-    /// Has the environment.
+    /// Holds the environment.
     pub(crate) kind: Arc<Kind>,
     pub(crate) key: Name,
     pub(crate) run: JobRun,
@@ -48,8 +48,8 @@ pub(crate) struct JobScope {
     pub(crate) notices: Arc<JobNotices>,
 }
 
-/// The reasons for which an attempt should end. A job sees them apart, because it must not give up
-/// for a deploy.
+/// The signals that ask an attempt to end. They are separate because a job should give up when it
+/// is cancelled, but not for a deploy.
 #[derive(Default)]
 pub(crate) struct JobNotices {
     cancellation: SetOnce<()>,

@@ -25,7 +25,7 @@ pub type JobResult<T, E = String> = Result<T, JobError<E>>;
 /// charged the card. Use [`or_fail`](OrFail::or_fail) for errors that are final.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum JobError<E = String> {
-    /// The job runs again after a pause. Health shows this text if it keeps failing.
+    /// The job is retried after a backoff. If it keeps failing, the health report shows this text.
     Retry(String),
     /// The job ends with [`JobOutcome::Failed`].
     Final(E),
@@ -88,21 +88,22 @@ impl<T, E> OrFail<T, E> for Result<T, E> {
     }
 }
 
-/// How a job has ended. Its entity learns that exactly once.
+/// How a job ended. Its entity receives this exactly once.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum JobOutcome<T, E = String> {
-    /// The job has returned this result. It can do so after a cancellation.
+    /// The job returned this result, which can happen even after it was cancelled.
     Done(T),
     /// The job has returned this [final](JobError::Final) error.
     Failed(E),
     /// No code of the job has run, and none will.
     NeverBegan(JobEnd),
-    /// An attempt has begun, and none has returned a result. **The job may have had an effect.** A
-    /// request that it has sent can even arrive later, so undo it by its id.
+    /// The job was started, but no attempt returned a result, so **it may or may not have had an
+    /// effect.** A request that it sent may even arrive later. To compensate, use the job's id, for
+    /// example to cancel the payment with that idempotency key.
     InDoubt {
         /// What [`Job::id`](crate::Job::id) has returned in each attempt.
         id: JobId,
-        /// Why no further attempt begins.
+        /// Why the job is not retried.
         cause: JobEnd,
     },
 }

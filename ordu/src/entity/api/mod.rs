@@ -53,7 +53,7 @@ pub trait Entity:
     }
 
     /// Runs before the entity sleeps or moves, and its changes commit. It does not run after a
-    /// crash, a deletion or a rollback, so it must not have work that the entity relies on.
+    /// crash, a deletion or a rollback, so don't rely on it for anything essential.
     fn stop(&mut self, cx: &mut Turn<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}

@@ -36,7 +36,7 @@ pub struct Schedule {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScheduleError {
-    /// The expression is malformed, or names no moment.
+    /// The expression is malformed, or never matches.
     #[error("invalid cron expression {expression:?}: {reason}; write one like \"0 6 * * MON-FRI\"")]
     Expression {
         /// The given expression.
@@ -85,7 +85,7 @@ impl Schedule {
         }
     }
 
-    /// Returns the first moment after `time`; `None` beyond the year 5000.
+    /// Returns the first occurrence after `time`; `None` beyond the year 5000.
     pub fn next_after(&self, time: WallTime) -> Option<WallTime> {
         let seconds = i64::try_from(time.as_millis() / 1_000).ok()?;
         let start = Timestamp::from_second(seconds).ok()?.to_zoned_datetime(self.zone.clone());

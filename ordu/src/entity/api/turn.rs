@@ -39,7 +39,7 @@ use crate::util::locks::lock;
 /// them, use [`send`](Self::send) or [`ask`](Self::ask).
 pub struct Turn<E> {
     node: Node,
-    /// Has the environment.
+    /// Holds the environment.
     kind: Arc<Kind>,
     /// The fields of the stored state that `E` lacks.
     preserved: Preserved,
@@ -123,7 +123,7 @@ impl<E: Entity> Turn<E> {
         self.clock().wall_time()
     }
 
-    /// Waits for `duration`. The entity answers no other call while its turn waits.
+    /// Waits for `duration`. The entity handles no other call while its turn waits.
     pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         self.clock().sleep(duration)
     }

@@ -13,8 +13,8 @@ use crate::entity::store::Key;
 use crate::node::Node;
 use crate::util::locks::lock;
 
-/// The place of a call among the open or the waiting ones. Dropping it frees that place, also if
-/// the caller cancels the call.
+/// A call's permit, or its position in the admission queue. Dropping this value releases either, so
+/// a cancelled call leaks nothing.
 pub(super) struct Permit<'a> {
     node: &'a Node,
     bytes: usize,

@@ -194,7 +194,10 @@ impl UntypedEntityCall {
     /// Returns the call that a turn stores. Fails for an option that would be ignored.
     fn for_turn(&self) -> Result<EncodedCall, String> {
         if self.idempotency_key.is_some() {
-            return Err("a stored call already takes effect exactly once; remove its idempotency key".into());
+            return Err(
+                "a stored call already takes effect exactly once; remove its idempotency key"
+                    .into(),
+            );
         }
         if self.timeout.is_some() {
             return Err("a stored call never expires; remove its timeout".into());

@@ -8,8 +8,8 @@ use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, Name, NameError, RequestError, wire};
 use ordu_shards::{
-    Action, Correction, EncodedCall, EntityCallId, EntityError, JobAttempt, JobReport, JobVerdict,
-    Next, NotRunCause, Request, Retries, UnknownCause,
+    Action, Correction, EntityCallId, EntityError, JobAttempt, JobReport, JobVerdict, Next,
+    NotRunCause, Request, Retries, UnknownCause,
 };
 use tokio::select;
 
@@ -61,12 +61,11 @@ impl Query {
 
     fn message_bytes(&self) -> usize {
         let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return 0 };
-        let (Action::Call { message, .. } | Action::Send { call: EncodedCall { message, .. }, .. }) =
-            action
-        else {
-            return 0;
-        };
-        message.len()
+        match action {
+            Action::Call { message, .. } => message.len(),
+            Action::Send { call, .. } => call.message.len(),
+            _ => 0,
+        }
     }
 
     /// Returns whether the reply tells queueing apart from the wait for a slow entity.
@@ -153,8 +152,8 @@ pub(crate) async fn report(
     wire::decode(&request(node, kind.into(), key, query, &options).await.ok()?).ok()
 }
 
-/// Like [`request`], for code of a user. A turn first waits for the earlier turns, and gives up if
-/// the entity waits for it in turn.
+/// Like [`request`], for user code. A turn first waits for the earlier turns, and gives up if the
+/// entity waits for it in turn.
 pub(super) async fn request_as_caller(
     node: &Node,
     kind: Cow<'static, str>,

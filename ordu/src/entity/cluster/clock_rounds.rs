@@ -35,7 +35,10 @@ async fn run(node: &Node) {
 
         let own = clock.wrong_clocks(runtime).into_iter().find(|(wrong, _)| wrong == node.id());
         if let Some((_, ahead_ms)) = own.as_ref().filter(|_| !was_wrong) {
-            tracing::warn!(ahead_ms, "this node's wall clock is wrong; entities use the cluster's time instead");
+            tracing::warn!(
+                ahead_ms,
+                "this node's wall clock is wrong; entities use the cluster's time instead"
+            );
         }
         was_wrong = own.is_some();
         let next = clock.update(runtime, |machine, _| machine.poll_timeout());

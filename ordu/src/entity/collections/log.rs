@@ -115,12 +115,12 @@ impl<T> Log<T> {
         }
     }
 
-    /// Returns the number of entries that are not truncated. Reads nothing.
+    /// Returns the number of entries that are not truncated, without reading from the store.
     pub fn len(&self) -> u64 {
         self.last - self.truncated
     }
 
-    /// Returns whether the log has no entry. Reads nothing.
+    /// Returns whether the log is empty, without reading from the store.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -146,7 +146,7 @@ impl<T> Log<T> {
         Ok(())
     }
 
-    /// Removes all but the last `count` entries. Reads nothing.
+    /// Removes all but the last `count` entries, without reading from the store.
     pub fn keep_last(&mut self, count: u64) {
         self.drop_through(self.last.saturating_sub(count).max(self.truncated));
     }
@@ -222,7 +222,7 @@ impl<T> Log<T> {
 }
 
 impl<T: Data> Log<T> {
-    /// Adds an entry at the end, and returns its position. Reads nothing.
+    /// Adds an entry at the end, and returns its position, without reading from the store.
     pub fn append(&mut self, entry: T) -> Position {
         match value::encode(&entry) {
             Ok(bytes) => {

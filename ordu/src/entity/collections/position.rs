@@ -29,7 +29,7 @@ impl Position {
     /// Precedes the first entry that any log has ever had.
     pub const START: Self = Self { log: CollectionId::NONE, number: 0, writer: 0 };
 
-    /// Returns the number of the entry. The first one of a log has 1, and no number is left out.
+    /// Returns the entry's number. Entries are numbered consecutively from 1.
     pub const fn number(self) -> u64 {
         self.number
     }
@@ -115,7 +115,7 @@ impl<'de> Deserialize<'de> for Position {
     }
 }
 
-/// A text is not that of a [`Position`].
+/// The error for a string that is not a valid [`Position`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("invalid position; pass one from a log, such as `5f3a9c01d2e47b68-17-9c41e2`")]
 pub struct ParsePositionError(());

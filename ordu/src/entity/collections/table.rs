@@ -92,7 +92,10 @@ impl EntryTable {
                 rows.add_listing(Listing { rows: rows_of(&collection, &keys()), codec: codec() });
             }
             Purpose::Code => {
-                return Err("a map or a log cannot be passed out of its entity; pass its entries instead".into());
+                return Err(
+                    "a map or a log cannot be passed out of its entity; pass its entries instead"
+                        .into(),
+                );
             }
         }
         Ok(state.id)

@@ -57,7 +57,7 @@ struct Progress {
     purpose: Purpose,
     ids: Random,
     created: Set<CollectionId>,
-    /// What the encodings of the state have met.
+    /// The collections that were found while encoding the state.
     met: Met,
     collected: Set<CollectionId>,
     changes: RowChanges,
@@ -70,8 +70,8 @@ struct Progress {
 /// Why a value is being encoded or decoded.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum Purpose {
-    /// The code of the user does it, or a value leaves the state: as an argument, a reply or an
-    /// entry. A collection refuses, because its rows would stay behind.
+    /// User code is serializing the collection, or it is part of an argument, a reply or an entry.
+    /// That is refused, because its rows would stay behind.
     Code,
     State,
     /// The turn ends, and takes the writes of each collection.

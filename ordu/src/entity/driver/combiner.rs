@@ -31,7 +31,7 @@ struct InputQueue {
     is_busy: bool,
 }
 
-/// Queues `input`, and runs the machine unless another thread does. The returned duties can follow
+/// Queues `input`, and runs the machine unless another thread does. The returned outputs can follow
 /// from the inputs of other threads too.
 pub(super) fn submit(driver: &Arc<ShardDriver>, input: Option<Input<NodeShell>>) -> Duties {
     let mut duties = Duties::new();

@@ -159,7 +159,7 @@ impl JobTask {
         report
     }
 
-    /// An error of an attempt that was asked to stop is no failure.
+    /// An error does not count as a failure if the attempt was asked to stop.
     fn judge(
         &self,
         driver: &ShardDriver,

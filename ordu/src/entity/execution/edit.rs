@@ -159,7 +159,7 @@ impl<S: Shell> Editor<'_, S> {
         if let Some(loss) = rewritten.losses.iter().find(is_slip) {
             return Err(misread(loss));
         }
-        // An upgrade would drop such a field without a sign.
+        // An upgrade would silently drop such a field.
         if rewritten.version != *version
             && self.check(*version, old).is_ok()
             && let Some(field) = field_paths(&new).iter().find(is_new)

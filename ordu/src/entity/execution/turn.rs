@@ -35,7 +35,7 @@ use crate::util::panics::{Contained, discard};
 /// The maximum number of characters of user-supplied text in an error.
 const TEXT_MAX: usize = 2_000;
 
-/// The types that this crate leaves with the machine.
+/// The types that this crate stores in the shard machine.
 pub(crate) struct NodeShell;
 
 impl Shell for NodeShell {

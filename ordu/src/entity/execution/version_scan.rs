@@ -35,7 +35,7 @@ pub(crate) struct VersionScan {
 impl VersionScan {
     pub(crate) fn to_message(&self, kind: &str) -> Blob {
         let mut message = wire::encode(&(kind, METHOD));
-        encode_onto(self, &mut message).expect("a sweep has only plain fields");
+        encode_onto(self, &mut message).expect("a scan has only plain fields");
         message.into()
     }
 

@@ -25,7 +25,7 @@ use crate::entity::node_state::clock::NodeClock;
 use crate::entity::node_state::service_status::ServiceStatus;
 use crate::entity::node_state::shard_table::ShardTable;
 use crate::entity::node_state::tails::Tails;
-use crate::entity::store::{Embedded, Store};
+use crate::entity::store::{Embedded, Partitioned, Store};
 use crate::entity::telemetry::gauges::EntityGauges;
 use crate::entity::telemetry::stuck_call;
 use crate::telemetry::entity_reports::{KindStats, StuckCall};
@@ -208,7 +208,8 @@ impl EntityStore {
     /// Returns why the store keeps this node from being ready.
     pub(crate) fn delay(&self, now: Time) -> Option<String> {
         let embedded = self.embedded().and_then(|store| store.not_ready_reason());
-        // A node with entities can also meet the shard of a stranger, which must not take it out.
+        // A node with entities may also call a shard of a misconfigured node, which must not make
+        // this node unready.
         let is_own_fault = !self.has_entities || self.service_status.has_wrong_store();
         embedded
             .or(self.service_status.store_mismatch().filter(|_| is_own_fault))
@@ -267,11 +268,13 @@ impl EntityStore {
             .or(self.service_status.preflight_failure());
         let report = self.report();
         let stuck = self.with_stranded(report.stuck, wall);
-        let degradation =
-            self.embedded().and_then(|store| store.problem().or_else(|| store.not_ready_reason()));
+        let mut degradations = self.embedded().map(|store| store.problems()).unwrap_or_default();
+        if degradations.is_empty() {
+            degradations.extend(self.embedded().and_then(|store| store.not_ready_reason()));
+        }
         let store = self.store();
         let partitioned = store.as_deref().and_then(Store::partitioned);
-        let degradation = degradation.or_else(|| partitioned?.problem());
+        degradations.extend(partitioned.and_then(Partitioned::problem));
         let mut halted = Vec::from_iter(report.halted.iter().map(ToString::to_string));
         halted.extend(partitioned.into_iter().flat_map(|store| store.losses()));
         let problems = [
@@ -293,9 +296,13 @@ impl EntityStore {
                 bytes: entity.bytes,
                 limit: ENTITY_BYTES_MAX,
             }),
-            degradation.map(|reason| Problem::StoreDegraded { reason }),
         ];
-        self.service_status.problems().into_iter().chain(problems.into_iter().flatten())
+        let degraded = degradations.into_iter().map(|reason| Problem::StoreDegraded { reason });
+        self.service_status
+            .problems()
+            .into_iter()
+            .chain(problems.into_iter().flatten())
+            .chain(degraded)
     }
 
     pub(crate) fn set_local_shards(&self, shards: Weak<dyn LocalShards>) {

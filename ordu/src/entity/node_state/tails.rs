@@ -112,7 +112,7 @@ impl Tail {
         wait_for(&self.state, &self.changed, result).await
     }
 
-    /// Adds the `entries` that follow `after`. Older ones go unless they end there.
+    /// Adds the `entries` that follow `after`. Older ones are dropped unless they end there.
     pub(crate) fn push(&self, after: Position, entries: TailPage) {
         let mut state = lock(&self.state);
         let end = state.entries.back().map(|(position, _)| *position).or(state.start);

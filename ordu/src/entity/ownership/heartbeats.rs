@@ -43,8 +43,8 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
                 .map(|kind| (ShardKind::of(kind).to_string(), service_status.fitness(kind))),
         );
         fitness.retain(|(_, fitness)| *fitness != Fitness::Fit);
-        // Nodes that recover together each believe that the others still doubt. Each would start
-        // all shards that wait for their first owner.
+        // Nodes that recover together would each still see the others as doubtful, so each would
+        // start all shards that wait for their first owner.
         let is_early = fitness.is_empty() && !node.entity_store().has_created_shards();
         if fitness != announced && !is_early {
             tracing::info!(?fitness, "this node's ability to run shards has changed");
@@ -100,7 +100,8 @@ async fn send(node: Node, driver: Arc<ShardDriver>, probe: StoreProbe) {
     }
 }
 
-/// Removes the heartbeat record of a leaving node, so that the next start need not wait until it is stale.
+/// Removes the heartbeat record of a leaving node, so that the next start need not wait until it is
+/// stale.
 pub(crate) async fn end(node: &Node, deadline: Time) {
     node.entity_store().service_status().leave();
     let Some(store) = node.entity_store().store() else { return };

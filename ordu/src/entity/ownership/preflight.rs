@@ -74,7 +74,7 @@ async fn judge(node: &Node, store: &dyn Store, kind: &EntityKind) -> Option<Prob
         if let Ok(problem) = result {
             return problem;
         }
-        // The sample may lie on a sick server, which must not keep this node from serving the
+        // The sample may be on an unhealthy server, which must not keep this node from serving the
         // others.
         if store.partitioned().is_some_and(|store| store.problem().is_some()) {
             node.entity_store().service_status().set_preflight_failure(None);

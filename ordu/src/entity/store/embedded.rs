@@ -34,8 +34,8 @@ pub trait Embedded: Send + Sync + 'static {
     /// Returns why the node is not ready yet. After `None`, it stays `None`.
     fn not_ready_reason(&self) -> Option<String>;
 
-    /// Describes a problem that an operator should fix, even if calls still succeed.
-    fn problem(&self) -> Option<String>;
+    /// Describes each problem that an operator should fix, even if calls still succeed.
+    fn problems(&self) -> Vec<String>;
 
     /// Returns whether the store's latest response said that it is full. The node asks after each
     /// operation, and rolls back the turns that would add data while this is `true`.

@@ -54,7 +54,8 @@ pub trait Store: Send + Sync + 'static {
     /// not return that epoch again.
     async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError>;
 
-    /// Returns a page for each read, in order. All parts of a page are of one moment.
+    /// Returns a page for each read, in order. Each page, including its epoch, must come from one
+    /// consistent snapshot.
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError>;
 
     /// Applies `commits`, and returns for each one, in order, whether it was accepted. A commit is

@@ -257,7 +257,7 @@ fn voters_without_store_reject_changes() {
         let refused = change_voters(&mut world, N4, add(N4)).unwrap_err();
         let nodes = vec![N1.id(), N2.id()];
         assert_eq!(refused, ChangeVotersError::NoStore { nodes });
-        let text = "too many voters have no store; start these with one: n1, n2";
+        let text = "too many voters have no voter storage; configure it on these nodes: n1, n2";
         assert_eq!(refused.to_string(), text);
         let unknown = change_voters(&mut world, N4, add(N6));
         assert_eq!(unknown, Err(ChangeVotersError::Unknown { node: N6.id() }));

@@ -114,7 +114,7 @@ async fn health_names_an_entity_that_nears_its_limit() {
     let problems = problems(&node).await;
     assert!(matches!(&problems[..], [Problem::EntityNearLimit { kind, .. }] if kind == "page"));
     assert!(problems[0].to_string().starts_with("entity 7 of kind \"page\" has 1600"));
-    assert!(cause(page.resize(2 << 20).await).to_string().ends_with("in a `Map` or a `Log`"));
+    assert!(cause(page.resize(2 << 20).await).to_string().ends_with("into a `Map` or a `Log`"));
     page.resize(0).await.unwrap();
     assert_eq!(codes(&node).await, [""; 0]);
 }
@@ -123,9 +123,9 @@ async fn health_names_an_entity_that_nears_its_limit() {
 async fn collection_cannot_leave_its_state_or_be_there_twice() {
     let page = ordu::test::entity::<Page>(()).await;
     page.append().await.unwrap();
-    assert!(cause(page.nest().await).to_string().contains("cannot leave its state"));
-    assert!(cause(page.give_away().await).to_string().contains("cannot leave its state"));
-    assert!(cause(page.send_away().await).to_string().contains("cannot leave its state"));
+    assert!(cause(page.nest().await).to_string().contains("cannot be passed out"));
+    assert!(cause(page.give_away().await).to_string().contains("cannot be passed out"));
+    assert!(cause(page.send_away().await).to_string().contains("cannot be passed out"));
     assert!(cause(page.double().await).to_string().contains("twice"));
     assert_eq!(page.append().await, Ok(2));
 

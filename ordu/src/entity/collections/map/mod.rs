@@ -94,17 +94,18 @@ impl<K, V> Map<K, V> {
         Self { table: EntryTable::default(), len: 0, keys: Shape::Unused, entry: PhantomData }
     }
 
-    /// Returns the number of entries. Reads nothing.
+    /// Returns the number of entries, without reading from the store.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Returns whether the map has no entry. Reads nothing.
+    /// Returns whether the map is empty, without reading from the store.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Removes all entries. Reads nothing, and the rows go in the background.
+    /// Removes all entries, without reading from the store. Their rows are deleted in the
+    /// background.
     pub fn clear(&mut self) {
         *self = Self::new();
     }
@@ -257,7 +258,8 @@ impl<K: Data, V: Data> Map<K, V> {
         .await
     }
 
-    /// Inserts all `entries`. Each 128 share a round trip, so this is far faster than a loop.
+    /// Inserts all `entries`. This takes one round trip per 128 entries, so it is far faster than
+    /// calling `insert` in a loop.
     pub async fn extend(&mut self, entries: impl IntoIterator<Item = (K, V)>) {
         let entries = self.encode_all(entries);
         or_discard(async move {

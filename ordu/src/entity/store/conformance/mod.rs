@@ -124,7 +124,7 @@ async fn heartbeats_share_their_records(a: &dyn Store, b: &dyn Store) -> Checked
         assert_eq!(
             b.heartbeat(&HeartbeatUpdate::default()).await?,
             [],
-            "it keeps all notes, or none"
+            "it keeps all heartbeat records, or none"
         );
         return Ok(());
     }
