@@ -1,10 +1,10 @@
-//! What the machine asks of a store.
+//! The operations that the shard machine needs from a store.
 //!
 //! A store keeps ordered **rows**. Each row belongs to one entity, and has a key within it. The row
-//! with the empty key is the **record** of the entity. The store knows no other meaning of a key.
+//! with the empty key is the **record** of the entity. All other keys are opaque to the store.
 //!
 //! Each operation must be linearizable. It can fail or hang at any point, and can still take effect
-//! afterwards. The machine repeats it.
+//! afterwards. The machine retries it.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 /// The longest [key of a row](RowId::row).
 pub const ROW_KEY_BYTES_MAX: usize = 1_024;
 
-/// A [`Page`] ends with the row by which its keys and its bytes reach this size.
+/// A [`Page`] ends with the first row that brings the total size of its keys and values to this
+/// limit.
 pub const PAGE_BYTES: usize = 256 << 10;
 
 /// How many operations of one type are in flight by default. With two, a store can receive one
@@ -50,9 +51,9 @@ pub enum Operation {
     /// Raise the epoch of each shard durably by this step, from 0. Each commit of an older epoch
     /// takes effect before this operation ends, or never.
     Open(Vec<Shard>, u64),
-    /// Read rows of an entity and the [`Fence`] of its shard, both of one moment.
+    /// Read rows of an entity and the [`Fence`] of its shard, from one consistent snapshot.
     Read(Vec<Read>),
-    /// Apply each commit that [advances](Fence::advance) its shard, durably and all at once.
+    /// Apply each commit that [advances](Fence::advance) its shard, durably and atomically.
     Commit(Vec<Commit>),
     /// Find the rows that are due soon.
     Due(Vec<DueQuery>),
@@ -71,7 +72,7 @@ pub enum OperationResult {
     Due(Vec<Vec<DueRow>>),
 }
 
-/// Why an [`Attempt`] has no answer. It may still take effect.
+/// Why an [`Attempt`] has no result. It may still take effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum Failure {
     /// The store has returned this error.
@@ -82,13 +83,15 @@ pub enum Failure {
     TimedOut,
 }
 
-/// Changes the **notes** of a store, by which nodes find each other although they have no link.
-/// Notes are no rows: they need not be durable, and no copy or backup needs them.
+/// A change to a store's **heartbeat records**, through which nodes detect each other even across a
+/// network partition. These records are separate from rows: they need not be durable, and copies
+/// and backups leave them out.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct HeartbeatUpdate {
-    /// A member, and up to 16 KiB that replace its note.
+    /// A member, and up to 16 KiB that replace its heartbeat record.
     pub record: Option<(u64, Blob)>,
-    /// Other members, whose notes go. A store can skip a note that is being written.
+    /// Other members whose records should be removed. A store may skip a record that is being
+    /// written.
     pub removed: Vec<u64>,
 }
 
@@ -119,9 +122,9 @@ pub enum Selection {
     Range {
         /// The keys of the rows.
         range: RowRange,
-        /// Whether the page begins with the highest key, and falls.
+        /// Whether the rows come in descending order of their keys.
         is_reversed: bool,
-        /// The most rows in the page, from 1.
+        /// The maximum number of rows in the page, which is at least 1.
         limit: usize,
     },
 }
@@ -141,7 +144,8 @@ impl Selection {
         page
     }
 
-    /// Returns whether a page ends with so many `rows`, which have so many `bytes` with their keys.
+    /// Returns whether a page is full, given its number of `rows` and their size in `bytes`,
+    /// including keys.
     pub fn is_full(&self, rows: usize, bytes: usize) -> bool {
         match self {
             Self::One(_) => 1 <= rows,
@@ -176,7 +180,7 @@ impl RowRange {
     }
 }
 
-/// The answer to a [`Read`].
+/// The result of a [`Read`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Page {
     /// The epoch of the shard; 0 if it was never opened.
@@ -200,15 +204,15 @@ impl Page {
 pub struct DueQuery {
     /// The shard of the entities.
     pub shard: Shard,
-    /// Only rows that follow this one count. It belongs to the same queue.
+    /// Return only rows after this one, which belongs to the same queue.
     pub after: Option<DueRow>,
-    /// Only the rows of this queue count, and only those that are due before this time.
+    /// Return only rows of this queue that are due before this time.
     pub until: Due,
-    /// The most rows in the answer. A shorter answer is the last one.
+    /// The maximum number of rows to return. Fewer rows mean that there are no more.
     pub limit: usize,
 }
 
-/// The place of a row in the due index, which a store keeps sorted for each shard.
+/// The position of a row in the due index, which a store keeps sorted for each shard.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Due {
     /// Separates the sorts of work, so that a backlog of one never hides another.
@@ -224,7 +228,8 @@ impl DueQuery {
     }
 }
 
-/// A row with a [due time](Row::due). The order is that of the fields.
+/// A row with a [due time](Row::due). These are ordered by their fields, in the order of
+/// declaration.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct DueRow {
     /// Its queue and its due time.
@@ -377,7 +382,7 @@ impl RowId {
 /// What a store keeps under a [`RowId`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// Up to 8 MiB, and possibly none.
+    /// The row's value, which can be empty and has at most 8 MiB.
     pub bytes: Blob,
     /// When the shard must look at the row.
     pub due: Option<Due>,
@@ -397,7 +402,7 @@ impl Row {
 pub struct Commit {
     /// The shard that commits.
     pub shard: Shard,
-    /// The result of the open of the shard.
+    /// The epoch that the owner got when it opened the shard.
     pub epoch: u64,
     /// One more than the number of earlier commits with writes in the epoch.
     pub sequence: u64,
@@ -412,9 +417,9 @@ pub struct Commit {
     /// store that cannot lose commits under running nodes may ignore this list.
     #[serde(skip)]
     pub expected: Vec<usize>,
-    /// Whether the commit adds data, by the estimate of its shard. A store that has run out of room
-    /// may refuse such a commit as if its epoch had ended. It must still accept the others, because
-    /// deletions are among them.
+    /// Whether the commit adds data, by the estimate of its shard. A store that has run out of
+    /// space may refuse such a commit as if its epoch had ended. It must still accept the others,
+    /// because deletions are among them.
     pub grows: bool,
 }
 
@@ -426,7 +431,7 @@ impl Commit {
         Self { shard, epoch, sequence, writes, expected: Vec::new(), grows }
     }
 
-    /// Returns its place in the history of its shard.
+    /// Returns the commit's position in its shard's history.
     pub fn id(&self) -> CommitId {
         CommitId { epoch: self.epoch, sequence: self.sequence }
     }
@@ -478,8 +483,8 @@ impl Fence {
             && commit.expected.iter().any(|index| !exists(&commit.writes[*index].0))
     }
 
-    /// Makes `commit` the last one if it is accepted, has writes, and is no repetition. Returns
-    /// whether it has done so. Exactly then, the store must apply the writes.
+    /// Records `commit` as the last one if it is accepted, has writes, and is not a retry. The
+    /// store must apply the writes if and only if this returns `true`.
     pub fn advance(&mut self, commit: &Commit) -> bool {
         let is_next = self.accepts(commit) && self.last < commit.id() && !commit.writes.is_empty();
         if is_next {

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::engine::{Volume, damage};
 use crate::protocol::{decode, encode_onto};
 
-/// The layout of all files. It is the first byte of the content of each small file.
+/// The version of the file formats, stored as the first content byte of each small file.
 const FORMAT: u8 = 1;
 
 pub(crate) const HEADER_BYTES: usize = 12;
@@ -28,7 +28,7 @@ pub(crate) fn push(bytes: &mut Vec<u8>, seed: u64, write: impl FnOnce(&mut Vec<u
     header[4..].copy_from_slice(&xxh3_64_with_seed(content, seed).to_le_bytes());
 }
 
-/// Returns the content of the frame with which `bytes` begin, if it is sound.
+/// Returns the content of the frame with which `bytes` begin, if it is intact.
 pub(crate) fn first(bytes: &[u8], seed: u64) -> Option<&[u8]> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (checksum, rest) = rest.split_first_chunk()?;

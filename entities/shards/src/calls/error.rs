@@ -1,4 +1,4 @@
-//! Why a call to an entity has no reply.
+//! The errors of calls to entities.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::rollback::RollbackCause;
 
-/// Why a call to an entity has no reply. The variant says what became of the call, and its content
-/// says why.
+/// Why a call to an entity did not return a reply. The variant tells you whether the call may have
+/// taken effect, which is what matters for a retry, and its content gives the cause.
 ///
 /// An `Err` that the method itself returns is a reply, so the caller gets it with its own type.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
@@ -18,8 +18,8 @@ pub enum EntityError {
     /// The method has not run, and never will for this call.
     #[error(transparent)]
     NotRun(#[from] NotRunCause),
-    /// The turn has failed, so the entity is as it was before. Any I/O that the method did itself
-    /// has still happened.
+    /// The turn failed and was rolled back, so the entity is unchanged. Any I/O that the method did
+    /// itself, such as an HTTP request, has still happened.
     #[error("entity {key} of kind {kind:?} has rolled back the turn: {cause}")]
     RolledBack {
         /// The kind of the entity.
@@ -39,7 +39,8 @@ pub enum EntityError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotRunCause {
-    /// No node has run the shard of the entity before the deadline.
+    /// No node was running the entity's shard before the deadline. That is normal for a moment
+    /// during startup or a failover.
     #[error(
         "no node runs this entity of kind {kind:?} yet; try again, and if this lasts, check \
          `NodeBuilder::entity` and health"
@@ -50,14 +51,17 @@ pub enum NotRunCause {
     },
     /// The entity could never reply, because its turn waits for this call, directly or through
     /// other calls.
-    #[error("entity {key} of kind {kind:?} waits for this call; use `cx.ask`")]
+    #[error(
+        "this call would deadlock, because entity {key} of kind {kind:?} is itself waiting for \
+         the caller; use `cx.ask`"
+    )]
     WouldDeadlock {
         /// The kind of the called entity.
         kind: String,
         /// The key of the called entity.
         key: Name,
     },
-    /// The entity has refused the call, for example in an overload.
+    /// The entity refused the call, for example because it is overloaded.
     #[error("entity {key} of kind {kind:?} {failure}")]
     Refused {
         /// The kind of the entity.
@@ -67,8 +71,12 @@ pub enum NotRunCause {
         /// Why the method has not begun.
         failure: CallFailure,
     },
-    /// The entity has handled a different call with the same idempotency key.
-    #[error("another method or other arguments have used this idempotency key; use a new key")]
+    /// The idempotency key was already used for a call with a different method or different
+    /// arguments.
+    #[error(
+        "this idempotency key was already used with a different method or different arguments; \
+         use a new key"
+    )]
     IdempotencyKeyReused,
     /// A turn has awaited a call that can change another entity. That change would survive a
     /// rollback, and happen twice if the turn ran again, so the turn fails too. The later reply of
@@ -85,8 +93,8 @@ pub enum NotRunCause {
     /// A job has called a method that can change another entity, without an idempotency key. Its
     /// next attempt would make that change again.
     #[error(
-        "a job can run twice, so `{method}` of a {kind:?} needs a key; add \
-         `.idempotency_key(job.id())`, or let the entity of the job send it"
+        "a job can run twice, so `{method}` of a {kind:?} needs an idempotency key; add \
+         `.idempotency_key(job.id())`, or let the job's entity send it"
     )]
     WriteWithoutKey {
         /// The kind of the called entity.
@@ -94,25 +102,28 @@ pub enum NotRunCause {
         /// The called method.
         method: String,
     },
-    /// An attempt of a job has called its entity, which waits for a later attempt or is deleted.
-    /// The node drops the attempt.
-    #[error("the entity does not wait for this attempt of its job any more")]
-    JobSuperseded,
-    /// The store has lost writes that it had confirmed, for example in a failover to a standby that
-    /// lagged. The shard serves again once an operator accepts the loss.
+    /// A job attempt called its entity, but a newer attempt has replaced it or the entity has been
+    /// deleted. The node drops the attempt.
     #[error(
-        "the store has lost answered writes of {shard}, so that shard has halted; bring the \
-         writes back, or accept the loss with `ordu accept-lost-writes`"
+        "this job attempt is obsolete, because its entity was deleted or no longer waits for it"
+    )]
+    JobSuperseded,
+    /// The store has lost writes that it had acknowledged, for example in a failover to a lagging
+    /// standby. The shard serves again once an operator accepts the loss.
+    #[error(
+        "the store has lost acknowledged writes of {shard}, so that shard has halted; restore \
+         the writes, or accept the loss with `ordu accept-lost-writes`"
     )]
     WritesLost {
         /// The name of the shard of the entity.
         shard: String,
     },
-    /// A deletion must follow the messages in the inbox, or they would create the entity again.
-    /// One of them keeps failing, is paused, or has not run before the deadline.
+    /// A deletion has to wait for the messages that are already in the inbox, because otherwise
+    /// they would create the entity again. One of them keeps failing, is paused, or has not run
+    /// before the deadline.
     #[error(
-        "the deletion waits for an earlier message; try again later, or repair or discard the \
-         message {id}: {reason}"
+        "the deletion is blocked by an earlier message; try again later, or repair or discard \
+         the message {id}: {reason}"
     )]
     DeletionBlocked {
         /// The id by which an operator repairs the message.
@@ -120,7 +131,8 @@ pub enum NotRunCause {
         /// The method and the sender of the message, and why it waits.
         reason: String,
     },
-    /// The request has an option or asks for a repair that does not apply to it.
+    /// The request is invalid, because one of its options, or the repair that it asks for, does not
+    /// apply.
     #[error("{reason}")]
     Invalid {
         /// What does not apply, and what to do instead.
@@ -154,14 +166,14 @@ pub enum UnknownCause {
         /// Why the last attempt has failed.
         reason: String,
     },
-    /// The entity has replied with another type than the caller expects, so the caller cannot tell
-    /// an `Ok` from an `Err`.
+    /// The entity replied with a different type from the one that the caller expects, so the caller
+    /// cannot tell an `Ok` from an `Err`.
     #[error("cannot decode {reason}")]
     MalformedReply {
         /// The entity, the type and the field.
         reason: String,
     },
-    /// This node has stopped or begun to leave during the call.
+    /// This node stopped or began to shut down during the call.
     #[error("the node has stopped during the request, which may have taken effect")]
     Interrupted,
 }

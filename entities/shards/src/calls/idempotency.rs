@@ -1,4 +1,5 @@
-//! The idempotency keys of users. Each is a row, which commits with the turn of its call.
+//! The idempotency keys that users attach to calls. Each key is a row that commits together with
+//! its call's turn, so a key is stored if and only if the call has been handled.
 
 use alloc::string::String;
 
@@ -25,7 +26,7 @@ pub(crate) struct KeyedCall {
     fingerprint: Option<u64>,
     /// By the clock of the shard.
     expiry: WallTime,
-    /// That of the entity when the call began.
+    /// The entity's generation when the call began.
     generation: EntityGeneration,
     reply: Option<Blob>,
 }

@@ -1,5 +1,6 @@
-//! Works out what the [orders](CallCommand) of a turn do to the stored calls of its entity. That
-//! can fail, so it changes nothing yet (rule 5).
+//! Plans how a turn's [commands](CallCommand) change the entity's stored calls. Planning can fail,
+//! for example if a job name is taken, so it modifies nothing until the whole turn is staged (rule
+//! 5).
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -21,7 +22,7 @@ use crate::stored_calls::message::{EntityName, Message};
 use crate::stored_calls::row::{CallRow, RoleData};
 use crate::stored_calls::timer::{Repeat, Timer};
 
-/// What a stored call costs beside its arguments and its keys.
+/// The overhead of a stored call, in addition to its arguments and keys.
 pub(super) const CALL_BYTES: usize = 128;
 
 /// The changes of one turn to stored calls.
@@ -33,8 +34,8 @@ pub(super) struct Plan {
     /// The jobs that were cancelled before they had a row.
     pub(super) cancelled: Vec<(NewJob, CallIdentity)>,
     pub(super) used: UsedRows,
-    /// Whether something will come back to the entity. It must then exist, so that a deletion can
-    /// end this life of it.
+    /// Whether the entity expects a reply or another call from this turn. It must then exist in the
+    /// store, so that a deletion can end this generation and cancel that call.
     pub(super) needs_entity: bool,
     /// Whether the whole turn [adds data](super::growth).
     pub(super) grows: bool,
@@ -99,7 +100,7 @@ pub(super) struct Planner<'a> {
     generation: EntityGeneration,
     routine: Routine,
     now: WallTime,
-    /// That of the turn.
+    /// The identity of the turn, from which those of its calls are derived.
     identity: CallIdentity,
     /// How many calls with each label the turn has stored.
     labels: Map<CallIdentity, u32>,
@@ -214,7 +215,7 @@ impl<'a> Planner<'a> {
 
     fn start_job(&mut self, new: NewJob) -> Result<(), RollbackCause> {
         let row = self.row(JOBS, &new.name)?;
-        // A loop that works through a queue can meet other items after a restore.
+        // A loop that works through a queue can find different items after a restore.
         let item = self.is_loop.then_some(&new.call.message);
         let identity = self.identify(("job", &new.name, &new.call.method, item));
         let call = match self.current(&row)? {
@@ -264,7 +265,7 @@ impl<'a> Planner<'a> {
         Ok(self.generation.row(tag, name))
     }
 
-    /// Returns a row as the earlier orders have left it. A row that [`row_to_read`] has not asked
+    /// Returns a row as the earlier commands have left it. A row that [`row_to_read`] has not asked
     /// for either does not exist or does not matter.
     fn current(&self, row: &Blob) -> Result<Option<CallRow>, RollbackCause> {
         let key = &self.entity.key;

@@ -1,4 +1,4 @@
-//! The way from a mailbox or an inbox to a turn: what each entity does next.
+//! Decides what each entity does next, and starts turns for the work in its mailbox and inbox.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -43,7 +43,7 @@ const EXISTED: &[u8] = &[1];
 enum Step {
     /// It goes to sleep, with its stop hook if it has one.
     Sleep,
-    /// It handles the mail with this ticket.
+    /// It handles the mail with this sequence number.
     Dispatch { sequence_number: u64 },
     /// It handles the first message of its inbox.
     Deliver,
@@ -51,7 +51,7 @@ enum Step {
     Rest,
     /// It has mail, but the shard admits no such turn now.
     Block,
-    /// Its turn runs, or a row that it needs is on its way.
+    /// Its turn is running, or a row that it needs is being read.
     Wait,
 }
 
@@ -148,7 +148,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Takes the due rows that need no permit, as far as the shard has room for them.
+    /// Takes the due rows that need no permit, as far as the shard has capacity for them.
     pub(super) fn begin_maintenance(&mut self, cx: &mut Context<'_, S>) {
         while self.maintained_rows < cx.config.bounds.read_ahead
             && let Some(DueRow { key, mut row, .. }) =
@@ -511,7 +511,7 @@ impl<S: Shell> ShardEpoch<S> {
         let own = Some(self.name_of(key));
         let mut drain = rows.rest.map_or(Drain::Done, |rest| Drain::Before(rest.end));
         for (row, bytes) in rows.found {
-            // Own messages and replies go with the deletion.
+            // The deletion drops the entity's messages to itself, and replies to it.
             match CallRow::decode(&row, &bytes).as_ref().map(CallRow::envelope) {
                 Ok(envelope) if envelope.sender == own => {
                     drain = Drain::Before(SenderQueue::of(&row).start())
@@ -735,9 +735,9 @@ impl<S: Shell> ShardEpoch<S> {
         Some(match reply {
             Some(reply) if request.action == Action::Delete => Response::Exists(*reply == *EXISTED),
             Some(reply) => Response::Reply(reply),
-            None => {
-                Response::ReplyLost("the entity has handled it, but has not kept the reply".into())
-            }
+            None => Response::ReplyLost(
+                "the entity has already handled this call, but no longer has its reply".into(),
+            ),
         })
     }
 
@@ -776,8 +776,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// A request that nothing has delayed gets its chance, however slow the last turns were. So the
-    /// typical time recovers.
+    /// A request that has not had to wait is always admitted, however slow recent turns were. That
+    /// lets the estimate of the service time recover.
     fn latest_start(&self, entity: &Activation<S::Value>, queued: &Queued<S>) -> Time {
         let IncomingRequest { at, deadline, method, .. } = queued.arrival;
         if !queued.is_delayed {

@@ -1,4 +1,5 @@
-//! What the machine shows to operators. None of it contains a state, a message or a reply.
+//! Events and reports for operators. They never contain user data such as states, messages or
+//! replies.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -86,7 +87,7 @@ pub enum EventKind {
     TurnLost(AbortCause),
     /// The work on a later reply was dropped.
     ReplyLost(AbortCause),
-    /// An effect never leaves, although its turn may have committed.
+    /// An effect is dropped, although its turn may have committed.
     EffectLost(AbortCause),
     /// The record cannot be decoded, for this reason.
     RecordDamaged(String),
@@ -103,7 +104,7 @@ pub enum AbortCause {
     #[error("another node has taken its shard")]
     Fenced,
     /// The shard was released first.
-    #[error("its shard had to move, and could wait no longer")]
+    #[error("its shard had to move before it finished")]
     Released,
     /// The node has stopped.
     #[error("its node has stopped")]
@@ -186,7 +187,7 @@ impl fmt::Display for Routine {
 pub struct Report {
     /// The shards that the node owns.
     pub shards: usize,
-    /// Those that serve nothing, because the store has lost commits of them.
+    /// The shards that reject all calls, because the store has lost some of their commits.
     pub halted: Vec<Shard>,
     /// The entities in memory, also those that are just waking or going to sleep.
     pub awake: usize,

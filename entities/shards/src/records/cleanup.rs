@@ -1,7 +1,9 @@
-//! What an entity must still remove from the store.
+//! The background removal of rows that an entity no longer needs.
 //!
-//! The record has this plan, and a due time for its next step. So the work continues on any owner,
-//! and runs no code of the entity. A step reads one page, and commits its removals with the record.
+//! Dropping a map with a million entries is too much for one commit, so the entity's record stores
+//! what is left to remove and when the next step is due. Any later owner can continue from there,
+//! without running the entity's code. Each step reads one page of rows, and commits their removal
+//! together with the updated record.
 //!
 //! The steps remove garbage, expired idempotency keys, and the replies of deleted entities. A
 //! step writes the record, so it waits in the mailbox like a turn.
@@ -16,7 +18,8 @@ use crate::calls::idempotency::KeyedCall;
 use crate::rows::{EntityGeneration, Rows, idempotency_rows};
 use crate::store::{Row, RowRange, Selection};
 
-/// How long the replies of a deleted entity stay, for the calls that are being repeated.
+/// How long a deleted entity keeps its replies, so that calls which are still being retried get
+/// them.
 const REPLY_GRACE: Duration = Duration::from_secs(60);
 
 /// The moment of a step.
@@ -30,13 +33,13 @@ pub(crate) struct Clocks {
 pub(crate) struct RowCleanup {
     /// When the next step is due by the wall clock. It only tells the owner when to look.
     due: Option<WallTime>,
-    /// Rows of collections that no turn can reach. The first range goes first.
+    /// The rows of collections that no turn can reach any more, in the order of their removal.
     garbage: Vec<RowRange>,
     /// Garbage and a scan take turns, so that neither starves the other.
     has_scanned_last: bool,
     /// `None` if the entity has no row of an idempotency key.
     keys: Option<KeptKeys>,
-    /// The replies of earlier generations go, or are gone.
+    /// The oldest generation whose replies are kept.
     first_kept: EntityGeneration,
     /// When that mark rises, and to which generation.
     next_mark: Option<(WallTime, EntityGeneration)>,
@@ -45,7 +48,7 @@ pub(crate) struct RowCleanup {
 /// The keys have no index by time. A scan visits all of them twice in each retention.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct KeptKeys {
-    /// These two are by the clock of the shard.
+    /// This time and the next are measured on the shard clock.
     last_expiry: WallTime,
     next_scan: WallTime,
     scan: Option<Scan>,

@@ -1,4 +1,4 @@
-//! The row that each stored entity has.
+//! The entity record: the one row that every stored entity has.
 
 use alloc::string::String;
 
@@ -12,16 +12,16 @@ use crate::rows::{ASKS, EntityGeneration, RowChanges, TIMERS, decode_row, encode
 use crate::store::{Due, Row};
 use crate::stored_calls::queue::Queue;
 
-/// The limit for the state of an entity. A second encoding of the state for its previous version
-/// does not count.
+/// The maximum size of an entity's encoded state, not counting a second encoding for the previous
+/// version.
 pub const ENTITY_BYTES_MAX: usize = 2 << 20;
 
 /// The content of a record: the state of an entity, and its recent calls. Only the work in the
 /// entity's mailbox and inbox writes it, one piece at a time.
 ///
-/// A record without a state only remembers calls, and rows that must still be removed. After that,
-/// it is removed itself. The [`ShardRecord`](crate::ShardRecord) then stands for its calls and its
-/// generation.
+/// After a deletion, the record stays without a state for as long as it has calls to deduplicate or
+/// rows to clean up. Then it is removed too, and the [`ShardRecord`](crate::ShardRecord) takes over
+/// its low watermark and generation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EntityRecord {
     state: Option<Blob>,
@@ -124,7 +124,8 @@ impl EntityRecord {
         !self.exists() && self.due().is_none()
     }
 
-    /// Returns whether the entity existed. Its rows go later, and its jobs run on.
+    /// Deletes the entity, and returns whether it existed. Its rows are removed later, and its jobs
+    /// keep running.
     pub(crate) fn delete(&mut self, wall: WallTime) -> bool {
         let used = core::mem::take(&mut self.used);
         if used.timers {
@@ -140,7 +141,8 @@ impl EntityRecord {
         self.state.take().is_some()
     }
 
-    /// Lets the replies of a deleted entity go later, also that of the call that has deleted it.
+    /// Schedules the removal of a deleted entity's replies, including the reply to the call that
+    /// deleted it.
     pub(crate) fn plan_reply_removal(&mut self, wall: WallTime) {
         if self.calls.expiry().is_some() || self.cleanup.has_keys() {
             self.cleanup.add_deletion(wall, self.generation);

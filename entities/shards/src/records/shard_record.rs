@@ -1,9 +1,10 @@
 //! The record that a shard keeps for itself: its low watermark, its clock, its era, its history,
 //! and what operators have paused.
 //!
-//! Idempotency keys expire by the **clock of the shard**. While a key is kept, that clock advances
-//! only by time that an owner has measured on its monotonic clock. So no wall clock shortens the
-//! life of a key. The clock stands still without an owner, and a move loses its unsaved part.
+//! If idempotency keys expired by wall time, a clock that jumped ahead could let a payment run
+//! twice. They expire by the **shard clock** instead, which, while any key is stored, advances only
+//! by time that an owner has measured on its monotonic clock. It stands still while the shard has
+//! no owner, and loses its unsaved part in a move, so keys can expire late but never early.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -20,27 +21,29 @@ use crate::rows::{EntityGeneration, decode_row, encode_row};
 use crate::store::{Key, Row};
 use crate::stored_calls::message::MessageStamp;
 
-/// The range of the time between two saves of a running clock.
+/// The bounds on the interval at which a running shard clock is saved.
 const SAVE_PERIOD_MIN: Duration = Duration::from_secs(1);
 const SAVE_PERIOD_MAX: Duration = Duration::from_secs(60);
 
-/// How many entities of a shard an operator can pause one by one.
+/// How many entities per shard an operator can pause individually.
 pub(crate) const PAUSED_ENTITIES_MAX: usize = 256;
 
 /// The content of the record of the [shard itself](crate::store::Shard::own_key).
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ShardRecord {
-    /// That of each entity without a record. It covers the calls of all removed records.
+    /// The low watermark of every entity that has no record. It covers the calls of all removed
+    /// records.
     low_watermark: u64,
     clock: WallTime,
     /// No idempotency key of the shard expires later, by its clock.
     keys_until: WallTime,
-    /// That of the last [`MessageStamp`]. Unlike an epoch, it survives a copy into another store.
+    /// The era of the last [`MessageStamp`]. Unlike an epoch, it survives a copy into another
+    /// store.
     era: u64,
     /// The kinds to which its entities have sent messages, in their order.
     receivers: Vec<Arc<str>>,
     history: History,
-    /// That of each entity without a record. No removed record has used it.
+    /// The generation of every entity that has no record. No removed record has used it.
     generation: EntityGeneration,
     /// How often an operator has accepted the loss of commits.
     losses: u32,
@@ -87,8 +90,8 @@ impl ShardRecord {
         Row::plain(encode_row(self))
     }
 
-    /// Returns the record for a shard that has entities of both shards. It forgets no call of them
-    /// earlier than they would.
+    /// Returns the record for a shard that has entities of both shards. It remembers each call at
+    /// least as long as its original shard would have.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let clocks = [self, other].into_iter().filter(|record| record.has_keys());
@@ -137,7 +140,8 @@ impl LiveShardRecord {
         EntityRecord::empty(self.saved.low_watermark, self.saved.generation)
     }
 
-    /// Covers a record that goes. The result must commit with that removal.
+    /// Takes over the watermark and generation of an entity record that is being removed. The
+    /// result must commit together with that removal.
     pub(crate) fn cover(&mut self, now: Time, record: &EntityRecord) -> Row {
         self.saved.generation = self.saved.generation.max(record.generation());
         self.raise_watermark(now, record.calls().high_watermark())
@@ -192,7 +196,8 @@ impl LiveShardRecord {
         self.saved.clock = self.saved.clock.saturating_add(time);
     }
 
-    /// Covers the calls of a dedup table that goes. The result must commit with that removal.
+    /// Covers the calls of a dedup table that is being removed. The result must commit with that
+    /// removal.
     pub(crate) fn raise_watermark(&mut self, now: Time, high_watermark: u64) -> Row {
         self.saved.low_watermark = self.saved.low_watermark.max(high_watermark);
         self.save(now)

@@ -1,5 +1,6 @@
-//! The effects of committed turns. Those from one entity to one receiver leave one by one, also
-//! after its epoch.
+//! The effects of committed turns, which are messages to children and publications. Effects from
+//! one entity to one receiver are sent one at a time to keep their order, even after the epoch has
+//! ended.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -32,7 +33,7 @@ impl<E> EffectQueues<E> {
         Self { effect_queues: Map::new() }
     }
 
-    /// Returns the effect if it can leave at once.
+    /// Returns the effect if it can be sent at once.
     pub(crate) fn push(&mut self, entity: &EntityId, receiver: Receiver, effect: E) -> Option<E> {
         let effect_queue = self.effect_queues.get_or_default(entity.clone());
         effect_queue.length += 1;

@@ -1,4 +1,4 @@
-//! The rows that have changed since a checkpoint.
+//! The memtable: the rows that have changed since the last checkpoint.
 
 use std::io;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use crate::engine::{Batch, ScanOrder, Tree};
 use crate::rows::{keys, merge};
 
-/// The memory of a changed row beside its keys and its bytes: nodes of trees, and allocations.
+/// The memory overhead of a changed row, for tree nodes and allocations.
 const CHANGE_BYTES: usize = 384;
 
 /// A clone costs nothing, so a reader takes one and holds no lock.
@@ -121,8 +121,8 @@ impl Memtable {
         tree.write(self.to_batch(self.removals(tree)?, head))
     }
 
-    /// Returns the sorted keys that must leave `tree`. A row that it has never had needs no
-    /// tombstone.
+    /// Returns the sorted keys that must be removed from `tree`. A row that it has never had needs
+    /// no tombstone.
     fn removals(&self, tree: &dyn Tree) -> io::Result<Vec<Vec<u8>>> {
         let mut removals = Vec::new();
         let written = self.rows.iter().map(|(key, change)| (key, Some(change)));

@@ -1,4 +1,5 @@
-//! Lets a call wait until its node has room for it. [`ordu_shards::Admission`] makes the decisions.
+//! Lets a call wait until its node has capacity for it. [`ordu_shards::Admission`] makes the
+//! decisions.
 
 use std::sync::MutexGuard;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use crate::entity::store::Key;
 use crate::node::Node;
 use crate::util::locks::lock;
 
-/// The place of a call among the open or the waiting ones. Dropping it frees that place, also if
-/// the caller cancels the call.
+/// A call's permit, or its position in the admission queue. Dropping this value releases either, so
+/// a cancelled call leaks nothing.
 pub(super) struct Permit<'a> {
     node: &'a Node,
     bytes: usize,

@@ -1,4 +1,4 @@
-//! The way from a handle to an entity, through its shard. [`Retries`] makes the decisions.
+//! Routes a call from a handle to the entity's shard. [`Retries`] decides when to retry.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, Name, NameError, RequestError, wire};
 use ordu_shards::{
-    Action, Correction, EncodedCall, EntityCallId, EntityError, JobAttempt, JobReport, JobVerdict,
-    Next, NotRunCause, Request, Retries, UnknownCause,
+    Action, Correction, EntityCallId, EntityError, JobAttempt, JobReport, JobVerdict, Next,
+    NotRunCause, Request, Retries, UnknownCause,
 };
 use tokio::select;
 
@@ -34,7 +34,7 @@ pub(crate) enum Query {
     Entity(Action),
     /// What a job wants from its own entity.
     Fenced(Action, Arc<JobFence>),
-    /// The message of the follower of a log.
+    /// The message of the subscriber of a log.
     Feed(Blob),
     /// The key of the call only selects the node that reads the page.
     Keys(KeysQuery),
@@ -49,7 +49,7 @@ impl Query {
         }
     }
 
-    /// Returns whether this is new load. Followers wait on purpose, reports end work that has
+    /// Returns whether this is new load. Subscribers wait on purpose, reports end work that has
     /// already run, and operators must get through especially during an overload.
     fn needs_admission(&self) -> bool {
         let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return false };
@@ -61,12 +61,11 @@ impl Query {
 
     fn message_bytes(&self) -> usize {
         let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return 0 };
-        let (Action::Call { message, .. } | Action::Send { call: EncodedCall { message, .. }, .. }) =
-            action
-        else {
-            return 0;
-        };
-        message.len()
+        match action {
+            Action::Call { message, .. } => message.len(),
+            Action::Send { call, .. } => call.message.len(),
+            _ => 0,
+        }
     }
 
     /// Returns whether the reply tells queueing apart from the wait for a slow entity.
@@ -153,8 +152,8 @@ pub(crate) async fn report(
     wire::decode(&request(node, kind.into(), key, query, &options).await.ok()?).ok()
 }
 
-/// Like [`request`], for code of a user. A turn first waits for the earlier turns, and gives up if
-/// the entity waits for it in turn.
+/// Like [`request`], for user code. A turn first waits for the earlier turns, and gives up if the
+/// entity waits for it in turn.
 pub(super) async fn request_as_caller(
     node: &Node,
     kind: Cow<'static, str>,
@@ -179,7 +178,7 @@ pub(super) async fn request_as_caller(
     .await
 }
 
-/// Repeats `query` under one id until the entity has answered, or the deadline has passed.
+/// Retries `query` under one id until the entity has replied or the deadline has passed.
 pub(super) async fn request(
     node: &Node,
     kind: Cow<'static, str>,
@@ -279,7 +278,7 @@ fn refuse(node: &Node, kind: &str, key: &Name) -> EntityError {
     .into()
 }
 
-/// Names the store as the cause of a vague error, if this node has trouble with it too.
+/// Names the store as the cause of a vague error, if this node is getting store errors too.
 fn explain(node: &Node, error: EntityError) -> EntityError {
     let store = node.entity_store();
     let now = node.runtime().now();

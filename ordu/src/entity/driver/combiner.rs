@@ -16,7 +16,8 @@ use crate::entity::driver::{Duties, ShardDriver};
 use crate::entity::execution::turn::NodeShell;
 use crate::util::locks::lock;
 
-/// How often one task empties the queue. Its outputs wait meanwhile, so a new task then takes over.
+/// How many times one task drains the queue before a new task takes over. Its own outputs have to
+/// wait in the meantime.
 const PASSES_MAX: usize = 4;
 
 #[derive(Default)]
@@ -30,7 +31,7 @@ struct InputQueue {
     is_busy: bool,
 }
 
-/// Queues `input`, and runs the machine unless another thread does. The returned duties can follow
+/// Queues `input`, and runs the machine unless another thread does. The returned outputs can follow
 /// from the inputs of other threads too.
 pub(super) fn submit(driver: &Arc<ShardDriver>, input: Option<Input<NodeShell>>) -> Duties {
     let mut duties = Duties::new();

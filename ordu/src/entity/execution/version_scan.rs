@@ -15,7 +15,7 @@ use crate::entity::collections::listing::Listing;
 use crate::entity::collections::turn_rows::TurnRows;
 use crate::entity::collections::value::{ANY_ENTRY, rewrite, undecodable};
 
-/// No function of Rust has this name.
+/// Not a valid Rust identifier, so it cannot collide with a user's method.
 const METHOD: &str = "$versions";
 
 const ROWS_PER_TURN: usize = 1_000;
@@ -35,7 +35,7 @@ pub(crate) struct VersionScan {
 impl VersionScan {
     pub(crate) fn to_message(&self, kind: &str) -> Blob {
         let mut message = wire::encode(&(kind, METHOD));
-        encode_onto(self, &mut message).expect("a sweep has only plain fields");
+        encode_onto(self, &mut message).expect("a scan has only plain fields");
         message.into()
     }
 

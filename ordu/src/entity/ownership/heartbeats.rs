@@ -1,4 +1,5 @@
-//! Drives the [`StoreWatch`] of a node, and brings its verdicts to the shards and to the members.
+//! Drives the node's [`StoreWatch`], and passes its decisions on to the local shards and the other
+//! members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,11 +43,11 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
                 .map(|kind| (ShardKind::of(kind).to_string(), service_status.fitness(kind))),
         );
         fitness.retain(|(_, fitness)| *fitness != Fitness::Fit);
-        // Nodes that recover together each believe that the others still doubt. Each would start
-        // all shards that wait for their first owner.
+        // Nodes that recover together would each still see the others as doubtful, so each would
+        // start all shards that wait for their first owner.
         let is_early = fitness.is_empty() && !node.entity_store().has_created_shards();
         if fitness != announced && !is_early {
-            tracing::info!(?fitness, "the fitness of this node for shards has changed");
+            tracing::info!(?fitness, "this node's ability to run shards has changed");
             announced.clone_from(&fitness);
             node.engine().send(Mail::Input(Input::Fitness(fitness))).await;
         }
@@ -99,7 +100,8 @@ async fn send(node: Node, driver: Arc<ShardDriver>, probe: StoreProbe) {
     }
 }
 
-/// Removes the note of a leaving node, so that the next start need not wait until it is stale.
+/// Removes the heartbeat record of a leaving node, so that the next start need not wait until it is
+/// stale.
 pub(crate) async fn end(node: &Node, deadline: Time) {
     node.entity_store().service_status().leave();
     let Some(store) = node.entity_store().store() else { return };
