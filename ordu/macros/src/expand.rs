@@ -164,6 +164,7 @@ fn process_impl(actor: &Actor) -> TokenStream {
 
 fn entity_impl(actor: &Actor) -> TokenStream {
     let ty = &actor.ty;
+    let has_start_hook = has_hook(actor, &Role::Start);
     let has_stop_hook = has_hook(actor, &Role::Stop);
     let hooks = hooks(actor);
     let jobs = jobs(actor).map(|job| {
@@ -173,6 +174,7 @@ fn entity_impl(actor: &Actor) -> TokenStream {
     });
     quote! {
         impl ::ordu::Entity for #ty {
+            const HAS_START_HOOK: bool = #has_start_hook;
             const HAS_STOP_HOOK: bool = #has_stop_hook;
             const JOBS: &'static [::ordu::manual::JobHandler<Self>] = &[#(#jobs),*];
             #(#hooks)*

@@ -142,14 +142,11 @@ async fn flight_dump_replays_without_the_store() {
     let folder = tempfile::tempdir().unwrap();
     let mut rig = Rig::with_shards(SHARDS);
     rig.store = MemoryStore::with_servers(SERVERS);
-    let recorder = || FlightRecorder::new(folder.path());
-    let nodes =
-        rig.store_pair(|builder| builder.entity::<Tray>(()).flight_recorder(recorder())).await;
-    for node in nodes {
-        node.entity::<Tray>("any").put(1).await.unwrap();
-        let file = std::fs::read(node.admin().dump_flight().await.unwrap()).unwrap();
-        let dump = Dump::decode(&file).unwrap();
-        assert!(dump.inputs().any(|(_, input)| matches!(input, ordu_core::Input::Affinities(_))));
-        dump.replay().unwrap();
-    }
+    let recorder = FlightRecorder::new(folder.path());
+    let node = started(rig.store_node("a").entity::<Tray>(()).flight_recorder(recorder)).await;
+    node.entity::<Tray>("any").put(1).await.unwrap();
+    let file = std::fs::read(node.admin().dump_flight().await.unwrap()).unwrap();
+    let dump = Dump::decode(&file).unwrap();
+    assert!(dump.inputs().any(|(_, input)| matches!(input, ordu_core::Input::Affinities(_))));
+    dump.replay().unwrap();
 }

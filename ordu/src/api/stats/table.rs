@@ -158,9 +158,7 @@ impl Definition {
 }
 
 const TABLE: &[Definition] = &[
-    one("ordu_ready", "1 if the node is ready and does not leave.", |stats| {
-        f64::from(stats.is_ready)
-    }),
+    one("ordu_ready", "1 if the node is ready and not leaving.", |stats| f64::from(stats.is_ready)),
     many("ordu_members", &["status"], "Members that the node knows.", members),
     one("ordu_names", "Names in all registries of the cluster.", |stats| stats.names as f64),
     many("ordu_children", &["kind", "state"], "Children of the cluster.", children),
@@ -207,16 +205,18 @@ const TABLE: &[Definition] = &[
     one("ordu_entities_awake", "Entities in the memory of the node.", |stats| {
         stats.entities.awake as f64
     }),
-    one("ordu_entities_awake_bytes", "Estimated memory of the idle ones among them.", |stats| {
+    one("ordu_entities_awake_bytes", "Estimated memory of idle entities.", |stats| {
         stats.entities.awake_bytes as f64
     }),
     one("ordu_entity_messages_sent_total", "Messages that the node has stored.", |stats| {
         stats.entities.sent_messages as f64
     }),
-    one("ordu_entity_messages_handled_total", "Stored messages that it has removed.", |stats| {
-        stats.entities.handled_messages as f64
-    }),
-    one("ordu_entity_message_delay_seconds", "Age of the oldest message that is next.", |stats| {
+    one(
+        "ordu_entity_messages_handled_total",
+        "Stored messages that the node has handled.",
+        |stats| stats.entities.handled_messages as f64,
+    ),
+    one("ordu_entity_message_delay_seconds", "Longest wait at the head of an inbox.", |stats| {
         stats.entities.message_delay.as_secs_f64()
     }),
     one("ordu_entity_calls_stuck", "Stored calls that fail, are paused, or are late.", |stats| {
@@ -230,7 +230,7 @@ const TABLE: &[Definition] = &[
         "Latency of each batch of writes to the store.",
         |stats| &stats.entities.commit_latency,
     ),
-    one("ordu_committed_records_total", "Records in these batches.", |stats| {
+    one("ordu_committed_records_total", "Records written to the store.", |stats| {
         stats.entities.committed_records as f64
     }),
     one("ordu_calls_total", "Completed calls that the node has made.", |stats| stats.calls as f64),
@@ -275,16 +275,19 @@ const TABLE: &[Definition] = &[
     many("ordu_slow_queue_messages", &["kind", "key"], "Length of a slow queue.", |stats| {
         by_slow_queue(stats, |queue| queue.length as f64)
     }),
-    many("ordu_slow_queue_age_seconds", &["kind", "key"], "Age of its oldest message.", |stats| {
-        by_slow_queue(stats, |queue| queue.waited.as_secs_f64())
-    }),
+    many(
+        "ordu_slow_queue_age_seconds",
+        &["kind", "key"],
+        "Longest wait in a slow queue.",
+        |stats| by_slow_queue(stats, |queue| queue.waited.as_secs_f64()),
+    ),
     many(
         "ordu_peer_frames_total",
         &["peer", "direction"],
         "Frames to and from a member.",
         |stats| by_peer(stats, |peer| [peer.sent_frames, peer.received_frames]),
     ),
-    many("ordu_peer_bytes_total", &["peer", "direction"], "Size of these frames.", |stats| {
+    many("ordu_peer_bytes_total", &["peer", "direction"], "Bytes to and from a member.", |stats| {
         by_peer(stats, |peer| [peer.sent_bytes, peer.received_bytes])
     }),
     one("ordu_journals", "Journals on the node.", |stats| stats.machine.journals as f64),
@@ -296,7 +299,7 @@ const TABLE: &[Definition] = &[
     one("ordu_journal_tombstones", "Tombstones in all journals on the node.", |stats| {
         stats.machine.journal_tombstones as f64
     }),
-    one("ordu_longest_input_seconds", "Longest input of the last one to two minutes.", |stats| {
+    one("ordu_longest_input_seconds", "Slowest recent step of the state machine.", |stats| {
         stats.longest_input.as_secs_f64()
     }),
 ];

@@ -32,6 +32,9 @@ use crate::process::{Actor, StartError};
 pub trait Entity:
     Actor<Args = (), Context = Turn<Self>, Handle: From<EntityHandle<Self>>> + Default
 {
+    /// Whether [`start`](Self::start) does anything. With `false`, waking the entity has no span.
+    const HAS_START_HOOK: bool = true;
+
     /// Whether [`stop`](Self::stop) does anything. With `false`, the node may skip that turn.
     const HAS_STOP_HOOK: bool = true;
 

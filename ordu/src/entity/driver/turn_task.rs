@@ -71,7 +71,9 @@ impl TurnTask {
         let seed = seed_of(&self.turn);
         let state = self.turn.state.clone();
         let rows = TurnRows::new(Arc::clone(&self.signals) as _, generation, seed, state);
-        let span = spans::are_enabled().then(|| span_of(&self.turn));
+        let has_span =
+            spans::are_enabled() && (self.turn.work != Work::Start || kind.has_start_hook());
+        let span = has_span.then(|| span_of(&self.turn));
         let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate, Arc::clone(&rows));
         let outcome = if is_late {
             TurnOutcome::TooLate

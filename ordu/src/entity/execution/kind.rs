@@ -85,6 +85,7 @@ pub(crate) struct EntityKind {
     methods: Arc<Kind>,
     config: EntityConfig,
     run: TurnFn,
+    has_start_hook: bool,
     run_job: JobFn,
     list_collections: ListFn,
     /// The encoding of the default value.
@@ -105,6 +106,7 @@ impl EntityKind {
             methods: kind_of::<E>(env),
             config,
             run: turn::run::<E>,
+            has_start_hook: E::HAS_START_HOOK,
             run_job: job::run::<E>,
             list_collections: |state, rows| {
                 let value = commit::read::<E>(state, rows)?;
@@ -206,6 +208,10 @@ impl EntityKind {
         let codec = self.argument_decoders[index];
         let fingerprint = catch(|| on_node(node, || fingerprint_of_arguments(codec, arguments)));
         Some(hash64_seeded(names, fingerprint.ok()??))
+    }
+
+    pub(crate) fn has_start_hook(&self) -> bool {
+        self.has_start_hook
     }
 
     pub(crate) fn machine_config(&self, node: &Node) -> KindConfig {
