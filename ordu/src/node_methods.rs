@@ -180,6 +180,9 @@ impl Node {
     /// Waits until this node has received the write that `token` identifies, so that its reads
     /// include this write or a later change. Default timeout: 5 s.
     ///
+    /// The wait also ends if the writer's node has stopped or was removed, because the write may
+    /// then have been lost with it.
+    ///
     /// Every write operation returns a token, for example
     /// [`Registry::register`](crate::Registry::register) and
     /// [`Handle::terminate`](crate::Handle::terminate).

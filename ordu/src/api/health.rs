@@ -135,15 +135,13 @@ impl Health {
 /// Reports each wrong clock once. When a majority has identified the clock, the pairwise
 /// differences that it causes add nothing, and on its own node they would blame every peer.
 fn drop_explained_skews(problems: &mut Vec<Problem>, own: &NodeId) {
-    let outvoted = Vec::from_iter(problems.iter().filter_map(|problem| match problem {
-        Problem::ClockSkew { node, is_outvoted: true, .. } => Some(node.clone()),
-        _ => None,
+    let outvoted = Vec::from_iter(problems.iter().filter_map(|problem| {
+        let Problem::ClockSkew { node, is_outvoted: true, .. } = problem else { return None };
+        Some(node.clone())
     }));
-    problems.retain(|problem| match problem {
-        Problem::ClockSkew { node, is_outvoted: false, .. } => {
-            !outvoted.contains(node) && !outvoted.contains(own)
-        }
-        _ => true,
+    problems.retain(|problem| {
+        let Problem::ClockSkew { node, is_outvoted: false, .. } = problem else { return true };
+        !outvoted.contains(node) && !outvoted.contains(own)
     });
 }
 

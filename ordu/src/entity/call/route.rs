@@ -64,7 +64,12 @@ impl Query {
         match action {
             Action::Call { message, .. } => message.len(),
             Action::Send { call, .. } => call.message.len(),
-            _ => 0,
+            Action::Exists
+            | Action::Delete
+            | Action::Edit(_)
+            | Action::Report(..)
+            | Action::Repair(..)
+            | Action::SetPaused(_) => 0,
         }
     }
 
