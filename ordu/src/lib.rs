@@ -225,6 +225,7 @@ pub mod inspect {
     #[cfg(feature = "entities")]
     pub use crate::entity::protocol::EntityLocation;
     pub use crate::instance::inspection::NoState;
+    pub use crate::telemetry::alert::Subject;
     pub use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
     pub use crate::telemetry::entity_reports::EntityStats;
     pub use crate::telemetry::entity_reports::KindStats;

@@ -41,6 +41,7 @@ use crate::node::testing::{SECOND, process};
 use crate::process::Actor;
 use crate::process::handle::Handle;
 use crate::process::state::UNFINISHED_IMPORT;
+use crate::telemetry::alert::Subject;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Jar {
@@ -194,11 +195,24 @@ fn edits_and_reports_match_their_golden_file() {
     let edits =
         [Edit::Replace { tag: 7, splice: Splice::between(b"old", b"odd") }, Edit::Import(import)];
     let invalid = Verdict::Invalid("why".into());
-    let verdicts = [Verdict::Done, Verdict::Needless, Verdict::Cleared, Verdict::Stale, invalid];
+    let verdicts = [
+        Verdict::Done,
+        Verdict::Needless,
+        Verdict::Cleared,
+        Verdict::Stale,
+        invalid,
+        Verdict::Refused("why".into()),
+    ];
     let place = EntityLocation { node: node().id().clone(), shard: 1, presence: <_>::default() };
     let report = MemberReport {
         is_ready: true,
-        findings: vec![Finding { code: "alone".into(), text: "why".into(), is_warning: false }],
+        findings: vec![Finding {
+            code: "alone".into(),
+            title: "what".into(),
+            subject: Some(Subject::Kind("jar".into())),
+            text: "why".into(),
+            is_warning: false,
+        }],
         kinds: [("jar".into(), <_>::default())].into(),
     };
     let samples =

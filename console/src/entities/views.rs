@@ -62,7 +62,7 @@ pub(super) fn stored_call(call: &admin::StoredCall, place: Option<&EntityLocatio
         id: call.id.clone(),
         role,
         name: matches!(role, CallRole::Timer | CallRole::Job).then(|| call.name.clone()),
-        peer: call.peer.clone(),
+        peer: call.peer.as_ref().map(|(kind, key)| format!("{kind} {key}")),
         method: call.call.method.clone(),
         arguments: Json::from_stored(&call.call.arguments),
         state,

@@ -271,6 +271,12 @@ impl<S: Shell> Shards<S> {
         for owned in self.owned.values() {
             owned.epoch().add_to_kind(&mut reports[owned.kind()], now.wall());
         }
+        for (kind, job) in self.outputs.attempts().long_jobs(now.wall()) {
+            let report = &mut reports[kind];
+            if !report.stuck.iter().any(|stuck| stuck.entity == job.entity && stuck.id == job.id) {
+                report.long_jobs.push(job);
+            }
+        }
         reports
     }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::lifecycle::Phase;
 use crate::node::Node;
+use crate::telemetry::alert::{Subject, subject_of, title_of};
 use crate::telemetry::problem::{LASTING_DELAYS, Problem, Seed, SeedFailure};
 use crate::telemetry::queues::QueueView;
 
@@ -50,6 +51,10 @@ pub struct Health {
 pub struct Finding {
     /// See [`Problem::code`].
     pub code: String,
+    /// What is wrong in a few words, for the headline of an alert.
+    pub title: String,
+    /// Where to look; `None` if that is the node which reports the problem.
+    pub subject: Option<Subject>,
     /// What is wrong, and what to do.
     pub text: String,
     /// Whether the cluster tolerates it. Otherwise it needs an operator, or has lost data.
@@ -62,7 +67,13 @@ impl Finding {
         let is_relayed = matches!(problem, Problem::BrokenLink { via: Some(_), .. });
         let code = problem.code();
         let is_warning = is_rejected_peer || is_early || is_relayed || TOLERATED.contains(&code);
-        Self { code: code.to_owned(), text: problem.to_string(), is_warning }
+        Self {
+            code: code.to_owned(),
+            title: title_of(problem).to_owned(),
+            subject: subject_of(problem),
+            text: problem.to_string(),
+            is_warning,
+        }
     }
 }
 

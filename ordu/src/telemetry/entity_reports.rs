@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::telemetry::counters::Histogram;
 
-/// The length of each list in [`KindStats`].
+/// The length of the rankings in [`KindStats`].
 pub(crate) const LISTED_MAX: usize = 20;
 
 /// The entities on one node.
@@ -46,7 +46,7 @@ pub struct EntityStats {
 }
 
 /// The entities of one kind, on one node or [on several](Self::merge). The rates and the latencies
-/// cover the last 10 to 20 s. Each list has up to 20 entities.
+/// cover the last 10 to 20 s. `busiest`, `largest` and `failing` have up to 20 entities.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -76,6 +76,19 @@ pub struct KindStats {
     pub failing: Vec<(Blob, String)>,
     /// The number of such entities. A shard counts up to 64.
     pub failing_count: usize,
+    /// The [stuck calls](StuckCall), followed by the jobs whose attempts have been running for more
+    /// than 10 s, each with the key of its entity. A node lists up to 400 for all kinds together.
+    pub stuck: Vec<(Blob, StuckCall)>,
+    /// The number of such calls. A shard counts up to 64 stuck ones.
+    pub stuck_count: usize,
+    /// Whether there may be more such calls than the list has.
+    pub has_unlisted_calls: bool,
+    /// The keys of the entities that an operator has paused one by one, with the same limit.
+    pub paused: Vec<Blob>,
+    /// The number of such entities.
+    pub paused_count: usize,
+    /// The shards that are paused because the whole kind is.
+    pub paused_shards: usize,
 }
 
 impl KindStats {
@@ -96,6 +109,12 @@ impl KindStats {
         self.busiest.extend(other.busiest);
         self.largest.extend(other.largest);
         self.failing.extend(other.failing);
+        self.stuck.extend(other.stuck);
+        self.has_unlisted_calls |= other.has_unlisted_calls;
+        self.stuck_count = self.stuck_count.saturating_add(other.stuck_count);
+        self.paused.extend(other.paused);
+        self.paused_count = self.paused_count.saturating_add(other.paused_count);
+        self.paused_shards = self.paused_shards.saturating_add(other.paused_shards);
         self.shorten();
     }
 
@@ -116,7 +135,7 @@ impl KindStats {
 /// A timer, a message, a job or an `ask` that has failed, is paused, or has been due for more than
 /// 10 s, from [`Admin::stuck_calls`](crate::admin::Admin::stuck_calls). A job counts from its third
 /// failure. The later messages of a sender wait behind a stuck one.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StuckCall {
     /// The kind of its entity.
@@ -129,6 +148,8 @@ pub struct StuckCall {
     pub role: String,
     /// Names it for people, as in `timer "renewal"`.
     pub what: String,
+    /// The kind and the key of the sender of a message, or of the receiver of an `ask`.
+    pub peer: Option<(String, Blob)>,
     /// `waiting`, `running`, `backing off` or `paused`.
     pub state: String,
     /// The time since it first fell due.

@@ -4,6 +4,7 @@
 //! rate-limits repeated log lines. `Node::stats` and `Node::health` combine the counters and the
 //! symptoms with a reading of the state machine.
 
+pub(crate) mod alert;
 pub(crate) mod callbacks;
 pub(crate) mod counters;
 pub(crate) mod drops;

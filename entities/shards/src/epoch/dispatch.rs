@@ -895,6 +895,7 @@ impl<S: Shell> ShardEpoch<S> {
         // Two runs of a node can have one seed, but never one epoch.
         let seed = cx.random.draw() ^ hash64(&self.epoch().to_be_bytes());
         let epoch = self.epoch();
+        let is_paused = self.own.is_paused(key);
         let activation = self.activation(key);
         Turn {
             id,
@@ -904,6 +905,7 @@ impl<S: Shell> ShardEpoch<S> {
             state: activation.record().state().cloned(),
             epoch,
             generation: activation.record().generation(),
+            is_paused,
             seed,
             context: None,
             deadline: cx.now + cx.kind.config().turn_timeout,

@@ -1049,10 +1049,12 @@ impl<S: Shell> ShardEpoch<S> {
         report.waiting += self.mailboxes.lengths().map(|(_, length, _)| length).sum::<usize>();
         report.message_delay = report.message_delay.max(self.message_delay(wall));
         report.largest.extend(self.largest.iter().map(|(key, bytes)| (key.bytes().clone(), bytes)));
-        for call in self.stuck_calls(wall) {
-            report
-                .failing
-                .push((call.entity.key.bytes().clone(), format!("{call}: {}", call.reason())));
+        let stuck = Vec::from_iter(self.stuck_calls(wall));
+        report.has_unlisted_calls |= stuck.len() == LISTED_MAX;
+        report.stuck.extend(stuck);
+        if let OwnRecord::Known(own) = &self.own {
+            report.paused.extend(own.pauses().entities.iter().map(|key| key.bytes().clone()));
+            report.paused_shards += usize::from(own.pauses().all);
         }
     }
 

@@ -691,8 +691,8 @@ fn update_record<S: Shell>(
     let needs_entity = plan.needs_entity || !finished.rows.writes.is_empty();
     match &finished.change {
         StateChange::Delete => return record.delete(cx.wall) || has_rows,
-        StateChange::State(state) if has_new_state => record.set_state(state.clone()),
-        _ if needs_entity && !record.exists() => record.set_state(initial_state.clone()),
+        StateChange::State(state) if has_new_state => record.set_state(cx.wall, state.clone()),
+        _ if needs_entity && !record.exists() => record.set_state(cx.wall, initial_state.clone()),
         StateChange::State(_) | StateChange::None => (),
     }
     has_new_state || has_rows

@@ -31,6 +31,7 @@ use crate::stored_calls::suspects::{FAILOVERS_BEFORE_RECORDING, Failover, Suspec
 use crate::stored_calls::view::CallView;
 use crate::turns::context::Context;
 use crate::turns::gate::Held;
+use crate::turns::job_attempts::AttemptLabel;
 
 #[must_use = "nothing is written before `stage`"]
 pub(super) struct Transaction<'a, 'c, S: Shell> {
@@ -305,7 +306,14 @@ impl<S: Shell> Transaction<'_, '_, S> {
     fn begin_job(&mut self, row: &Blob, call: &mut CallRow) {
         let cx = &mut *self.cx;
         cx.kind.jobs().take();
-        let id = cx.outputs.attempts_mut().claim(cx.sequencer.next(), cx.kind_index, self.epoch);
+        let label = AttemptLabel {
+            entity: self.entity.clone(),
+            row: row.clone(),
+            attempts: call.attempts.saturating_add(1),
+            since: cx.wall,
+        };
+        let id =
+            cx.outputs.attempts_mut().claim(cx.sequencer.next(), cx.kind_index, self.epoch, label);
         call.begin(self.run(id));
         if 0 < call.crashes.count() {
             self.admit(row, call);

@@ -263,8 +263,17 @@ pub struct KindReport {
     pub message_delay: Duration,
     /// The keys and the sizes of the largest entities that each shard has used in its epoch.
     pub largest: Vec<(Blob, usize)>,
-    /// The keys of entities with a [stuck call](Report::stuck), each with the reason.
-    pub failing: Vec<(Blob, String)>,
+    /// The [stuck calls](Report::stuck) of the kind.
+    pub stuck: Vec<CallView>,
+    /// Whether a shard has as many stuck calls as it can list, so that it may have more.
+    pub has_unlisted_calls: bool,
+    /// The other jobs whose attempt on this node has been running for more than 10 s. Only an
+    /// operator can tell whether such a job hangs, so it does not count as stuck.
+    pub long_jobs: Vec<CallView>,
+    /// The keys of the entities that an operator has paused one by one.
+    pub paused: Vec<Blob>,
+    /// The shards that are paused as a whole.
+    pub paused_shards: usize,
 }
 
 /// What a shard has of one entity in memory, from [`Shards::presence`](crate::Shards::presence).

@@ -390,6 +390,8 @@ pub struct Turn<S: Shell> {
     pub epoch: u64,
     /// Has the collections of the entity.
     pub generation: EntityGeneration,
+    /// Whether an operator has paused the stored calls of the entity, or those of its kind.
+    pub is_paused: bool,
     /// A random number, from which the shell derives the ids of new collections.
     pub seed: u64,
     /// The context of the request that the turn handles.

@@ -29,6 +29,7 @@ pub struct EntityRecord {
     generation: EntityGeneration,
     used: UsedRows,
     cleanup: RowCleanup,
+    changed_at: WallTime,
 }
 
 /// Which sorts of rows this generation has ever had. The others need no read and no cleanup.
@@ -49,6 +50,7 @@ impl EntityRecord {
             generation,
             used: UsedRows::default(),
             cleanup: RowCleanup::default(),
+            changed_at: WallTime::default(),
         }
     }
 
@@ -71,6 +73,12 @@ impl EntityRecord {
         self.state.as_ref()
     }
 
+    /// Returns when a turn last changed the state or wrote to a collection; `None` if the entity
+    /// does not exist. Reads, rollbacks, cleanup and changes to stored calls do not count.
+    pub fn changed_at(&self) -> Option<WallTime> {
+        self.exists().then_some(self.changed_at)
+    }
+
     /// Returns the generation that has the collections of the state.
     pub fn generation(&self) -> EntityGeneration {
         self.generation
@@ -88,8 +96,14 @@ impl EntityRecord {
         self.used = used;
     }
 
-    pub(crate) fn set_state(&mut self, state: Blob) {
+    pub(crate) fn set_state(&mut self, wall: WallTime, state: Blob) {
         self.state = Some(state);
+        self.note_change(wall);
+    }
+
+    /// The time never goes back, so an owner with a slow clock cannot hide an earlier change.
+    fn note_change(&mut self, wall: WallTime) {
+        self.changed_at = self.changed_at.max(wall);
     }
 
     pub(crate) fn calls(&self) -> &DedupTable {
@@ -152,6 +166,9 @@ impl EntityRecord {
     /// Records what a turn has done to its collections.
     pub(crate) fn apply_rows(&mut self, wall: WallTime, rows: &RowChanges) {
         self.used.entries |= !rows.writes.is_empty();
+        if !rows.is_empty() {
+            self.note_change(wall);
+        }
         for range in &rows.garbage {
             self.cleanup.add_garbage(wall, range.clone());
         }

@@ -202,6 +202,9 @@ impl CallView {
     /// Returns the last error, or else what the call waits for.
     pub fn reason(&self) -> &str {
         self.last_error.as_deref().unwrap_or(match self.role {
+            CallRole::Job if matches!(self.state, CallState::Running { .. }) => {
+                "its attempt has not finished; it may be slow, or hang"
+            }
             CallRole::Job => "it waits for a permit; see `max_concurrent_jobs`",
             CallRole::Timer | CallRole::Message => "its entity is slow, or has a backlog",
             CallRole::Ask => "it waits for its reply",

@@ -90,6 +90,21 @@ fn restart_and_correction_replace_the_running_attempt_of_a_job() {
 }
 
 #[test]
+fn job_that_runs_long_is_reported_without_counting_as_stuck() {
+    let mut world = World::simple();
+    world.call(0, &code([Do::Start(0, JobCode { takes_ms: 20_000, ..JobCode::default() })]));
+    world.pass(9_000);
+    assert_eq!(world.kind_report().long_jobs, []);
+    world.pass(2_000);
+    let report = world.kind_report();
+    let [job] = &report.long_jobs[..] else { panic!("{report:?}") };
+    assert_eq!((&job.id, job.attempts), (&world.view(CallRole::Job).id, 1));
+    assert_eq!(report.stuck, []);
+    world.pass(10_000);
+    assert_eq!(world.kind_report().long_jobs, []);
+}
+
+#[test]
 fn node_without_the_code_restarts_a_job_but_does_not_run_it() {
     let mut world = World::simple();
     world.call(0, &code([Do::Start(0, JobCode { failures: 1, ..JobCode::default() })]));

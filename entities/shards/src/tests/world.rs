@@ -22,8 +22,8 @@ use crate::tests::stored_calls::{Traffic, entity_of, number_of};
 use crate::{
     Action, CallCommand, CallIds, CallRole, CallView, Config, Control, Correction, Delivery,
     EncodedCall, EntityCallId, EntityError, EntityId, Event, EventKind, FeedReply, IncomingRequest,
-    Input, JobReport, KindConfig, Next, Now, Output, Receiver, Repair, Repeat, Reply, Report,
-    Request, Response, Retries, ShardId, Shards, StateChange, Turn, TurnId, TurnOutcome,
+    Input, JobReport, KindConfig, KindReport, Next, Now, Output, Receiver, Repair, Repeat, Reply,
+    Report, Request, Response, Retries, ShardId, Shards, StateChange, Turn, TurnId, TurnOutcome,
     UnknownCause, Work,
 };
 
@@ -250,6 +250,10 @@ impl World {
 
     pub(super) fn report(&self) -> Report {
         self.machine().report(self.clock(self.node))
+    }
+
+    pub(super) fn kind_report(&self) -> KindReport {
+        self.machine().report_kinds(self.clock(self.node)).remove(0)
     }
 
     pub(super) fn queued(&self) -> usize {

@@ -4,12 +4,15 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
-use ordu_core::Blob;
 use ordu_core::internal::{Map, Set};
+use ordu_core::{Blob, WallTime};
 
 use crate::commits::store_client::EpochId;
 use crate::interface::{EntityId, JobStep};
 use crate::stored_calls::job::{AttemptId, JobRun};
+use crate::stored_calls::message::EntityName;
+use crate::stored_calls::stuck::LATE;
+use crate::stored_calls::view::{CallState, CallView};
 
 #[derive(Default)]
 pub(crate) struct Attempts {
@@ -28,6 +31,15 @@ struct LocalAttempt {
     kind: usize,
     epoch: EpochId,
     is_running: bool,
+    label: AttemptLabel,
+}
+
+/// What a report says about an attempt.
+pub(crate) struct AttemptLabel {
+    pub(crate) entity: EntityName,
+    pub(crate) row: Blob,
+    pub(crate) attempts: u32,
+    pub(crate) since: WallTime,
 }
 
 impl Attempts {
@@ -67,9 +79,15 @@ impl Attempts {
     }
 
     /// Returns the id of an attempt, which the next commit of `epoch` names.
-    pub(crate) fn claim(&mut self, number: u64, kind: usize, epoch: EpochId) -> AttemptId {
+    pub(crate) fn claim(
+        &mut self,
+        number: u64,
+        kind: usize,
+        epoch: EpochId,
+        label: AttemptLabel,
+    ) -> AttemptId {
         let id = AttemptId { runner: self.own.expect("the node may begin attempts"), number };
-        self.local.insert(id, LocalAttempt { kind, epoch, is_running: false });
+        self.local.insert(id, LocalAttempt { kind, epoch, is_running: false, label });
         id
     }
 
@@ -95,6 +113,19 @@ impl Attempts {
     /// Returns the index of its kind.
     pub(crate) fn end(&mut self, id: AttemptId) -> Option<usize> {
         Some(self.local.remove(&id)?.kind)
+    }
+
+    /// Returns the jobs whose attempts have been running for long, each with the index of its kind.
+    pub(crate) fn long_jobs(&self, now: WallTime) -> impl Iterator<Item = (usize, CallView)> {
+        let long = self.local.values().filter(move |attempt| LATE < now.since(attempt.label.since));
+        long.map(|LocalAttempt { kind, label, .. }| {
+            let view = CallView {
+                state: CallState::Running { since: label.since },
+                attempts: label.attempts,
+                ..CallView::unread(label.entity.clone(), label.row.clone(), label.since)
+            };
+            (*kind, view)
+        })
     }
 
     pub(crate) fn len(&self) -> usize {

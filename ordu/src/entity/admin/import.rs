@@ -1,4 +1,4 @@
-//! Creates an entity with its rows, in as many turns as that takes.
+//! Creates or overwrites an entity with its rows, in as many turns as that takes.
 
 use std::{fmt, mem};
 
@@ -7,16 +7,22 @@ use ordu_core::{Blob, Name};
 use ordu_shards::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, EntityGeneration, Timer};
 
 use crate::encoding::decode_own;
+use crate::encoding::parts::check;
 use crate::entity::admin::error::EntityAdminError;
 use crate::entity::admin::stored::StoredTimer;
 use crate::entity::admin::{EntityAdmin, Result};
 use crate::entity::collections::entry_number;
+use crate::entity::collections::relocation::Relocation;
 use crate::entity::collections::stored::{StoredCollection, collections_in};
 use crate::entity::execution::decoded::Decoded;
 use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Verdict, pack};
 
 /// A step leaves from this size on. With the largest entry beyond it, it fits into a message.
 const STEP_BYTES: usize = 256 << 10;
+
+/// An overwrite holds back this many steps, about 64 MiB, until it has checked all entries. Its
+/// first step drops the old data, which a truncated or invalid backup should not cost.
+const HELD_STEPS_MAX: usize = 256;
 
 /// What an entry costs beside its key and its value.
 const ENTRY_BYTES: usize = 64;
@@ -30,12 +36,13 @@ pub enum EntryKey {
     Raw(Blob),
 }
 
-/// The creation of one entity, from [`EntityAdmin::import`]. It never changes an entity that
-/// exists.
+/// The creation of one entity, from [`EntityAdmin::import`], or the replacement of its data, from
+/// [`EntityAdmin::overwrite`].
 ///
-/// No call sees a part of the entity. One with up to 256 KiB takes a single turn. A larger one
-/// refuses its calls from its first turn to its last. If that import is dropped or fails, this
-/// lasts until another import finishes, or until the entity is deleted.
+/// No call ever sees a part of the new data, or a mix of old and new. Up to 256 KiB take a single
+/// turn. A larger entity takes several, and refuses its calls from the first to the last. If that
+/// is interrupted, the entity keeps refusing until you retry the operation, or delete the entity.
+/// An overwrite of up to 64 MiB writes nothing before [`finish`](Self::finish) has checked it all.
 #[must_use = "the entity does not serve before `finish`"]
 pub struct EntityImport {
     admin: EntityAdmin,
@@ -47,6 +54,9 @@ pub struct EntityImport {
     collections: Vec<Filling>,
     step: ImportStep,
     step_bytes: usize,
+    /// The steps that are complete, but not sent yet.
+    held: Vec<ImportStep>,
+    has_begun: bool,
     exists: bool,
 }
 
@@ -99,13 +109,31 @@ impl EntityImport {
             collections: collections.into_iter().map(filling).collect(),
             step,
             step_bytes: 0,
+            held: Vec::new(),
+            has_begun: false,
             exists: false,
         })
     }
 
+    pub(super) fn overwriting(
+        admin: &EntityAdmin,
+        key: Name,
+        version: Option<u32>,
+        state: &[u8],
+    ) -> Result<Self> {
+        check(state).map_err(|reason| EntityAdminError::invalid("state", reason))?;
+        let checked = Self::new(admin, key, version, state.into(), Vec::new())?;
+        // The owner checks this too, but only in the last step, when the old data is gone.
+        let lossless = checked.decoded.check_lossless(&*admin.code()?);
+        lossless.map_err(|reason| EntityAdminError::invalid("state", reason))?;
+        let state = Relocation::new(checked.step.token).apply(state);
+        let relocated = Self::new(admin, checked.key, version, state.into(), Vec::new())?;
+        Ok(Self { step: ImportStep { overwrites: true, ..checked.step }, ..relocated })
+    }
+
     /// Returns whether the entity refuses its calls already, because it has a part of its rows.
     pub fn has_begun(&self) -> bool {
-        !self.step.is_first && !self.exists
+        self.has_begun && !self.exists
     }
 
     /// Adds an entry to the map or the log at [`path`](StoredCollection::path). The keys of each
@@ -123,12 +151,13 @@ impl EntityImport {
         self.step_bytes += ENTRY_BYTES + entry.key.len() + entry.value.len();
         self.step.entries.push(entry);
         if STEP_BYTES <= self.step_bytes {
-            self.send().await?;
+            self.end_step().await?;
         }
         Ok(self)
     }
 
-    /// Lets the entity serve. Returns `false` if it existed before, and has stayed as it was.
+    /// Lets the entity serve. Returns `false` if it was to be created but exists already, in which
+    /// case it stays as it was.
     ///
     /// # Errors
     ///
@@ -145,7 +174,7 @@ impl EntityImport {
         for timer in mem::take(&mut self.timers) {
             let bytes = 2 * ENTRY_BYTES + timer.name.len() + timer.call.message.len();
             if STEP_BYTES <= self.step_bytes + bytes {
-                self.send().await?;
+                self.end_step().await?;
             }
             self.step_bytes += bytes;
             self.step.timers.push(timer);
@@ -157,15 +186,26 @@ impl EntityImport {
             if parts.peek().is_none() {
                 self.step.end = Some(self.version);
             }
-            self.send().await?;
+            self.end_step().await?;
         }
         Ok(!self.exists)
     }
 
-    async fn send(&mut self) -> Result<()> {
-        let next = ImportStep { token: self.step.token, ..ImportStep::default() };
-        let mut step = mem::replace(&mut self.step, next);
+    async fn end_step(&mut self) -> Result<()> {
+        let ImportStep { token, overwrites, end, .. } = self.step;
+        let next = ImportStep { token, overwrites, ..ImportStep::default() };
+        self.held.push(mem::replace(&mut self.step, next));
         self.step_bytes = 0;
+        if overwrites && end.is_none() && self.held.len() < HELD_STEPS_MAX {
+            return Ok(());
+        }
+        for step in mem::take(&mut self.held) {
+            self.send(step).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, mut step: ImportStep) -> Result<()> {
         if self.exists {
             return Ok(());
         }
@@ -175,6 +215,7 @@ impl EntityImport {
         if verdict == Verdict::Cleared {
             verdict = self.admin.edit(self.key.clone(), &edit).await?;
         }
+        self.has_begun = true;
         self.exists = verdict == Verdict::Needless;
         if verdict == Verdict::Cleared { Err(EntityAdminError::Stale) } else { Ok(()) }
     }

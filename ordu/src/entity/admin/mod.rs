@@ -297,6 +297,23 @@ impl EntityAdmin {
         EntityImport::new(self, Name::new(key)?, version, state, timers)
     }
 
+    /// Prepares to replace the state, the maps and the logs of an existing entity, for example with
+    /// those from a backup. Nothing is written yet. The entity or its kind must be
+    /// [paused](Self::pause), so that no stored call acts on the data that is being replaced.
+    ///
+    /// **Every change since the backup is lost**, including those of direct calls, which a pause
+    /// does not stop. The entity keeps its current timers, messages, jobs and idempotency keys, so
+    /// Ordu runs nothing a second time. The [positions](crate::Position) of restored log entries
+    /// stay valid, and those of later entries become [unknown](crate::collections::PositionError::Unknown).
+    pub fn overwrite(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        version: Option<u32>,
+        state: &[u8],
+    ) -> Result<EntityImport> {
+        EntityImport::overwriting(self, Name::new(key)?, version, state)
+    }
+
     /// Prepares the deletion of all entities of a kind that no member has. Nothing is written yet.
     pub fn delete_kind(&self) -> Result<KindDeletion> {
         KindDeletion::new(self)
@@ -318,6 +335,7 @@ impl EntityAdmin {
         let edit = encode(edit).expect("an edit has only plain fields");
         match self.ask(key, Query::Entity(Action::Edit(edit.into()))).await? {
             Verdict::Stale => Err(EntityAdminError::Stale),
+            Verdict::Refused(reason) => Err(EntityAdminError::invalid("entity", reason)),
             Verdict::Invalid(reason) => Err(EntityAdminError::invalid("state", reason)),
             verdict @ (Verdict::Done | Verdict::Needless | Verdict::Cleared) => Ok(verdict),
         }

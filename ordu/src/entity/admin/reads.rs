@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use ordu_core::internal::{Map, Sort as _};
-use ordu_core::{Blob, Name, NameError};
+use ordu_core::{Blob, Name, NameError, WallTime};
 use ordu_shards::{CallRole, CallView, EntityName, Queue, Rows};
 
 use crate::encoding::encode;
@@ -63,6 +63,27 @@ impl EntityAdmin {
         let keys =
             self.limited(store.scan(&self.kind, after.as_ref(), limit.min(PAGE_MAX))).await?;
         Ok(keys.iter().flat_map(|key| Name::new(key.bytes().clone())).collect())
+    }
+
+    /// Returns those of `keys` whose entities have [changed](StoredEntity::changed_at) at `since`
+    /// or later. An entity with a damaged record is included, because it may have changed.
+    ///
+    /// There is no index by time, which every turn would have to update. So this reads the record
+    /// of each entity, 32 in one round trip.
+    pub async fn changed_since(&self, keys: &[Name], since: WallTime) -> Result<Vec<Name>> {
+        let store = self.store()?;
+        let mut changed = Vec::new();
+        for keys in keys.chunks(RECORDS_AT_ONCE) {
+            let record_of = |key| self.read_of(key, Selection::One(Blob::default()));
+            let reads = Vec::from_iter(keys.iter().map(record_of));
+            for (key, page) in keys.iter().zip(self.limited(store.read(&reads)).await?) {
+                let entity = StoredEntity::new(key.clone(), page.into_bytes());
+                if entity.changed_at.map_or(entity.defect.is_some(), |at| since <= at) {
+                    changed.push(entity.key);
+                }
+            }
+        }
+        Ok(changed)
     }
 
     /// Reads the state and the first stored calls of an entity.

@@ -13,6 +13,7 @@ use crate::encoding::parts::NIL;
 use crate::entity::collections::stored::{StoredCollection, collections_in};
 use crate::entity::execution::edit::tag_of;
 use crate::entity::execution::turn::with_argument;
+use crate::entity::telemetry::stuck_call::peer_of;
 use crate::process::state::UNFINISHED_IMPORT;
 
 /// An entity as of its last commit, from [`EntityAdmin::read`](super::EntityAdmin::read).
@@ -25,6 +26,9 @@ pub struct StoredEntity {
     pub state: Option<StoredState>,
     /// Why no release can read it: its record is damaged, or its import has not finished.
     pub defect: Option<String>,
+    /// When a turn last changed its state, a map or a log; `None` if it does not exist, or if its
+    /// record is damaged. Reads, rollbacks and changes to stored calls do not count.
+    pub changed_at: Option<WallTime>,
     /// The size of its record, which also has its recent replies.
     pub bytes: usize,
     /// Its first messages, timers, jobs and open asks, up to 100 of each. Messages are in the order
@@ -82,7 +86,7 @@ pub struct StoredCall {
     /// The name of a timer or a job; empty otherwise.
     pub name: String,
     /// The kind and the key of the sender of a message, or of the receiver of an `ask`.
-    pub peer: Option<String>,
+    pub peer: Option<(String, Blob)>,
     /// What it runs. An `ask` has its reply method, and its arguments only once it is paused.
     pub call: MethodCall,
     /// When it was stored; `None` if its row is damaged.
@@ -126,6 +130,7 @@ impl StoredEntity {
             key,
             state: None,
             defect: None,
+            changed_at: None,
             bytes: record.as_ref().map_or(0, |bytes| bytes.len()),
             calls: Vec::new(),
             has_more_calls: false,
@@ -146,6 +151,7 @@ impl StoredEntity {
     fn read_record(&mut self, bytes: &[u8]) -> Result<(), String> {
         let damaged = |reason| format!("its record is damaged: {reason}");
         let record = EntityRecord::decode(bytes).map_err(damaged)?;
+        self.changed_at = record.changed_at();
         let Some(packed) = record.state().cloned() else { return Ok(()) };
         let unpacked = PackedState::decode(&packed).map_err(damaged)?;
         if unpacked.kind() == UNFINISHED_IMPORT {
@@ -235,8 +241,8 @@ impl StoredCall {
         Self {
             id: view.id_text(),
             role: view.role,
+            peer: peer_of(&view),
             name: view.name,
-            peer: view.peer.as_ref().map(ToString::to_string),
             call,
             created: view.created,
             state: view.state,

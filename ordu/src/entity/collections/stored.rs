@@ -31,6 +31,18 @@ pub(crate) struct Header {
     last: Option<u64>,
 }
 
+impl Header {
+    /// Returns `None` if `value` is neither a map nor a log.
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        let header = decode_own::<Self>(value).ok()?;
+        header.len.or(header.truncated.and(header.last)).map(|_| header)
+    }
+
+    pub(super) fn has_id(&self) -> bool {
+        self.id != CollectionId::NONE
+    }
+}
+
 impl StoredCollection {
     /// Returns its place in the state: each field, key or index follows a slash, as in `/items`.
     pub fn path(&self) -> &str {
@@ -99,9 +111,7 @@ fn search(value: &[u8], path: &str, found: &mut Vec<StoredCollection>) {
             }
         }
         Parts::Map(entries) => {
-            if let Ok(header) = decode_own::<Header>(value)
-                && header.len.or(header.truncated.and(header.last)).is_some()
-            {
+            if let Some(header) = Header::decode(value) {
                 let path = if path.is_empty() { "/" } else { path }.to_owned();
                 found.push(StoredCollection { path, header });
             }

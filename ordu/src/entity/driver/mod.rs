@@ -586,7 +586,7 @@ impl LocalShards for ShardDriver {
         let now = read_clocks(&self.node);
         let reports = self.read(|machine| machine.report_kinds(now));
         let stats = |(kind, report): (&Arc<EntityKind>, _)| {
-            (kind.name().to_owned(), kind.meter().stats(now.time(), report))
+            (kind.name().to_owned(), kind.meter().stats(now, report, self.kinds.len()))
         };
         self.kinds.iter().zip(reports).map(stats).collect()
     }

@@ -3,6 +3,7 @@
 use ordu_core::internal::hash64;
 use ordu_core::wire::{PACKED_BYTES_MAX, PackedState};
 use ordu_core::{Blob, CallFailure, wire};
+use ordu_shards::store::RowRange;
 use ordu_shards::{
     CallCommand, ENTRY_KEY_BYTES_MAX, EntityGeneration, Finished, RowChanges, Shell, StateChange,
     Timer, Turn, TurnOutcome,
@@ -12,8 +13,13 @@ use serde::{Deserialize, Serialize};
 use crate::encoding::loss::Loss;
 use crate::encoding::preserved::field_paths;
 use crate::encoding::{EncodingError, decode_own, encode};
+use crate::entity::collections::relocation::{Relocation, rows_in};
 use crate::entity::collections::stored::{headers_in, keeps_collections};
 use crate::process::state::{UNFINISHED_IMPORT, fields_of};
+
+/// The versions of a placeholder, which tell what sort of import has written it.
+const CREATING: u32 = 0;
+const OVERWRITING: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Edit {
@@ -37,6 +43,8 @@ pub(crate) struct ImportStep {
     /// The same in each step, and different in each import.
     pub(crate) token: [u8; 8],
     pub(crate) is_first: bool,
+    /// Whether the import replaces the data of an existing entity, instead of creating one.
+    pub(crate) overwrites: bool,
     pub(crate) entries: Vec<ImportedEntry>,
     pub(crate) state_part: Blob,
     pub(crate) timers: Vec<Timer>,
@@ -61,6 +69,8 @@ pub(crate) enum Verdict {
     Cleared,
     Stale,
     Invalid(String),
+    /// The entity is in no condition for this import. Nothing has changed.
+    Refused(String),
 }
 
 /// A state after this release has decoded and encoded it.
@@ -173,7 +183,18 @@ impl<S: Shell> Editor<'_, S> {
     fn import(&mut self, step: ImportStep) -> Result<StateChange, Verdict> {
         let stored = self.turn.state.as_ref().and_then(|packed| PackedState::decode(packed).ok());
         let placeholder = stored.filter(|stored| stored.kind() == UNFINISHED_IMPORT);
+        let mut garbage = Vec::new();
         let earlier = match (step.is_first, &placeholder) {
+            (true, _) if step.overwrites => {
+                garbage = self.overwritten_rows(placeholder.as_ref())?;
+                &[]
+            }
+            // Clearing this placeholder would also delete the timers of the entity.
+            (true, Some(stored)) if stored.own().0 == OVERWRITING => {
+                return Err(Verdict::Refused(
+                    "an overwrite of it was interrupted; retry that".into(),
+                ));
+            }
             (true, Some(_)) => return Ok(StateChange::Delete),
             (true, None) if self.turn.state.is_some() => return Err(Verdict::Needless),
             (true, None) => &[],
@@ -193,14 +214,44 @@ impl<S: Shell> Editor<'_, S> {
                 let Rewritten { packed, losses, .. } = self.check(*version, &state)?;
                 losses.first().map_or(Ok(packed), |loss| Err(misread(loss)))?
             }
-            None => pack(UNFINISHED_IMPORT, 0, [&step.token[..], &state].concat().into()),
+            None => {
+                let version = if step.overwrites { OVERWRITING } else { CREATING };
+                pack(UNFINISHED_IMPORT, version, [&step.token[..], &state].concat().into())
+            }
         };
+        self.rows.garbage = garbage;
         self.commands.extend(step.timers.into_iter().map(CallCommand::SetTimer));
         for ImportedEntry { collection, key, value } in step.entries {
             let row = self.turn.generation.collection(collection).row(&key);
             self.rows.writes.push((row, Some(value)));
         }
         Ok(StateChange::State(packed))
+    }
+
+    /// Checks that an overwrite may begin, and returns the rows that it replaces.
+    ///
+    /// Only the first step needs the pause. If someone resumes the entity after that, its stored
+    /// calls fail on the placeholder and back off, so finishing is the best that can happen.
+    fn overwritten_rows(
+        &self,
+        placeholder: Option<&PackedState>,
+    ) -> Result<Vec<RowRange>, Verdict> {
+        let generation = self.turn.generation;
+        let rows = match (&self.turn.state, placeholder.map(PackedState::own)) {
+            (Some(state), None) => rows_in(state, generation),
+            (_, Some((OVERWRITING, earlier))) => {
+                let token = earlier.first_chunk().ok_or(Verdict::Stale)?;
+                vec![Relocation::new(*token).rows(generation)]
+            }
+            _ => {
+                let reason = "it does not exist; an import without overwrite creates it again";
+                return Err(Verdict::Refused(reason.into()));
+            }
+        };
+        if !self.turn.is_paused {
+            return Err(Verdict::Refused("it is not paused; pause it or its kind first".into()));
+        }
+        Ok(rows)
     }
 
     /// Fails unless this release reads `state`.

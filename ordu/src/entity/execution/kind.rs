@@ -87,6 +87,7 @@ pub(crate) struct EntityKind {
     run: TurnFn,
     run_job: JobFn,
     list_collections: ListFn,
+    check_lossless: fn(&[u8], &TurnRows) -> Result<(), String>,
     /// The encoding of the default value.
     default: Vec<u8>,
     machine_config: fn(&Self, &Node) -> KindConfig,
@@ -110,6 +111,7 @@ impl EntityKind {
                 let value = commit::read::<E>(state, rows)?;
                 rows.list(|| commit::visit(&value))
             },
+            check_lossless: commit::check_lossless::<E>,
             default: E::STATE.ok_or_else(advice)?.encode(&E::default())?,
             machine_config: Self::machine_config_of::<E>,
         })
@@ -125,6 +127,11 @@ impl EntityKind {
 
     pub(crate) fn public_methods(&self) -> &[PublicMethod] {
         &self.public_methods
+    }
+
+    /// Fails unless this release reads all of the `packed` state.
+    pub(crate) fn check_lossless(&self, packed: &[u8], rows: &TurnRows) -> Result<(), String> {
+        (self.check_lossless)(packed, rows)
     }
 
     /// Fails unless this release can run the timer.

@@ -7,9 +7,10 @@ use std::time::Duration;
 use ordu_core::internal::Map;
 use ordu_core::transport::Runtime;
 use ordu_core::{Blob, Time};
-use ordu_shards::{KindReport, Response};
+use ordu_shards::{KindReport, Now, Response};
 
 use crate::entity::store::Key;
+use crate::entity::telemetry::stuck_call;
 use crate::telemetry::entity_reports::{KindStats, LISTED_MAX};
 use crate::util::locks::lock;
 
@@ -22,6 +23,10 @@ const COUNTERS: usize = 64;
 
 /// The length of a reason in [`KindStats`].
 const REASON_CHARS_MAX: usize = 300;
+
+/// How many stuck calls a node lists, and how many paused entities. Its kinds share this number,
+/// because the report must fit into one message even if every kind is in trouble.
+const CALLS_LISTED_MAX: usize = 400;
 
 #[derive(Default)]
 pub(crate) struct KindMeter(Mutex<Windows>);
@@ -79,10 +84,30 @@ impl KindMeter {
         }
     }
 
-    pub(crate) fn stats(&self, now: Time, report: KindReport) -> KindStats {
-        let KindReport { shards, awake, waiting, message_delay, largest, failing, .. } = report;
-        let mut stats =
-            KindStats { shards, awake, waiting, message_delay, largest, ..KindStats::default() };
+    /// `kinds` is the number of kinds on this node.
+    pub(crate) fn stats(&self, now: Now, report: KindReport, kinds: usize) -> KindStats {
+        let listed_max = CALLS_LISTED_MAX.div_ceil(kinds);
+        let listed = report.stuck.iter().chain(&report.long_jobs).take(listed_max).map(|call| {
+            let mut stuck = stuck_call::describe(call, now.wall());
+            stuck.cause = stuck.cause.chars().take(REASON_CHARS_MAX).collect();
+            (call.entity.key.bytes().clone(), stuck)
+        });
+        let stuck_count = report.stuck.len() + report.long_jobs.len();
+        let mut stats = KindStats {
+            shards: report.shards,
+            awake: report.awake,
+            waiting: report.waiting,
+            message_delay: report.message_delay,
+            largest: report.largest,
+            stuck: listed.collect(),
+            stuck_count,
+            has_unlisted_calls: report.has_unlisted_calls || listed_max < stuck_count,
+            paused_count: report.paused.len(),
+            paused: report.paused.into_iter().take(listed_max).collect(),
+            paused_shards: report.paused_shards,
+            ..KindStats::default()
+        };
+        let now = now.time();
         let mut reasons = Map::new();
         let Windows { current, previous } = &*self.windows(now);
         let seconds = now.since(previous.as_ref().unwrap_or(current).began).as_secs_f64().max(1.0);
@@ -100,7 +125,9 @@ impl KindMeter {
             });
             reasons.extend(window.discards.clone());
         }
-        reasons.extend(failing);
+        for call in &report.stuck {
+            reasons.insert(call.entity.key.bytes().clone(), format!("{call}: {}", call.reason()));
+        }
         stats.failing_count = reasons.len();
         for (key, reason) in reasons.into_iter().take(LISTED_MAX) {
             stats.failing.push((key, reason.chars().take(REASON_CHARS_MAX).collect()));

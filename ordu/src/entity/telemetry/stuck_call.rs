@@ -1,6 +1,6 @@
 //! Describes a stored call for the health report.
 
-use ordu_core::WallTime;
+use ordu_core::{Blob, WallTime};
 use ordu_shards::CallView;
 
 use crate::telemetry::entity_reports::StuckCall;
@@ -12,10 +12,15 @@ pub(crate) fn describe(call: &CallView, now: WallTime) -> StuckCall {
         id: call.id_text(),
         role: call.role.to_string(),
         what: call.to_string(),
+        peer: peer_of(call),
         state: call.state.to_string(),
         age: now.since(call.due),
         attempts: call.attempts,
         has_failed: call.last_error.is_some(),
         cause: call.reason().to_owned(),
     }
+}
+
+pub(crate) fn peer_of(call: &CallView) -> Option<(String, Blob)> {
+    call.peer.as_ref().map(|peer| (peer.kind.to_string(), peer.key.bytes().clone()))
 }
