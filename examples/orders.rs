@@ -1,22 +1,32 @@
-//! A node with orders, whose console may show and change them. The payment of order 7 is stuck.
+//! A shop to practise repairs on. Three of its orders are stuck, each for a different reason:
+//!
+//! * The request of order 3 to the bank hangs.
+//! * The payment of order 7 has a misspelt currency.
+//! * Order 12 waits for the stock of lamps, which someone has forgotten to unlock.
+//!
+//! The method `discount` has a bug, so you can also corrupt some orders and restore them.
 //!
 //! | variable | meaning |
 //! |---|---|
 //! | `ORDERS_NODE` | The name of the node. Default: `a`. |
+//! | `ORDERS_COUNT` | The number of orders. Default: 20. |
 //! | `ORDERS_SEED` | The address of another node, which that one prints. |
 //! | `DATABASE_URL` | PostgreSQL, which several nodes need. Default: a store in memory. |
 
 use std::env;
 use std::error::Error;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use ordu::store::MemoryStore;
 use ordu::{Job, JobOutcome, JobResult, Log, Node, Turn};
-use ordu_console::Console;
+use ordu_console::{AccessLevel, Console};
 use ordu_store_postgres::Postgres;
 use serde::{Deserialize, Serialize};
 
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
+const MINUTE: Duration = Duration::from_secs(60);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Order {
@@ -30,6 +40,7 @@ struct Order {
 enum Status {
     #[default]
     New,
+    Reserving,
     Charging,
     Paid,
     Unpaid,
@@ -37,13 +48,19 @@ enum Status {
 
 #[ordu::entity(kind = "order")]
 impl Order {
-    pub(crate) fn place(&mut self, cents: u64, currency: String, cx: &mut Turn<Self>) -> Status {
+    pub(crate) fn place(
+        &mut self,
+        item: String,
+        cents: u64,
+        currency: String,
+        cx: &mut Turn<Self>,
+    ) -> Status {
         if self.status == Status::New {
             self.history.append(format!("placed for {cents} {currency}"));
             self.cents = cents;
             self.currency = currency;
-            self.status = Status::Charging;
-            cx.start_job("charge", cx.handle().charge(), cx.handle().charged());
+            self.status = Status::Reserving;
+            cx.ask(cx.entity::<Stock>(item).reserve(), cx.handle().reserved());
             cx.set_timer("expire", MONTH, cx.handle().expire());
         }
         self.status
@@ -57,11 +74,22 @@ impl Order {
         (self.cents, self.currency.clone())
     }
 
-    /// Each attempt reads the price again, so it sees a correction.
+    /// The bug: this charges the discount, instead of subtracting it.
+    pub(crate) fn discount(&mut self, percent: u64) {
+        self.cents = self.cents * percent / 100;
+        self.history.append(format!("{percent} % off"));
+    }
+
+    #[ordu(reply)]
+    fn reserved(&mut self, number: u64, cx: &mut Turn<Self>) {
+        self.status = Status::Charging;
+        self.history.append(format!("got reservation {number}"));
+        cx.start_job("charge", cx.handle().charge(self.currency.clone()), cx.handle().charged());
+    }
+
     #[ordu(job)]
-    async fn charge(job: &Job<Self>) -> JobResult<()> {
-        let (_, currency) = job.handle().price().await?;
-        Ok(ask_bank(&currency)?)
+    async fn charge(currency: String, job: &Job<Self>) -> JobResult<()> {
+        Ok(ask_bank(&job.key().to_text(), &currency).await?)
     }
 
     #[ordu(reply)]
@@ -75,8 +103,37 @@ impl Order {
     }
 }
 
+#[derive(Default, Serialize, Deserialize)]
+struct Stock {
+    reservations: u64,
+    is_locked: bool,
+}
+
+#[ordu::entity(kind = "stock")]
+impl Stock {
+    pub(crate) fn lock(&mut self) {
+        self.is_locked = true;
+    }
+
+    pub(crate) fn unlock(&mut self) {
+        self.is_locked = false;
+    }
+
+    fn reserve(&mut self, cx: &mut Turn<Self>) -> u64 {
+        if self.is_locked {
+            cx.fail("the stock is locked for an inventory count");
+        }
+        self.reservations += 1;
+        self.reservations
+    }
+}
+
 /// Stands for the request to a bank.
-fn ask_bank(currency: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
+async fn ask_bank(order: &str, currency: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
+    static HAS_HUNG: AtomicBool = AtomicBool::new(false);
+    if order == "3" && !HAS_HUNG.swap(true, Ordering::Relaxed) {
+        std::future::pending::<()>().await;
+    }
     match currency {
         "EUR" | "USD" => Ok(()),
         _ => Err(format!("the bank takes EUR and USD, but not {currency:?}").into()),
@@ -92,14 +149,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Ok(url) => builder.store(Postgres::new(url)),
         Err(_) => builder.store(MemoryStore::new()),
     };
-    let node = builder.entity::<Order>(()).start().await?;
-    for number in 1..=20 {
+    let node = builder.entity::<Order>(()).entity::<Stock>(()).start().await?;
+    node.entity::<Stock>("lamp").lock().timeout(MINUTE).await?;
+    let count: u64 = env::var("ORDERS_COUNT").map_or(Ok(20), |count| count.parse())?;
+    let calls = (1..=count).map(|number| {
+        let item = if number == 12 { "lamp".into() } else { format!("book-{}", number % 100) };
         let currency = if number == 7 { "EURO" } else { "EUR" };
-        let place = node.entity::<Order>(number.to_string()).place(450 * number, currency.into());
-        place.timeout(Duration::from_secs(60)).await?;
+        let order = node.entity::<Order>(number.to_string());
+        order.place(item, 450 * number, currency.into()).timeout(MINUTE).into_future()
+    });
+    let mut replies = stream::iter(calls).buffer_unordered(32);
+    while let Some(reply) = replies.next().await {
+        reply?;
     }
-    let console =
-        Console::new(node.clone()).allow_actions().allow_entity_reads().allow_entity_changes();
+    let console = Console::new(node.clone()).without_token(AccessLevel::Operator);
     let server = console.allow_private_timers().serve("127.0.0.1:0").await?;
     eprintln!("the console is at {} and the node at {}", server.url(), node.local_addr());
     Ok(node.leave_on_signal()?.await?)

@@ -24,7 +24,7 @@ use std::{env, fs, io, iter};
 
 use ordu::config::{DnsSeeds, FlightRecorder};
 use ordu::{Node, NodeBuilder};
-use ordu_console::Console;
+use ordu_console::{AccessLevel, Console};
 use ordu_store_raft::Raft;
 use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
@@ -75,9 +75,9 @@ async fn run() -> Result<()> {
     let leave = node.leave_on_signal()?;
 
     // The probes must answer while the node joins, so nothing waits until it is ready.
-    let mut console = Console::new(node.clone()).allow_actions();
+    let mut console = Console::new(node.clone()).without_token(AccessLevel::Operator);
     if let Some(token) = variable("SHOP_TOKEN") {
-        console = console.token(token);
+        console = console.token(AccessLevel::Operator, token);
     }
     let _console = console.serve(address("SHOP_CONSOLE", "127.0.0.1:8080")?).await?;
 

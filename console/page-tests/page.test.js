@@ -15,6 +15,7 @@ after(() => Promise.all([browser.close(), stopAll(), rm(dumps, { recursive: true
 afterEach(() => assert.deepEqual(errors.splice(0), []));
 
 const button = (name, within = page) => within.getByRole("button", { name, exact: true });
+const link = (name, within = page) => within.getByRole("link", { name, exact: true });
 const member = (id) => page.locator(`.member[data-node="${id}"]`);
 const sees = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
 const focuses = (selector, hasText) => sees(`${selector}:focus`, hasText);
@@ -45,7 +46,7 @@ function ink(id) {
 }
 
 describe("live", () => {
-  let url, urlB, startA;
+  let url, urlB, startA, nodeB;
 
   before(async () => {
     const [peersA, peersB, consoleA, consoleB] = await freeAddresses(4);
@@ -55,7 +56,8 @@ describe("live", () => {
     startA();
     [url, urlB] = [`http://${consoleA}/`, `http://${consoleB}/`];
     await until("the console", () => fetch(`${url}readyz`).then(({ ok }) => ok, () => false));
-    service({ SHOP_NODE: "b", SHOP_LISTEN: peersB, SHOP_CONSOLE: consoleB, SHOP_SEEDS: peersA });
+    const addresses = { SHOP_LISTEN: peersB, SHOP_CONSOLE: consoleB, SHOP_SEEDS: peersA };
+    nodeB = service({ SHOP_NODE: "b", ...addresses });
   });
   after(stopAll);
 
@@ -158,6 +160,15 @@ describe("live", () => {
     await button("Pause moves").waitFor();
   });
 
+  test("a dead member is evicted", async () => {
+    nodeB.kill("SIGKILL");
+    await button("node b", page.locator(".alert", { hasText: "Members are down" })).click();
+    await sees("#panel .danger", "Evict");
+    await act("Evict");
+    await member("b").waitFor({ state: "detached" });
+    await press("Escape");
+  });
+
   test("the page says that it is stale, and reconnects", async () => {
     await stopAll();
     await sees(".stale #health", /Reconnecting.*This is the cluster at/);
@@ -169,6 +180,8 @@ describe("live", () => {
 describe("entities", () => {
   const sheet = page.locator("#sheet");
   const editor = page.locator("#editor");
+  const question = page.locator("#confirm");
+  const attention = sheet.getByRole("list", { name: "Needs attention" });
   const field = editor.getByLabel("JSON", { exact: true });
   let program, url;
 
@@ -184,6 +197,11 @@ describe("entities", () => {
     await button(verb, editor).click();
   }
 
+  async function agree(verb, confirmation = verb) {
+    await button(verb, sheet).click();
+    await button(confirmation, question).click();
+  }
+
   async function openEditor() {
     await button("Edit state").click();
     await field.waitFor();
@@ -197,27 +215,76 @@ describe("entities", () => {
   });
   after(stopAll);
 
-  test("the kinds lead to the order whose payment fails", async () => {
+  test("the page opens on what is failing or old, also on a phone", async () => {
     await sees("#panel", /0 children/);
-    await shows("a", "64 shards");
-    await sees("#health .error", "EURO");
-    await button("order").click();
-    await sees("#sheet", "place(cents: u64, currency: String)");
-    // The answer waits, so the page first draws a sheet without content.
+    await sees(".rows li", /order 3\s+old\s+job "charge"/);
+    await sees(".rows li", /order 7\s+failing[^]*not "EURO"/);
+    await sees(".rows li", /stock lamp\s+failing[^]*see order 12/);
+    const wide = page.viewportSize();
+    await page.setViewportSize({ width: 360, height: 700 });
+    assert.ok(await sheet.evaluate(({ scrollWidth, clientWidth }) => scrollWidth <= clientWidth));
+    await page.setViewportSize(wide);
+  });
+
+  test("an alert is short, and links to its entity", async () => {
+    const alert = page.locator("#health .alert.error");
+    assert.match(await alert.innerText(), /^Stored calls are stuck\s+\w+ \w+\s+show all\s*$/);
+    const subject = alert.getByRole("link").first();
+    const name = await subject.innerText();
+    await subject.click();
+    await focuses("#sheet-title", name);
+    await page.goBack();
+    await focuses("#sheet-title", "Entities");
+  });
+
+  test("a bulk restart frees the hanging order, and names the request that fails", async (t) => {
+    t.after(() => page.unrouteAll({ behavior: "wait" }));
+    await page.route("**/api/repair?kind=stock*", (route) => route.abort());
+    await page.getByLabel("Select order 3").check();
+    await page.getByLabel("Select stock lamp").check();
+    await agree("Restart");
+    await sees("#result[open]", /1 of 2 succeeded\s+stock lamp\s*the console does not respond/);
+    await button("Close", page.locator("#result")).click();
+    await page.goto(`${url}#kind=order&key=3`);
+    await sees("#sheet pre", '"status": "Paid"');
+  });
+
+  test("the URL of a waiting order leads to the entity that fails", async () => {
+    await page.goto(`${url}#kind=order&key=12`);
+    await page.reload();
+    await link("stock lamp", sheet).click();
+    await sees(".rows .error", "the stock is locked");
+    // The pause keeps the next retry from taking the message away before its restart.
+    await agree("Pause stored calls", "Pause");
+    await button("Resume stored calls").waitFor();
+    await button("Call unlock").click();
+    await submit("Call", "{}");
+    await sees("#editor pre", "null");
+    await button("Close", editor).click();
+    await agree("Restart message");
+    await agree("Resume stored calls", "Resume");
+    await page.goBack();
+    await sees("#sheet pre", '"status": "Paid"');
+  });
+
+  test("the kinds lead to the order whose payment fails", async () => {
+    await link("Entities").click();
+    await link("order", sheet.getByRole("table", { name: "Kinds" })).click();
+    await sees("#sheet", "place(item: String, cents: u64, currency: String)");
+    // The response waits, so the page first draws a sheet without content.
     const afterFocus = (route) => focuses("#sheet-title", "order 7").then(() => route.continue());
     await page.route("**/api/entity?*", afterFocus);
-    await button("7", sheet.getByRole("table", { name: "Failing" })).click();
-    await sees("#sheet table", /charge[^]*but not "EURO"/);
+    await link("order 7", attention).click();
+    await sees("#sheet .rows", /charge[^]*but not "EURO"/);
     await focuses("#sheet-title", "order 7");
     await page.unrouteAll({ behavior: "wait" });
     await button("Restart job", sheet).waitFor();
   });
 
   test("stored calls are paused, corrected, restarted and resumed", async () => {
-    const question = page.locator("#confirm");
     await button("Pause stored calls", sheet).click();
     await button("Pause", question).click();
-    await sees("#sheet table", /job charge[^]*paused/);
+    await sees("#sheet .rows", /job charge[^]*paused/);
     await button("Correct job", sheet).click();
     const json = await field.inputValue();
     await submit("Correct job", "7");
@@ -229,7 +296,7 @@ describe("entities", () => {
     await sees("#notice", "restarted the stored call");
     await button("Resume stored calls", sheet).click();
     await button("Resume", question).click();
-    await sees("#sheet table", /job charge[^]*backing off/);
+    await sees("#sheet .rows", /job charge[^]*backing off/);
     assert.match(program.output, /the change is made operation="pause stored calls".*key="7"/);
   });
 
@@ -248,6 +315,8 @@ describe("entities", () => {
 
   test("the corrected order finishes, and its log follows", async () => {
     await submit("Save", (await openEditor()).replace("EURO", "EUR"));
+    await button("Correct job", sheet).click();
+    await submit("Correct job", '{"currency": "EUR"}');
     await sees("#sheet pre", '"status": "Paid"');
     await sees("#sheet table", /has called[^]*now Paid/);
     await sees("#health", "The cluster reports no problems");
@@ -263,15 +332,16 @@ describe("entities", () => {
     await button("Close", editor).click();
     await button("Discard timer", sheet).click();
     await button("Discard timer", page.locator("#confirm")).click();
-    await sheet.getByRole("table", { name: "Stored calls" }).waitFor({ state: "detached" });
+    await sheet.getByRole("list", { name: "Stored calls" }).waitFor({ state: "detached" });
   });
 
   test("the search finds a key, and markup in keys and states stays text", async () => {
     const markup = "</textarea><img src=x><b id=injected>&a/b";
-    await call(markup, "place", { cents: 1, currency: markup });
+    await call(markup, "place", { item: "pen", cents: 1, currency: markup });
     await page.getByRole("searchbox").fill(markup);
-    await button(`order ${markup}`).click();
+    await link(`order ${markup}`, page.locator("#panel")).click();
     await focuses("#sheet-title", markup);
+    await page.reload();
     for (const part of ["#sheet pre", "#sheet td", "#sheet .error", "#health"]) {
       await sees(part, markup);
     }
@@ -280,14 +350,45 @@ describe("entities", () => {
     await button("Close", editor).click();
   });
 
+  test("orders that a bug has corrupted are listed and restored", async () => {
+    await page.goto(`${url}#kind=order`);
+    const [backup] = await Promise.all([page.waitForEvent("download"), button("Export").click()]);
+    const deployedAt = new Date(Math.ceil(Date.now() / 1000) * 1000);
+    await until("the next second", () => deployedAt < Date.now());
+    for (const key of ["1", "2", "4", "new"]) await call(key, "discount", { percent: 10 });
+
+    const localTime = deployedAt - deployedAt.getTimezoneOffset() * 60_000;
+    const since = page.getByLabel("Changed since");
+    await since.evaluate((input, time) => (input.valueAsNumber = time), localTime);
+    await button("List").click();
+    await sees("#sheet", "4 entities changed");
+    assert.ok(await button("Restore from a backup").isDisabled());
+    await agree("Pause kind", "Pause");
+    await button("Restore from a backup").click();
+    await page.getByLabel("Backup, from an export").setInputFiles(await backup.path());
+    const keys = page.locator("#restore textarea");
+    await keys.fill((await keys.inputValue()).replace("4\n", ""));
+    await button("Overwrite").click();
+    await sees("#result[open]", /Restored 2 of 3 entities\s+new\s*not in the backup/);
+    await button("Close", page.locator("#result")).click();
+    await agree("Resume kind", "Resume");
+    await button("Pause kind").waitFor();
+    for (const [key, cents] of [[2, 900], [4, 180]]) {
+      await page.goto(`${url}#kind=order&key=${key}`);
+      await sees("#sheet pre", `"cents": ${cents},`);
+    }
+  });
+
   test("a deleted entity is gone, and the ring returns", async () => {
     await page.getByRole("searchbox").fill("order 3");
-    await button("order 3").click();
+    await link("order 3", page.locator("#panel")).click();
     await button("Delete", sheet).click();
-    await button("Delete", page.locator("#confirm")).click();
+    await question.locator(".danger", { hasText: "Delete" }).click();
     await sees("#sheet", "order 3 has no stored state");
     await press("Escape");
-    await member("a").waitFor();
+    await focuses("#sheet-title", "Entities");
+    await link("Cluster").click();
+    await shows("a", "128 shards");
     await until("dots on a", () => ink("a"));
   });
 });

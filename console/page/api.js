@@ -4,6 +4,7 @@ const TOKEN_KEY = `ordu-token:${new URL(".", location.href).pathname}`;
 /** The longest silence of a working stream. A live source sends its time every second. */
 const SILENCE_MS = { live: 10_000, other: 25_000 };
 const RETRY_MS = { first: 500, last: 5_000 };
+const LAST_LINE_BYTES = 200;
 
 let token = null;
 try {
@@ -27,11 +28,12 @@ async function send(path, options = {}) {
   // `fetch` throws on other characters, and no token contains them.
   if (/^[ -~]+$/.test(token ?? "")) headers.authorization = `Bearer ${token}`;
   const response = await fetch(`api/${path}`, { ...options, headers }).catch(() => {
-    throw new Error("the console does not answer");
+    throw new Error("the console does not respond");
   });
-  if (response.ok) return response;
+  // 422 is an import that names its failures.
+  if (response.ok || response.status === 422) return response;
   const body = await response.json().catch(() => ({}));
-  const error = new Error(body.message ?? `the console has answered ${response.status}`);
+  const error = new Error(body.message ?? `the console has responded with ${response.status}`);
   throw Object.assign(error, { code: body.code });
 }
 
@@ -48,6 +50,21 @@ export async function postText(path, query, body) {
   const options = { method: "POST", headers: { "content-type": "application/json" }, body };
   const parameters = new URLSearchParams(query).toString();
   return (await send(parameters ? `${path}?${parameters}` : path, options)).json();
+}
+
+/** Returns an export as a file. Fails if it is cut off. */
+export async function getExport(query) {
+  const file = await (await send(`export?${new URLSearchParams(query)}`)).blob();
+  const last = (await file.slice(-LAST_LINE_BYTES).text()).trimEnd().split("\n").at(-1);
+  if (!last.startsWith('{"end":')) throw new Error("the export was cut off; try again");
+  return { file, ...JSON.parse(last).end };
+}
+
+/** Overwrites the entities with these `keys` from the export in `file`. */
+export async function overwrite(kind, keys, file) {
+  const body = new Blob([JSON.stringify({ select: keys }), "\n", file]);
+  const options = { method: "POST", headers: { "content-type": "application/x-ndjson" }, body };
+  return (await send(`import?${new URLSearchParams({ kind, overwrite: true })}`, options)).json();
 }
 
 /** Returns the state of an entity as text, with its tag. */
@@ -96,7 +113,7 @@ export async function follow({ onEvent, onLost, askToken }) {
         onEvent(name, data);
       }
     } catch (error) {
-      failure = abort.signal.aborted ? new Error("the console does not answer") : error;
+      failure = abort.signal.aborted ? new Error("the console does not respond") : error;
     }
     clearTimeout(timer);
     abort.abort();

@@ -1,8 +1,8 @@
-// The parts around the ring: header, health, legend, controls of time, and timeline.
+// The parts around the ring: header, legend, controls of time, and timeline.
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { search, seek, select, steer } from "./commands.js";
-import { badge, count, mark, number, seconds, sentence, time } from "./format.js";
+import { badge, count, mark, number, seconds, time } from "./format.js";
 import { can, changed, nodes, state } from "./state.js";
 
 const SPEEDS = [0.1, 0.25, 0.5, 1, 2, 5, 10];
@@ -13,11 +13,12 @@ export function header() {
   const { cluster, lost, query } = state;
   const enter = (event) => {
     if (event.key !== "Enter") return;
-    requestAnimationFrame(() => document.querySelector("#panel .results button")?.focus());
+    requestAnimationFrame(() => document.querySelector("#panel .results :is(a, button)")?.focus());
   };
   return html`
     <img src="page/icon.svg" alt="Ordu" width="24" height="24">
     <h1>${cluster?.cluster ?? "Ordu"}</h1>
+    ${cluster?.entities.kinds.length > 0 ? navigation() : ""}
     ${cluster ? html`<span class="source">${lost ? badge("stale") : cluster.source}</span>` : ""}
     ${cluster ? observer(cluster) : ""}
     <input id="search" type="search" placeholder="Search by key or name  ( / )"
@@ -25,40 +26,21 @@ export function header() {
       @input=${(event) => search(event.target.value)} @keydown=${enter}>`;
 }
 
+function navigation() {
+  return html`<nav>
+    <a href="#" aria-current=${state.sheet !== null}>Entities</a>
+    <a href="#cluster" aria-current=${state.sheet === null}>Cluster</a>
+  </nav>`;
+}
+
 function observer({ observer, controls }) {
-  if (!can("observe")) return html`<span class="quiet">as ${observer} sees it</span>`;
+  if (!can("observe")) return html`<span class="quiet">seen from node ${observer}</span>`;
   const choose = (event) => steer({ control: "observe", node: event.target.value });
   const option = (id) => html`<option .value=${id} .selected=${id === observer}>${id}</option>`;
   const all = [...new Set([...controls.observers, observer])];
   return html`<label class="quiet">
     Observer <select @change=${choose}>${all.map(option)}</select>
   </label>`;
-}
-
-export function health() {
-  const { cluster, lost } = state;
-  const line = (severity, text) =>
-    html`<p class="problem ${severity}">${mark(severity)}<span>${text}</span></p>`;
-  if (!cluster) return line("info", lost ? `Connecting: ${sentence(lost)}` : "Connecting…");
-  if (lost) {
-    const age = `This is the cluster at ${time(cluster.time_ms)}.`;
-    return line("warning", `Reconnecting: ${sentence(lost)} ${age}`);
-  }
-  const { ready, problems } = cluster.health;
-  const down = cluster.members.filter(({ status }) => status === "down").map(({ id }) => id);
-  if (ready && problems.length === 0) {
-    const subject = cluster.source === "live" ? "The cluster" : cluster.observer;
-    const healthy = `${subject} reports no problems.`;
-    if (down.length === 0) {
-      return html`<p class="problem"><i class="mark good"></i><span>${healthy}</span></p>`;
-    }
-    const verb = down.length === 1 ? "is" : "are";
-    return line("info", `${down.join(", ")} ${verb} down. ${subject} reports nothing else.`);
-  }
-  return [
-    ready ? nothing : line("warning", `${cluster.observer || "The node"} is not ready.`),
-    problems.map(({ severity, text }) => line(severity, sentence(text))),
-  ];
 }
 
 export function legend() {

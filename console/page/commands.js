@@ -4,17 +4,17 @@ import { get, post } from "./api.js";
 import { confirm, notify } from "./dialogs.js";
 import { changed, state } from "./state.js";
 
-/** The pause between two requests of one kind. A request for details reads all children. */
-const DETAIL_PAUSE_MS = 700;
-const NAMES_PAUSE_MS = 200;
+/** The interval between two requests of one kind. A request for details reads all children. */
+const DETAIL_INTERVAL_MS = 700;
+const NAMES_INTERVAL_MS = 200;
 /** The time after a seek in which its result arrives on the stream. */
 const SEEK_SETTLES_MS = 800;
 const NAMES_MAX = 20;
 
-const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** Returns a function that runs `task`. Calls during a run or its pause cause one more run. */
-export function coalesce(task, pauseMs) {
+/** Returns a function that runs `task`. Calls during a run or just after it cause one more run. */
+export function coalesce(task, intervalMs) {
   let isRunning = false;
   let isWanted = false;
   return async () => {
@@ -24,7 +24,7 @@ export function coalesce(task, pauseMs) {
     while (isWanted) {
       isWanted = false;
       await task();
-      await pause(pauseMs);
+      await sleep(intervalMs);
     }
     isRunning = false;
   };
@@ -43,7 +43,7 @@ async function loadDetail() {
   if (request === detailRequests && selected === state.selected) changed({ detail });
 }
 
-export const refreshDetail = coalesce(loadDetail, DETAIL_PAUSE_MS);
+export const refreshDetail = coalesce(loadDetail, DETAIL_INTERVAL_MS);
 
 let opener = null;
 
@@ -66,7 +66,7 @@ const loadNames = coalesce(async () => {
   );
   const names = (await Promise.all(pages)).flatMap((page) => page.names);
   if (prefix === state.query.trim()) changed({ names });
-}, NAMES_PAUSE_MS);
+}, NAMES_INTERVAL_MS);
 
 /** Takes the query as a key, and also as a kind and a key. */
 const findEntities = coalesce(async () => {
@@ -84,7 +84,7 @@ const findEntities = coalesce(async () => {
     (error) => ({ entities: [], error: `Entities were not searched: ${error.message}` }),
   );
   if (query === state.query.trim()) changed({ found });
-}, NAMES_PAUSE_MS);
+}, NAMES_INTERVAL_MS);
 
 export function search(query) {
   changed({ query, names: [], found: { entities: [] }, selected: null });

@@ -21,14 +21,15 @@ export function notify(text, isError = false) {
 }
 
 /** Returns whether the operator agrees. The focus starts on the button that cancels. */
-export function confirm({ title, text, verb }) {
+export function confirm({ title, text, verb, isDestructive }) {
   const dialog = document.getElementById("confirm");
   render(
     html`<h2 id="confirm-title">${title}</h2>
       <p id="confirm-text">${text}</p>
       <div class="buttons">
         <button autofocus @click=${() => dialog.close()}>Cancel</button>
-        <button class="primary" @click=${() => dialog.close("yes")}>${verb}</button>
+        <button class="primary ${isDestructive ? "danger" : ""}"
+          @click=${() => dialog.close("yes")}>${verb}</button>
       </div>`,
     dialog,
   );
@@ -76,6 +77,20 @@ export function edit({ title, text, verb, json, submit }) {
   const field = dialog.querySelector("textarea");
   field.value = json;
   field.rows = Math.min(json.split("\n").length + 1, 22);
+  dialog.showModal();
+}
+
+/** Shows the result of an action on many entities. Each remark is a name and a text. */
+export function showResult({ title, isComplete, remarks }) {
+  const dialog = document.getElementById("result");
+  const row = ([name, text]) => html`<tr><td><b>${name}</b></td><td>${text}</td></tr>`;
+  render(nothing, document.getElementById("notice"));
+  render(
+    html`<h2 id="result-title">${isComplete ? title : badge("error", title)}</h2>
+      <table><tbody>${remarks.map(row)}</tbody></table>
+      <div class="buttons"><button @click=${() => dialog.close()}>Close</button></div>`,
+    dialog,
+  );
   dialog.showModal();
 }
 

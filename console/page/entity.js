@@ -4,11 +4,11 @@ import { html, nothing } from "./vendor/lit-html.js";
 import { getState } from "./api.js";
 import { edit } from "./dialogs.js";
 import { badge, count, duration, mark, moment, number, sentence, words } from "./format.js";
-import { entityLink, findKind, sheetTitle, signature } from "./kinds.js";
-import { jsonBlock, link, table } from "./parts.js";
+import { findKind, sheetTitle, signature } from "./kinds.js";
+import { entityLink, jsonBlock, link, note } from "./parts.js";
 import { change, pauseButton, repair, report } from "./repairs.js";
 import { turnPage } from "./sheet.js";
-import { state } from "./state.js";
+import { can, state } from "./state.js";
 
 const INLINE_CHARACTERS_MAX = 500;
 const COLLECTIONS_MAX = 100;
@@ -24,34 +24,45 @@ const CONSEQUENCES = {
 export function entitySheet() {
   const { kind, key } = state.sheet;
   const { entity, rows } = state.sheetData ?? {};
-  const title = sheetTitle(html`${entityLink(kind)} ${key}`);
+  const mayChange = can("repair") && entity && !entity.error;
+  const buttons = mayChange ? actions({ kind, key }, entity) : nothing;
+  const title = sheetTitle(html`${entityLink({ kind })} ${key}`, buttons);
   if (!entity || entity.error) {
     return html`${title}<p class="quiet">${entity ? sentence(entity.error) : "Loading…"}</p>`;
   }
   const problem = (text) =>
     text && html`<p class="problem error">${mark("error")}<span>${sentence(text)}</span></p>`;
   return html`${title}
-    <p class="badges">${place(entity)}</p>
+    <p class="badges">${status(entity)}</p>
     ${problem(entity.problem)}
-    <div class="buttons">${entity.may_change ? actions({ kind, key }, entity) : nothing}</div>
     ${storedCalls({ kind, key }, entity)}
     <div class="columns wide">
       <div>
         <h3>State</h3>
-        ${entity.tag ? jsonBlock("State", entity.state) : html`<p class="quiet">None.</p>`}
+        ${entity.tag ? jsonBlock("State", entity.state, foldCollection) : note("None.")}
       </div>
       ${rows ? html`<div>${rowPage(entity.collections, rows)}</div>` : nothing}
-    </div>`;
+    </div>
+    ${mayChange ? methodButtons({ kind, key }) : nothing}`;
 }
 
-function place({ place, bytes }) {
-  if (!place) return badge("warning", "no owner has answered");
-  const { awake, node, shard, turn, waiting, paused } = place;
+function status({ location, bytes, changed_ms, time_ms }) {
+  if (!location) return badge("warning", "no owner has answered");
+  const { awake, node, shard, turn, waiting, paused } = location;
   const running = turn && `runs ${turn.runs} for ${duration(turn.for_ms)}, ${number(waiting)} wait`;
   return html`${badge(awake ? "awake" : "asleep")}
     ${paused ? badge("paused", "stored calls paused") : nothing}
     ${turn ? badge(turn.for_ms < 1_000 ? "info" : "warning", running) : nothing}
-    <span class="quiet">on ${node}, shard ${shard}, ${count(bytes, "byte")}</span>`;
+    <span class="quiet">on node ${node}, shard ${shard} · ${count(bytes, "byte")}
+      ${changed_ms ? `· changed ${moment(changed_ms, time_ms)}` : nothing}</span>`;
+}
+
+/** The entries of a map or a log are shown beside the state, and its header is only noise. */
+function foldCollection(_, value) {
+  if (typeof value?.$rows !== "string") return value;
+  const type = "len" in value ? "map" : "log";
+  const length = value.len ?? value.last - value.truncated;
+  return `(${type} with ${count(length, "entry", "entries")})`;
 }
 
 function inline(value) {
@@ -60,36 +71,52 @@ function inline(value) {
   return html`<code>${json.slice(0, INLINE_CHARACTERS_MAX)}${rest}</code>`;
 }
 
-function storedCalls(target, { time_ms: now, may_change, calls, has_more_calls }) {
-  const note = (text) => (text ? html`<div class="quiet">${text}</div>` : nothing);
-  const row = (call) => [
-    html`${call.role} <b title=${call.job_id ?? nothing}>${subject(call)}</b>
-      <code class="quiet id" title=${call.id}>${call.id}</code>`,
-    html`<code>${call.method}</code> ${inline(call.arguments)}
-      ${note(call.period_ms ? `every ${duration(call.period_ms)}` : call.schedule)}`,
-    html`${badge(call.state, words(call.state))}
-      ${note(call.ending ? "ending" : call.next_ms && `due ${moment(call.next_ms, now)}`)}`,
-    call.created_ms && duration(Math.max(now - call.created_ms, 0)),
-    number(call.attempts),
-    call.last_error ? badge("error", call.last_error) : "",
-    may_change ? repairButtons(target, call) : nothing,
-  ];
-  const columns = ["Call", "Runs", "State", "Age", "Attempts", "Last error", ""];
-  return html`<div class="calls">${table("Stored calls", columns, calls.map(row))}</div>
-    ${note(has_more_calls && "Further stored calls can follow.")}`;
+function storedCalls(target, { time_ms: now, calls, has_more_calls }) {
+  if (calls.length === 0) return nothing;
+  const isIdle = ({ role, last_error }) => role === "timer" && !last_error;
+  const sorted = calls.toSorted((a, b) => isIdle(a) - isIdle(b));
+  const item = (call) => html`<li>
+    <div>
+      <p class="line">
+        <b title="id ${call.id}">${call.role} ${subject(call, entityLink)}</b>
+        ${badge(call.state, words(call.state))}
+      </p>
+      <p><code>${call.method}</code> ${call.arguments === null ? "" : inline(call.arguments)}</p>
+      ${call.last_error ? html`<p>${badge("error", call.last_error)}</p>` : nothing}
+      ${note(history(call, now))}
+    </div>
+    ${can("repair") ? repairButtons(target, call) : nothing}
+  </li>`;
+  return html`<h3>Stored calls</h3>
+    <ul class="rows" aria-label="Stored calls">${sorted.map(item)}</ul>
+    ${note(has_more_calls && "The entity may have more stored calls.")}`;
 }
 
-function subject({ role, name, peer }) {
-  return name ?? `${role === "ask" ? "to" : "from"} ${peer ?? "outside"}`;
+function history(call, now) {
+  const facts = [
+    call.created_ms && `${duration(Math.max(now - call.created_ms, 0))} old`,
+    call.attempts && count(call.attempts, "attempt"),
+    call.ending ? "ending" : call.next_ms && `due ${moment(call.next_ms, now)}`,
+    call.period_ms ? `every ${duration(call.period_ms)}` : call.schedule,
+  ];
+  const jobId = call.job_id ? html`<br>job id <code>${call.job_id}</code>` : nothing;
+  return html`${facts.filter(Boolean).join(" · ")}${jobId}`;
+}
+
+/** Returns the parts of the name of a call. `show` formats its sender or receiver. */
+function subject({ role, name, peer }, show = ({ kind, key }) => `${kind} ${key}`) {
+  return name === null ? [role === "ask" ? "to " : "from ", peer ? show(peer) : "outside"] : [name];
 }
 
 function repairButtons(target, call) {
   const { id, role } = call;
   const button = (verb, text, click) => {
-    const title = `${verb} the ${role} ${subject(call)} of`;
-    const question = { title, text, verb: `${verb} ${role}` };
+    const title = `${verb} the ${role} ${subject(call).join("")} of`;
+    const isDestructive = verb === "Discard";
+    const question = { title, text, verb: `${verb} ${role}`, isDestructive };
     const ask = () => click(question);
-    return html`<button aria-label=${question.verb} @click=${ask}>${verb}</button>`;
+    return html`<button class=${isDestructive ? "danger" : nothing} aria-label=${question.verb}
+      @click=${ask}>${verb}</button>`;
   };
   const restart = (question) => repair(target, { restart_call: id }, question);
   const discard = (question) => repair(target, { discard_call: id }, question);
@@ -138,18 +165,22 @@ function rowPage(collections, { collection, follows, error, entries = [], next }
     </div>`;
 }
 
-function actions(target, { tag, place }) {
+function actions(target, { tag, location }) {
   const text =
-    "Its state, its entries, its timers and its messages to itself go for good, " +
+    "Its state, its entries, its timers and its messages to itself are deleted for good, " +
     "after the messages in its inbox have run. Its jobs stay.";
-  const remove = () => repair(target, "delete", { title: "Delete", text, verb: "Delete" });
-  const methods = findKind(target.kind)?.methods ?? [];
-  const caller = (method) =>
-    html`<button @click=${() => call(target, method)}>Call ${method.name}</button>`;
+  const question = { title: "Delete", text, verb: "Delete", isDestructive: true };
   return html`${tag ? html`<button @click=${() => editState(target)}>Edit state</button>` : nothing}
-    ${methods.map(caller)}
-    ${pauseButton(target, !place?.paused)}
-    <button @click=${remove}>Delete</button>`;
+    ${pauseButton(target, !location?.paused)}
+    <button class="danger" @click=${() => repair(target, "delete", question)}>Delete</button>`;
+}
+
+function methodButtons(target) {
+  const methods = findKind(target.kind)?.methods ?? [];
+  if (methods.length === 0) return nothing;
+  const button = (method) =>
+    html`<button @click=${() => call(target, method)}>Call ${method.name}</button>`;
+  return html`<h3>Public methods</h3><div class="buttons">${methods.map(button)}</div>`;
 }
 
 function editState(target) {

@@ -47,8 +47,8 @@ export function childName(child) {
 const TONES = new Map([
   ...["alive", "awake", "running", "open"].map((word) => [word, "good"]),
   ...["suspect", "stranded", "warning", "stale"].map((word) => [word, "warning"]),
-  ...["backing_off", "paused"].map((word) => [word, "warning"]),
-  ...["down", "quarantined", "error", "broken", "refused"].map((word) => [word, "error"]),
+  ...["backing_off", "paused", "old"].map((word) => [word, "warning"]),
+  ...["down", "quarantined", "error", "failing", "broken", "refused"].map((word) => [word, "error"]),
 ]);
 
 /** Returns `good`, `info`, `warning` or `error`. Each tone has a colour and a shape. */

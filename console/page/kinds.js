@@ -1,23 +1,20 @@
-// The kinds of entities: their table in the panel, and the sheet of one kind.
+// The sheet of all kinds, on which the page opens, and the sheet of one kind.
 
 import { html, nothing } from "./vendor/lit-html.js";
+import { attention } from "./attention.js";
 import { badge, count, duration, number, sentence } from "./format.js";
-import { figure, link, table } from "./parts.js";
+import { entityLink, figure, note, table } from "./parts.js";
 import { pauseButton } from "./repairs.js";
-import { openSheet, turnPage } from "./sheet.js";
-import { state } from "./state.js";
+import { exportButton, recentChanges } from "./restore.js";
+import { turnPage } from "./sheet.js";
+import { can, state } from "./state.js";
 
 const LISTED_MAX = 8;
 
-/** Without a key, the link leads to the kind. */
-export function entityLink(kind, key, text = key ?? kind) {
-  return link(text, () => openSheet({ kind, key }));
-}
-
-export function sheetTitle(content) {
+export function sheetTitle(content, buttons) {
   return html`<div class="title">
     <h2 id="sheet-title" tabindex="-1">${content}</h2>
-    <button @click=${() => openSheet(null)}>Close</button>
+    <div class="buttons">${buttons}</div>
   </div>`;
 }
 
@@ -33,18 +30,36 @@ function latency(kind, ms) {
   return kind.calls_per_second > 0 ? duration(ms) : "–";
 }
 
-export function kindsTable() {
+/** After a pause that has reached only some shards, both buttons make sense. */
+function pauseButtons(target, kinds) {
+  if (!can("repair")) return nothing;
+  return [
+    kinds.some((kind) => kind.paused_shards < kind.shards) ? pauseButton(target, true) : nothing,
+    kinds.some((kind) => kind.paused_shards > 0) ? pauseButton(target, false) : nothing,
+  ];
+}
+
+export function homeSheet() {
+  const kinds = state.sheetData?.kinds ?? state.cluster.entities.kinds;
+  return html`${sheetTitle("Entities", pauseButtons({}, kinds))}
+    ${kindsTable(kinds)}
+    ${state.sheetData?.kinds ? attention(kinds) : note("Loading…")}`;
+}
+
+function kindsTable(kinds) {
+  const amount = (word, value) => (value > 0 ? badge(word, number(value)) : 0);
   const backlog = ({ waiting, message_delay_ms: delay }) =>
     delay < 1_000 ? number(waiting) : `${number(waiting)}, ${duration(delay)} behind`;
   const row = (kind) => [
-    entityLink(kind.name),
+    entityLink({ kind: kind.name }),
     number(kind.calls_per_second),
     latency(kind, kind.mean_ms),
     backlog(kind),
-    kind.failing_count > 0 ? badge("error", number(kind.failing_count)) : 0,
+    amount(kind.failing_count > 0 ? "failing" : "old", kind.stuck_count),
+    kind.paused_shards > 0 ? badge("paused", "all") : amount("paused", kind.paused_count),
   ];
-  const columns = ["Kind", "Calls/s", "Latency", "Backlog", "Failing"];
-  return table("Entities", columns, state.cluster.entities.kinds.map(row));
+  const columns = ["Kind", "Calls/s", "Latency", "Backlog", "Stuck", "Paused"];
+  return table("Kinds", columns, kinds.map(row));
 }
 
 export function kindSheet() {
@@ -56,28 +71,28 @@ export function kindSheet() {
   const stored = (amount) =>
     amount === undefined ? "–" : number(amount) + (backlog.complete ? "" : "+");
   const ranking = (heading, columns, entities = []) => {
-    const row = ([key, ...amounts]) => [entityLink(name, key), ...amounts.map(number)];
+    const row = ([key, ...amounts]) => [
+      entityLink({ kind: name, key }, key),
+      ...amounts.map(number),
+    ];
     const rows = entities.slice(0, LISTED_MAX).map(row);
     return rows.length > 0 ? html`<div>${table(heading, ["Key", ...columns], rows)}</div>` : "";
   };
-  const failing = kind.failing.map(([key, reason]) => [entityLink(name, key), reason]);
-  const unlisted = kind.failing_count - failing.length;
-  const pauses = (target) => [pauseButton(target, true), pauseButton(target, false)];
-  return html`${sheetTitle(name)}
+  const isReadable = keys && !keys.error;
+  const buttons = html`${isReadable ? exportButton("Export", { kind: name }) : nothing}
+    ${pauseButtons({ kind: name }, [kind])}`;
+  return html`${sheetTitle(name, buttons)}
     <div class="figures">
-      ${figure(number(kind.calls_per_second), "calls a second")}
-      ${figure(number(kind.failures_per_second), "of them fail")}
+      ${figure(number(kind.calls_per_second), "calls/s")}
+      ${figure(number(kind.failures_per_second), "errors/s")}
       ${figure(latency(kind, kind.mean_ms), "mean latency")}
       ${figure(latency(kind, kind.max_ms), "longest")}
-      ${figure(number(kind.waiting), "calls wait")}
-      ${figure(stored(backlog.messages), "messages wait")}
+      ${figure(number(kind.waiting), "queued calls")}
+      ${figure(stored(backlog.messages), "messages")}
       ${figure(stored(backlog.jobs), "with a job")}
     </div>
-    <div class="buttons">${backlog.may_change ? [{ kind: name }, {}].map(pauses) : nothing}</div>
-    ${table("Failing", ["Key", "Why"], failing)}
-    ${keys && unlisted > 0
-      ? html`<p class="quiet">Failing, but not listed: ${number(unlisted)}.</p>`
-      : ""}
+    ${state.sheetData ? attention([kind]) : nothing}
+    ${isReadable ? recentChanges(kind) : nothing}
     <div class="columns">
       ${ranking("Busiest", ["Turns/s"], kind.busiest)}
       ${ranking("Largest in use", ["Bytes"], kind.largest)}
@@ -95,7 +110,8 @@ export function kindSheet() {
 function keyPage(kind, { error, keys, next }) {
   if (error) return html`<p class="quiet">${sentence(error)}</p>`;
   const button = (text, after) => html`<button @click=${() => turnPage({ after })}>${text}</button>`;
-  return html`<ul class="keys">${keys.map((key) => html`<li>${entityLink(kind, key)}</li>`)}</ul>
+  const item = (key) => html`<li>${entityLink({ kind, key }, key)}</li>`;
+  return html`<ul class="keys">${keys.map(item)}</ul>
     <div class="buttons">
       ${next ? button("Next keys", next) : ""} ${state.sheet.after ? button("First keys", "") : ""}
     </div>`;

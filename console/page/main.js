@@ -2,27 +2,31 @@
 
 import { nothing, render } from "./vendor/lit-html.js";
 import { follow, setToken } from "./api.js";
-import { controls, header, health, legend, timeline } from "./bars.js";
+import { health } from "./alerts.js";
+import { controls, header, legend, timeline } from "./bars.js";
 import { refreshDetail, search, select } from "./commands.js";
 import { askToken } from "./dialogs.js";
 import { entitySheet } from "./entity.js";
-import { kindSheet } from "./kinds.js";
+import { homeSheet, kindSheet } from "./kinds.js";
 import { panel } from "./panel.js";
 import { drawRing } from "./ring.js";
-import { openSheet, refreshSheet } from "./sheet.js";
-import { apply, changed, onChange, state } from "./state.js";
+import { addressOf, openSheet, refreshSheet } from "./sheet.js";
+import { apply, changed, onChange, showsSheet, state } from "./state.js";
 
-/** Takes the token out of the address, so that no bookmark or reload has it. */
+/** Follows the URL. Takes the token out of it, so that no bookmark or shared link has it. */
 function readAddress() {
   // A token can contain a plus sign, which must not become a space.
-  const token = new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B")).get("token");
-  if (token) setToken(token);
-  history.replaceState(null, "", location.pathname + location.search);
+  const parameters = new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B"));
+  if (parameters.get("token")) setToken(parameters.get("token"));
+  openSheet(parameters);
+  const hash = addressOf(state.sheet).replace(/^#$/, "");
+  history.replaceState(null, "", location.pathname + location.search + hash);
 }
 
 function sheet() {
-  if (!state.sheet) return nothing;
-  return state.sheet.key ? entitySheet() : kindSheet();
+  if (!showsSheet()) return nothing;
+  if (state.sheet.key) return entitySheet();
+  return state.sheet.kind ? kindSheet() : homeSheet();
 }
 
 onChange(() => {
@@ -35,14 +39,15 @@ onChange(() => {
   if (focused && !focused.isConnected) document.getElementById(focused.id)?.focus();
   if (!state.cluster) return;
   document.body.classList.toggle("stale", state.lost !== null);
-  const title = `${state.cluster.cluster} · Ordu`;
+  const subject = [state.sheet?.kind, state.sheet?.key].join(" ").trim();
+  const title = [subject, state.cluster.cluster, "Ordu"].filter(Boolean).join(" · ");
   if (document.title !== title) document.title = title;
-  if (!state.sheet) drawRing();
+  if (!showsSheet()) drawRing();
 });
 
 addEventListener("keydown", (event) => {
   if (document.querySelector("dialog[open]") || event.ctrlKey || event.metaKey) return;
-  if (event.key === "/" && event.target.type !== "search") {
+  if (event.key === "/" && !event.target.matches("#search, #since")) {
     event.preventDefault();
     document.getElementById("search").select();
     document.getElementById("search").focus();
@@ -50,11 +55,15 @@ addEventListener("keydown", (event) => {
     // Otherwise the browser also clears the search.
     event.preventDefault();
     if (state.selected) select(null);
-    else if (state.sheet) openSheet(null);
+    else if (state.sheet?.kind) location.hash = "";
     else search("");
   }
 });
-addEventListener("hashchange", readAddress);
+addEventListener("hashchange", () => {
+  readAddress();
+  const title = showsSheet() ? "sheet-title" : "panel-title";
+  requestAnimationFrame(() => document.getElementById(title)?.focus());
+});
 
 readAddress();
 changed();

@@ -4,11 +4,13 @@ import { html, nothing } from "./vendor/lit-html.js";
 import { eventRow } from "./bars.js";
 import { act, search, select } from "./commands.js";
 import { badge, childName, count, number, seconds, sentence, time, words } from "./format.js";
-import { entityLink, kindsTable } from "./kinds.js";
-import { facts, figure, jsonBlock, table } from "./parts.js";
-import { can, compare, isBroken, nodes, state } from "./state.js";
+import { entityLink, facts, figure, jsonBlock, table } from "./parts.js";
+import { can, compare, isBroken, nodes, showsSheet, state } from "./state.js";
 
 const RESULTS_MAX = 50;
+
+/** These actions can lose the state of a child. */
+const DESTRUCTIVE = ["evict", "restart"];
 
 export function panel() {
   const { selected, query } = state;
@@ -31,8 +33,9 @@ function memberLink(id) {
 /** Returns a button that asks before it acts, if the source supports the action. */
 function action(body, verb, subject, text) {
   if (!can(body.action)) return nothing;
-  const question = { title: `${verb} ${subject}?`, text, verb };
-  return html`<button @click=${() => act(body, question)}>${verb}</button>`;
+  const isDestructive = DESTRUCTIVE.includes(body.action);
+  const ask = () => act(body, { title: `${verb} ${subject}?`, text, verb, isDestructive });
+  return html`<button class=${isDestructive ? "danger" : nothing} @click=${ask}>${verb}</button>`;
 }
 
 function overview() {
@@ -46,8 +49,7 @@ function overview() {
       ${figure(number(children), children === 1 ? "child" : "children")}
       ${figure(number(broken.length), broken.length === 1 ? "broken link" : "broken links")}
     </div>
-    ${kindsTable()}
-    ${supervisors.map(supervisor)}
+    ${showsSheet() ? nothing : supervisors.map(supervisor)}
     ${table(
       "Broken links",
       ["From", "To", "State"],
@@ -82,7 +84,7 @@ function supervisor({ name, mode, has_quorum, up, of, moves_paused, children, sh
 
 let found = { key: null };
 
-/** Returns the number of matching children, and the first ones. Repeats no search. */
+/** Returns the number of matching children, and the first ones. Caches the last search. */
 function find(query) {
   const key = `${state.childrenVersion} ${query}`;
   if (found.key === key) return found;
@@ -118,7 +120,7 @@ function results(query) {
   const kinds = allKinds.filter(({ name }) => name.includes(query));
   const entities = [...state.found.entities, ...kinds.map(({ name }) => ({ kind: name }))];
   const entityRow = ({ kind, key }) =>
-    html`<li>${entityLink(kind, key, key ? `${kind} ${key}` : `${kind}: all entities`)}</li>`;
+    html`<li>${entityLink({ kind, key }, key ? `${kind} ${key}` : `${kind}: all entities`)}</li>`;
   return html`${title(count(entities.length + total, "result"), close)}
     <ul class="results">${entities.map(entityRow)}${first.map(row)}</ul>
     ${state.found.error ? html`<p class="quiet">${sentence(state.found.error)}</p>` : ""}
@@ -176,8 +178,11 @@ function member(id) {
 }
 
 function memberActions({ id, status, cordon, children }) {
-  if (status === "down") return nothing;
   const button = (name, verb, text) => action({ action: name, node: id }, verb, id, text);
+  if (status === "down") {
+    const warning = "Make sure that its process has stopped, or its children can run twice.";
+    return button("evict", "Evict", `The cluster forgets ${id}. ${warning}`);
+  }
   const moving = count(children, "child moves", "children move");
   return [
     button("drain", "Drain", `${moving} to other members, and ${id} accepts no new ones.`),

@@ -2,6 +2,7 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { count } from "./format.js";
+import { addressOf } from "./sheet.js";
 
 /** The browser takes seconds to lay out megabytes of text. */
 const JSON_CHARACTERS_MAX = 50_000;
@@ -30,8 +31,17 @@ export function link(text, click) {
   return html`<button class="link" @click=${click}>${text}</button>`;
 }
 
-export function jsonBlock(label, value) {
-  const json = JSON.stringify(value, null, 2);
+/** Without a key, the link leads to the kind. */
+export function entityLink({ kind, key }, text = key ? `${kind} ${key}` : kind) {
+  return html`<a href=${addressOf({ kind, key })}>${text}</a>`;
+}
+
+export function note(text) {
+  return text ? html`<p class="quiet">${text}</p>` : nothing;
+}
+
+export function jsonBlock(label, value, replacer = null) {
+  const json = JSON.stringify(value, replacer, 2);
   const rest = json.length - JSON_CHARACTERS_MAX;
   const text = json.slice(0, JSON_CHARACTERS_MAX);
   return html`<pre tabindex="0" role="group" aria-label="${label} as JSON">${text}</pre>

@@ -1,15 +1,19 @@
-// Loads the sheet, which covers the ring with a kind or an entity.
+// Loads the sheet, which covers the ring with all kinds, one kind or one entity.
 
 import { get } from "./api.js";
 import { coalesce } from "./commands.js";
-import { changed, state } from "./state.js";
+import { changed, showsSheet, state } from "./state.js";
 
-const PAUSE_MS = 900;
+const INTERVAL_MS = 900;
 const KEYS_PER_PAGE = 60;
 const LISTED_MAX = 8;
 const ROWS_PER_PAGE = 20;
 
 const read = (path, query) => get(path, query).catch((error) => ({ error: error.message }));
+
+async function readKinds() {
+  return { kinds: await get("kinds", {}).catch(() => undefined) };
+}
 
 async function readKind({ kind, after = "" }) {
   const [kinds, keys, backlog] = await Promise.all([
@@ -39,22 +43,30 @@ let shown = 0;
 
 export async function loadSheet() {
   const { sheet } = state;
-  if (!sheet) return;
+  if (!showsSheet()) return;
   const request = ++requests;
-  const sheetData = await (sheet.key ? readEntity(sheet) : readKind(sheet));
+  const load = sheet.key ? readEntity : sheet.kind ? readKind : readKinds;
+  const sheetData = await load(sheet);
   if (request < shown || sheet !== state.sheet) return;
   shown = request;
   changed({ sheetData });
 }
 
-export const refreshSheet = coalesce(loadSheet, PAUSE_MS);
+export const refreshSheet = coalesce(loadSheet, INTERVAL_MS);
 
-/** Shows a kind or an entity, and moves the focus there. `null` shows the ring again. */
-export function openSheet(sheet) {
-  changed({ sheet, sheetData: null });
+/** Returns the URL of a sheet. `null` stands for the ring. */
+export function addressOf(sheet) {
+  if (!sheet) return "#cluster";
+  const parts = ["kind", "key"].filter((name) => sheet[name]);
+  return `#${parts.map((name) => `${name}=${encodeURIComponent(sheet[name])}`).join("&")}`;
+}
+
+/** Shows the sheet that the `parameters` of the URL name. */
+export function openSheet(parameters) {
+  const kind = parameters.get("kind");
+  const sheet = parameters.has("cluster") ? null : { kind, key: kind && parameters.get("key") };
+  changed({ sheet, sheetData: null, ticked: new Set(), changes: null });
   loadSheet();
-  const title = sheet ? "sheet-title" : "panel-title";
-  requestAnimationFrame(() => document.getElementById(title)?.focus());
 }
 
 /** Goes to another page of the keys or the rows. */

@@ -20,10 +20,14 @@ export const state = {
   names: [],
   /** The entities that have the query as their key, and why the search for them has failed. */
   found: { entities: [] },
-  /** What covers the ring: `{kind, after}`, `{kind, key, rows}` or `null`. */
+  /** What covers the ring: `{}` for all kinds, `{kind, after}`, `{kind, key, rows}` or `null`. */
   sheet: null,
   /** What the console has said about it; `null` while it loads. */
   sheetData: null,
+  /** The ids of the rows that are ticked for a bulk action. */
+  ticked: new Set(),
+  /** The search for changed entities: `{since, keys, isDone}`, or `null`. */
+  changes: null,
   /** The position of the slider while a seek is under way. */
   seeking: null,
 };
@@ -78,6 +82,11 @@ function patch(map, changes) {
 /** Returns whether the source supports an action or a control. */
 export function can(name) {
   return state.cluster.can.includes(name);
+}
+
+/** A cluster without entities opens on its ring. */
+export function showsSheet() {
+  return Boolean(state.sheet && (state.sheet.kind || state.cluster?.entities.kinds.length));
 }
 
 export function isBroken(link) {

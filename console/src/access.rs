@@ -1,71 +1,69 @@
-//! Decides which requests may read or change the cluster.
+//! What a client may do once the [guard](crate::guard) has let it in.
 
-use std::net::IpAddr;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::routing::MethodRouter;
+use axum::{Extension, Router};
 
-use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
-use axum::http::request::Parts;
-use axum::http::uri::Authority;
-use subtle::ConstantTimeEq;
-
+use crate::http::HttpResult;
 use crate::model::{ApiError, ErrorCode};
 
-/// The rule for all routes that contain data. It has no `Debug`, which would print the token.
-pub(crate) enum Access {
-    /// A request must contain this token. Browsers never add the header by themselves, so other
-    /// sites cannot use it.
-    Token(String),
-    /// Any client may ask, but a browser only for a page of the console. The list contains the
-    /// names of this host besides `localhost`.
-    SameSite(Vec<String>),
+/// What the holder of a [token](crate::Console::token) may do. Everything else is refused with 403.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum AccessLevel {
+    /// See metrics, health, members and children, including the states of children that allow
+    /// inspection. The data of entities stays hidden, although health and the timeline can name a
+    /// key or quote an error. This suits Prometheus and dashboards.
+    Monitor,
+    /// Like `Monitor`, and also list, read and export entities, which often hold personal data.
+    Read,
+    /// Call the `pub` and `pub(..)` methods of any entity and see their replies, but nothing else.
+    /// This suits a web tier or a script.
+    Call,
+    /// Everything: read and call, repair, edit, delete and import entities, and operate the
+    /// cluster. Each change to an entity is logged with the target `ordu::audit`, without values.
+    Operator,
 }
 
-impl Access {
-    pub(crate) fn check(&self, request: &Parts) -> Result<(), ApiError> {
+impl AccessLevel {
+    pub(crate) fn includes(self, needed: Self) -> bool {
         match self {
-            Self::Token(token) => check_token(request, token),
-            Self::SameSite(hosts) => check_site(request, hosts),
+            Self::Operator => true,
+            Self::Read => matches!(needed, Self::Read | Self::Monitor),
+            Self::Monitor | Self::Call => self == needed,
         }
     }
 }
 
-fn check_token(request: &Parts, token: &str) -> Result<(), ApiError> {
-    let header = request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let given = header.and_then(|header| header.split_once(' '));
-    let given = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    // The time of the comparison reveals only whether the lengths are equal.
-    let message = match given {
-        Some((_, given)) if given.as_bytes().ct_eq(token.as_bytes()).into() => return Ok(()),
-        Some(_) => "the token is wrong",
-        None => "the token is missing; send it in the header `Authorization: Bearer TOKEN`",
-    };
-    Err(ApiError::new(ErrorCode::Unauthorized, message))
+/// A path, the access that its handler needs, and that handler.
+pub(crate) type Route<S> = (&'static str, AccessLevel, MethodRouter<S>);
+
+/// The access of the current request, which the guard has determined.
+pub(crate) type Granted = Extension<AccessLevel>;
+
+/// Returns a router that checks the access of each request before its handler sees it.
+pub(crate) fn restricted<S: Clone + Send + Sync + 'static>(
+    routes: impl IntoIterator<Item = Route<S>>,
+) -> Router<S> {
+    let mut router = Router::new();
+    for (path, needed, handler) in routes {
+        router = router.route(path, handler.route_layer(from_fn_with_state(needed, require)));
+    }
+    router
 }
 
-fn check_site(request: &Parts, hosts: &[String]) -> Result<(), ApiError> {
-    let forbidden = |message: &str| Err(ApiError::new(ErrorCode::Forbidden, message));
-    let is_listed = |name: &str| hosts.iter().any(|host| host.eq_ignore_ascii_case(name));
-    let host = match request.headers.get(HOST) {
-        Some(host) => Authority::try_from(host.as_bytes()).ok(),
-        None => request.uri.authority().cloned(),
-    };
-    // Another site can point its own name at this address (DNS rebinding), but not these names.
-    let is_own = |name: &str| {
-        let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        is_address || name.eq_ignore_ascii_case("localhost") || is_listed(name)
-    };
-    let Some(host) = host.filter(|host| is_own(host.host())) else {
-        return forbidden("unknown host; use an IP address, or see `Console::allow_host`");
-    };
-    // A proxy can replace the host, but leaves the origin.
-    let is_same_origin = request.headers.get(ORIGIN).is_none_or(|origin| {
-        let origin = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-        let origin = origin.and_then(|(_, authority)| authority.parse::<Authority>().ok());
-        origin.is_some_and(|origin| origin == host || is_listed(origin.host()))
-    });
-    // Browsers send no origin when another site embeds a route as an image or a script.
-    let site = request.headers.get("sec-fetch-site");
-    if !is_same_origin || site.is_some_and(|site| site != "same-origin" && site != "none") {
-        return forbidden("the request comes from another site; open the page of the console");
+async fn require(
+    State(needed): State<AccessLevel>,
+    Extension(granted): Granted,
+    request: Request,
+    next: Next,
+) -> HttpResult {
+    if !granted.includes(needed) {
+        let message = format!(
+            "this needs a token with `AccessLevel::{needed:?}`, but you have `AccessLevel::{granted:?}`"
+        );
+        return Err(ApiError::new(ErrorCode::Forbidden, message));
     }
-    Ok(())
+    Ok(next.run(request).await)
 }

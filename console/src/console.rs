@@ -1,5 +1,6 @@
 //! The settings of a console.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -8,9 +9,9 @@ use axum::Router;
 use ordu::Node;
 use tokio::net::{TcpListener, ToSocketAddrs};
 
-use crate::access::Access;
+use crate::access::AccessLevel;
+use crate::guard::Guard;
 use crate::live::Live;
-use crate::rights::Rights;
 use crate::routes;
 use crate::server::Server;
 use crate::source::Source;
@@ -20,23 +21,19 @@ const TOKEN_BYTES_MIN: usize = 16;
 
 /// The probes, the metrics, the JSON API and the web page of one node.
 ///
-/// The probes and the files of the page are open to all clients. All other routes need the
-/// [token](Self::token), if there is one. By default, a client can only view the cluster, which
-/// includes the states of children that allow inspection. Grant further rights to let it
-/// [operate the cluster](Self::allow_actions), [read entities](Self::allow_entity_reads) or
-/// [change them](Self::allow_entity_changes).
-///
-/// Clones can have other tokens and other rights.
+/// The probes and the files of the page are open to all clients. All other routes need a
+/// [token](Self::token) with the right [`AccessLevel`].
 #[derive(Clone)]
 #[must_use = "a console serves nothing before `serve` or `router`"]
 pub struct Console {
     source: Arc<dyn Source>,
-    token: Option<String>,
-    needs_token: bool,
+    tokens: Vec<(AccessLevel, String)>,
+    /// The access of all clients if there are no tokens.
+    anonymous: Option<AccessLevel>,
     hosts: Vec<String>,
     /// The source again, if it has entities.
     live: Option<Arc<Live>>,
-    rights: Rights,
+    allows_private_timers: bool,
 }
 
 impl Console {
@@ -55,25 +52,25 @@ impl Console {
     pub fn with_source(source: Arc<dyn Source>) -> Self {
         Self {
             source,
-            token: None,
-            needs_token: true,
+            tokens: Vec::new(),
+            anonymous: None,
             hosts: Vec::new(),
             live: None,
-            rights: Rights::default(),
+            allows_private_timers: false,
         }
     }
 
-    /// Requires the header `Authorization: Bearer TOKEN`. The token must have at least 16 visible
-    /// ASCII characters, and should be random.
-    pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token = Some(token.into());
+    /// Grants `access` to requests with the header `Authorization: Bearer TOKEN`. Call it once for
+    /// each token. A token must have at least 16 visible ASCII characters, and should be random.
+    pub fn token(mut self, access: AccessLevel, token: impl Into<String>) -> Self {
+        self.tokens.push((access, token.into()));
         self
     }
 
-    /// States that the [router](Self::router) needs no token, because the program authenticates
-    /// all requests or listens only on loopback. Has no effect if a token is set.
-    pub fn without_token(mut self) -> Self {
-        self.needs_token = false;
+    /// Grants `access` to every client, because your program authenticates all requests itself or
+    /// listens only on loopback. Has no effect if any token is set.
+    pub fn without_token(mut self, access: AccessLevel) -> Self {
+        self.anonymous = Some(access);
         self
     }
 
@@ -81,14 +78,6 @@ impl Console {
     /// only these names, `localhost` and IP addresses. This prevents DNS rebinding.
     pub fn allow_host(mut self, name: impl Into<String>) -> Self {
         self.hosts.push(name.into());
-        self
-    }
-
-    /// Lets clients operate the cluster with any [`Action`](crate::model::Action), for example
-    /// restart a child, drain a member, or accept that the store has lost writes. For a replay, it
-    /// lets them [control](crate::model::Control) the time.
-    pub fn allow_actions(mut self) -> Self {
-        self.rights.actions = true;
         self
     }
 
@@ -101,24 +90,30 @@ impl Console {
     /// [`without_token`](Self::without_token) was called, because a router does not know which
     /// clients can reach it.
     pub fn router(self) -> Result<Router, ConsoleError> {
-        let is_valid = |token: &str| {
-            TOKEN_BYTES_MIN <= token.len() && token.bytes().all(|byte| byte.is_ascii_graphic())
-        };
-        let access = match self.token {
-            Some(token) if is_valid(&token) => Access::Token(token),
-            Some(_) => return Err(ConsoleError::InvalidToken),
-            None if self.needs_token => return Err(ConsoleError::NoToken),
-            None => Access::SameSite(self.hosts),
+        let mut seen = BTreeSet::new();
+        for (_, token) in &self.tokens {
+            let fits_header = token.bytes().all(|byte| byte.is_ascii_graphic());
+            // A token with two access levels would silently get the wrong one.
+            if token.len() < TOKEN_BYTES_MIN || !fits_header || !seen.insert(token) {
+                return Err(ConsoleError::InvalidToken);
+            }
+        }
+        let guard = if self.tokens.is_empty() {
+            let access = self.anonymous.ok_or(ConsoleError::NoToken)?;
+            Guard::SameSite { access, hosts: self.hosts }
+        } else {
+            Guard::Tokens(self.tokens)
         };
         #[cfg(feature = "entities")]
-        let entity_routes = crate::entities::router(self.live, self.rights);
+        let entity_routes = crate::entities::router(self.live, self.allows_private_timers);
         #[cfg(not(feature = "entities"))]
         let entity_routes = Router::new();
-        Ok(routes::router(self.source, access, self.rights, entity_routes))
+        Ok(routes::router(self.source, guard, entity_routes))
     }
 
     /// Serves the console on `address` over plain HTTP, in a task that runs until [`Server::stop`].
-    /// With port 0, the system chooses a port.
+    /// With port 0, the system chooses a port. Unless you have set a [token](Self::token) or called
+    /// [`without_token`](Self::without_token), clients have [`AccessLevel::Monitor`].
     ///
     /// The server closes a connection that sends no request for 10 s. It keeps at most 128
     /// connections: a further one replaces the oldest one that is not a stream.
@@ -130,45 +125,27 @@ impl Console {
     pub async fn serve(self, address: impl ToSocketAddrs) -> Result<Server, ConsoleError> {
         let listener = TcpListener::bind(address).await.map_err(ConsoleError::Listen)?;
         let address = listener.local_addr().map_err(ConsoleError::Listen)?;
-        if self.token.is_none() && !address.ip().is_loopback() {
+        if self.tokens.is_empty() && !address.ip().is_loopback() {
             return Err(ConsoleError::NotLoopback { address });
         }
-        Ok(Server::start(listener, address, self.without_token().router()?))
+        let access = self.anonymous.unwrap_or(AccessLevel::Monitor);
+        Ok(Server::start(listener, address, self.without_token(access).router()?))
     }
 }
 
 #[cfg(feature = "entities")]
 impl Console {
-    /// Lets clients list the keys of entities, and read their states, entries, timers, messages and
-    /// jobs. These often hold personal data.
-    pub fn allow_entity_reads(mut self) -> Self {
-        self.rights.entity_reads = true;
-        self
-    }
-
-    /// Lets clients call the public methods of entities, replace states, pause and repair their
-    /// stored calls, delete them, and import them. A repair can change the arguments of any stored
-    /// call, even of a private method. The reply of a call also needs
-    /// [the right to read](Self::allow_entity_reads).
-    ///
-    /// Each change is a warning with the target `ordu::audit` in the log, without its values.
-    pub fn allow_entity_changes(mut self) -> Self {
-        self.rights.entity_changes = true;
-        self
-    }
-
     /// Lets an import set timers that run private methods, as the exports of most kinds have them.
-    /// **A client can then run any method on a new entity.** It also needs
-    /// [the right to change](Self::allow_entity_changes).
+    /// **An [operator](AccessLevel::Operator) can then run any method on a new entity.**
     pub fn allow_private_timers(mut self) -> Self {
-        self.rights.private_timers = true;
+        self.allows_private_timers = true;
         self
     }
 }
 
 impl fmt::Debug for Console {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Console").field("has_token", &self.token.is_some()).finish_non_exhaustive()
+        f.debug_struct("Console").field("tokens", &self.tokens.len()).finish_non_exhaustive()
     }
 }
 
@@ -179,9 +156,10 @@ pub enum ConsoleError {
     /// The router would be open to all clients that reach the program.
     #[error("the console has no token; set one, or call `without_token` if it is protected")]
     NoToken,
-    /// The token is too short, or does not fit into a header.
+    /// A token is too short, does not fit into a header, or was given twice.
     #[error(
-        "the token must have at least {TOKEN_BYTES_MIN} visible ASCII characters, and no others"
+        "each token must be unique, and consist of at least {TOKEN_BYTES_MIN} visible ASCII \
+         characters"
     )]
     InvalidToken,
     /// The server would be open to the network.

@@ -11,11 +11,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::model::{ApiError, ErrorCode, Snapshot, Update};
-use crate::rights::Rights;
 use crate::source::Source;
 
 const STREAMS_MAX: usize = 32;
-/// The shortest and the longest pause between two updates of a changing source.
+/// The shortest and the longest interval between two updates of a changing source.
 const INTERVAL: Duration = Duration::from_millis(250);
 const INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// The longest silence on a stream. Proxies close silent connections.
@@ -40,21 +39,21 @@ struct Frame {
 /// slow reader has no queue.
 pub(crate) struct Feed {
     source: Arc<dyn Source>,
-    rights: Rights,
+    is_for_operators: bool,
     /// The channel, which the task owns.
     channel: Mutex<Weak<watch::Sender<Latest>>>,
 }
 
 impl Feed {
-    pub(crate) fn new(source: Arc<dyn Source>, rights: Rights) -> Self {
-        Self { source, rights, channel: Mutex::default() }
+    pub(crate) fn new(source: Arc<dyn Source>, is_for_operators: bool) -> Self {
+        Self { source, is_for_operators, channel: Mutex::default() }
     }
 
     /// Returns a snapshot that offers only what the client may do, so that the page shows no button
     /// that would be refused.
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, ApiError> {
         let mut snapshot = self.source.snapshot().await?;
-        if !self.rights.actions {
+        if !self.is_for_operators {
             snapshot.can.clear();
         }
         Ok(snapshot)

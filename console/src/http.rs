@@ -22,7 +22,7 @@ const VALUES_MAX: usize = 3 << 20;
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 
-pub(crate) type Answer = Result<Response, ApiError>;
+pub(crate) type HttpResult = Result<Response, ApiError>;
 
 /// Returns the values of the query parameters `names`. An empty value counts as absent. Other
 /// parameters are an error.
@@ -39,6 +39,17 @@ pub(crate) fn parameters<const N: usize>(
         }
         None => Ok(values),
     }
+}
+
+pub(crate) fn has_empty_parameter(uri: &Uri) -> bool {
+    let query = uri.query().unwrap_or_default().as_bytes();
+    form_urlencoded::parse(query).any(|(_, value)| value.is_empty())
+}
+
+/// Reads a parameter that is `false` by default.
+pub(crate) fn flag_of(given: Option<String>, name: &str) -> Result<bool, ApiError> {
+    let flag = given.map_or(Ok(false), |text| text.parse());
+    flag.map_err(|_| bad_request(format!("{name} must be true or false")))
 }
 
 pub(crate) fn limit_of(

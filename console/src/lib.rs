@@ -10,6 +10,7 @@
 //! ```
 //!
 //! * A [`Console`] serves the routes by itself, or returns them for the router of a program.
+//! * Each token has an [`AccessLevel`], which limits what its holder may do.
 //! * The [`model`] defines the JSON that the page and the command line `ordu` read.
 //! * A [`Source`] provides the model. Besides a running node, it can be a simulation or a replay.
 //!   [`convert`] and [`Timeline`] contain what all sources have in common.
@@ -31,18 +32,19 @@ pub mod convert;
 #[cfg(feature = "entities")]
 mod entities;
 mod feed;
+mod guard;
 mod hex;
 mod http;
 mod live;
 pub mod model;
 mod page;
 mod prometheus;
-mod rights;
 mod routes;
 mod server;
 mod source;
 mod timeline;
 
+pub use crate::access::AccessLevel;
 pub use crate::console::{Console, ConsoleError};
 pub use crate::server::Server;
 pub use crate::source::Source;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{OriginalUri, Request, State};
 use axum::http::header::CONTENT_TYPE;
@@ -10,15 +9,16 @@ use axum::http::{HeaderValue, Uri};
 use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{any, get, post};
+use axum::{Extension, Router};
 
-use crate::access::Access;
+use crate::access::{AccessLevel, Granted, restricted};
 use crate::convert::{child_id, node_id};
 use crate::feed::Feed;
+use crate::guard::Guard;
 use crate::hex::from_hex;
-use crate::http::{Answer, bad_request, body, json, limit_of, parameters};
+use crate::http::{HttpResult, bad_request, body, json, limit_of, parameters};
 use crate::model::{ApiError, ErrorCode, NameQuery};
 use crate::page::{FILES, HTML, INDEX};
-use crate::rights::{Right, Rights};
 use crate::source::Source;
 
 /// The default and the maximum number of names on a page.
@@ -39,33 +39,47 @@ const HEADERS: [(&str, &str); 4] = [
 
 type Shared = State<Arc<dyn Source>>;
 
+/// Only the snapshots for operators offer actions, so they have a feed of their own.
+#[derive(Clone)]
+struct Feeds {
+    operators: Arc<Feed>,
+    others: Arc<Feed>,
+}
+
+impl Feeds {
+    fn select(&self, access: AccessLevel) -> &Arc<Feed> {
+        if access == AccessLevel::Operator { &self.operators } else { &self.others }
+    }
+}
+
 /// Returns all routes. There is no fallback, because it would conflict with that of a host program.
 pub(crate) fn router(
     source: Arc<dyn Source>,
-    access: Access,
-    rights: Rights,
+    guard: Guard,
     entity_routes: Router<Arc<dyn Source>>,
 ) -> Router {
-    let feed = Arc::new(Feed::new(Arc::clone(&source), rights));
+    let feeds = Feeds {
+        operators: Arc::new(Feed::new(Arc::clone(&source), true)),
+        others: Arc::new(Feed::new(Arc::clone(&source), false)),
+    };
     let routes = [
-        ("/metrics", Right::View, get(metrics)),
-        ("/api/snapshot", Right::View, get(snapshot).with_state(Arc::clone(&feed))),
-        ("/api/overview", Right::View, get(overview).with_state(Arc::clone(&feed))),
-        ("/api/stream", Right::View, get(stream).with_state(feed)),
-        ("/api/health", Right::View, get(health)),
-        ("/api/child", Right::View, get(child)),
-        ("/api/names", Right::View, get(names)),
-        ("/api/plan", Right::View, get(plan)),
-        ("/api/action", Right::Actions, post(action)),
-        ("/api/control", Right::Actions, post(control)),
+        ("/metrics", AccessLevel::Monitor, get(metrics)),
+        ("/api/snapshot", AccessLevel::Monitor, get(snapshot).with_state(feeds.clone())),
+        ("/api/overview", AccessLevel::Monitor, get(overview).with_state(feeds.clone())),
+        ("/api/stream", AccessLevel::Monitor, get(stream).with_state(feeds)),
+        ("/api/health", AccessLevel::Monitor, get(health)),
+        ("/api/child", AccessLevel::Monitor, get(child)),
+        ("/api/names", AccessLevel::Monitor, get(names)),
+        ("/api/plan", AccessLevel::Monitor, get(plan)),
+        ("/api/action", AccessLevel::Operator, post(action)),
+        ("/api/control", AccessLevel::Operator, post(control)),
     ];
-    let guarded = rights
-        .router(routes)
+    let guarded = restricted(routes)
         .merge(entity_routes)
         .route("/api", any(unknown_route))
         .route("/api/", any(unknown_route))
         .route("/api/{*unknown}", any(unknown_route))
-        .route_layer(from_fn_with_state(Arc::new(access), guard));
+        .route_layer(from_fn_with_state(Arc::new(guard), authenticate));
     let mut open = Router::new()
         .route("/", get(index))
         .route("/healthz", get(liveness))
@@ -77,9 +91,10 @@ pub(crate) fn router(
     routes.route_layer(map_response(add_headers)).with_state(source)
 }
 
-async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Answer {
-    let (parts, body) = request.into_parts();
-    access.check(&parts)?;
+async fn authenticate(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> HttpResult {
+    let (mut parts, body) = request.into_parts();
+    let access = guard.check(&parts)?;
+    parts.extensions.insert(access);
     Ok(next.run(Request::from_parts(parts, body)).await)
 }
 
@@ -107,37 +122,37 @@ async fn readiness(State(source): Shared) -> Result<&'static str, ApiError> {
     source.readiness().await.map(|()| "ready\n")
 }
 
-async fn metrics(State(source): Shared) -> Answer {
+async fn metrics(State(source): Shared) -> HttpResult {
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     Ok(([(CONTENT_TYPE, content_type)], source.metrics().await?).into_response())
 }
 
-async fn snapshot(State(feed): State<Arc<Feed>>) -> Answer {
-    Ok(json(&feed.snapshot().await?))
+async fn snapshot(State(feeds): State<Feeds>, Extension(access): Granted) -> HttpResult {
+    Ok(json(&feeds.select(access).snapshot().await?))
 }
 
-async fn overview(State(feed): State<Arc<Feed>>) -> Answer {
-    let mut snapshot = feed.snapshot().await?;
+async fn overview(State(feeds): State<Feeds>, Extension(access): Granted) -> HttpResult {
+    let mut snapshot = feeds.select(access).snapshot().await?;
     snapshot.children = Arc::default();
     Ok(json(&snapshot))
 }
 
-async fn stream(State(feed): State<Arc<Feed>>) -> Answer {
+async fn stream(State(feeds): State<Feeds>, Extension(access): Granted) -> HttpResult {
     // The second header tells nginx to forward each event at once.
     let headers = [("content-type", "text/event-stream"), ("x-accel-buffering", "no")];
-    Ok((headers, Body::from_stream(feed.open().await?)).into_response())
+    Ok((headers, Body::from_stream(feeds.select(access).open().await?)).into_response())
 }
 
-async fn health(State(source): Shared) -> Answer {
+async fn health(State(source): Shared) -> HttpResult {
     Ok(json(&source.health().await?))
 }
 
-async fn child(State(source): Shared, uri: Uri) -> Answer {
+async fn child(State(source): Shared, uri: Uri) -> HttpResult {
     let [id] = parameters(&uri, ["id"])?;
     Ok(json(&source.child(child_id(&id.unwrap_or_default())?).await?))
 }
 
-async fn names(State(source): Shared, uri: Uri) -> Answer {
+async fn names(State(source): Shared, uri: Uri) -> HttpResult {
     let [registry, prefix, after, limit] =
         parameters(&uri, ["registry", "prefix", "after", "limit"])?;
     let after = from_hex(&after.unwrap_or_default());
@@ -149,19 +164,19 @@ async fn names(State(source): Shared, uri: Uri) -> Answer {
     Ok(json(&source.names(query).await?))
 }
 
-async fn plan(State(source): Shared, uri: Uri) -> Answer {
+async fn plan(State(source): Shared, uri: Uri) -> HttpResult {
     let [supervisor, without] = parameters(&uri, ["supervisor", "without"])?;
     let without = without.as_deref().map(node_id).transpose()?;
     Ok(json(&source.plan(supervisor, without).await?))
 }
 
-async fn action(State(source): Shared, request: Request) -> Answer {
+async fn action(State(source): Shared, request: Request) -> HttpResult {
     let action = body(request).await?;
     tracing::info!(?action, "the console has received an action");
     Ok(json(&source.act(action).await?))
 }
 
-async fn control(State(source): Shared, request: Request) -> Answer {
+async fn control(State(source): Shared, request: Request) -> HttpResult {
     let control = body(request).await?;
     Ok(json(&source.control(control).await?))
 }

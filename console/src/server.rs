@@ -57,7 +57,7 @@ impl Server {
     }
 
     /// Closes the port and all connections, and drops the console with its handle of the node.
-    /// Requests in progress get no answer. The node is not affected.
+    /// Requests in progress get no response. The node is not affected.
     pub async fn stop(&self) {
         self.stop.send_replace(());
         self.stop.closed().await;
@@ -74,7 +74,7 @@ async fn accept(mut listener: TcpListener, router: Router, stopped: &mut watch::
             accepted = Listener::accept(&mut listener) => accepted,
         };
         open.retain(|connection| !connection.task.is_finished());
-        // The newest connection always gets a place, so idle ones cannot keep a probe out.
+        // The newest connection is always accepted, so idle ones cannot keep a probe out.
         if CONNECTIONS_MAX <= open.len() {
             let oldest =
                 open.iter().position(|connection| !connection.is_stream.load(Ordering::Relaxed));

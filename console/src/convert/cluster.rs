@@ -222,20 +222,30 @@ pub(super) fn row(view: &ChildView, supervisor: String, stuck: Option<ChildState
 /// Returns the problems that the other fields of `snapshot` show.
 fn problems(snapshot: &Snapshot) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut add = |code: &str, text| {
-        problems.push(Problem { code: code.to_owned(), severity: Severity::Error, text });
+    let mut add = |code: &str, title: &str, text| {
+        problems.push(Problem {
+            code: code.to_owned(),
+            severity: Severity::Error,
+            title: title.to_owned(),
+            text,
+            subject: None,
+        });
     };
     for Supervisor { name, has_quorum, up, of, .. } in &snapshot.supervisors {
         if !has_quorum {
             let text = format!("supervisor {name} has no quorum: {up} of {of} are up");
-            add("no-quorum", text);
+            add("no-quorum", "A supervisor has no quorum", text);
         }
     }
     for state in [ChildState::Stranded, ChildState::Quarantined] {
         let count = snapshot.children.iter().filter(|child| child.state == state).count();
         if 0 < count {
             let subject = if count == 1 { "child is" } else { "children are" };
-            add(state.as_str(), format!("{count} {subject} {}", state.as_str()));
+            add(
+                state.as_str(),
+                &format!("Children are {}", state.as_str()),
+                format!("{count} {subject} {}", state.as_str()),
+            );
         }
     }
     problems

@@ -132,7 +132,9 @@ fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
 fn delay_text(delay: StartDelay) -> &'static str {
     match delay {
         StartDelay::TooFewMembers => "too few members are up",
-        StartDelay::MaybePartitioned => "failovers are paused, because the network may be split",
+        StartDelay::MaybePartitioned => {
+            "failovers are paused, because the network may be partitioned"
+        }
         StartDelay::StrategyFailed => "the strategy failed",
         StartDelay::NoMemberChosen => "the strategy chose no member",
         StartDelay::NoQuorum => "there is no quorum",

@@ -1,20 +1,27 @@
 //! The routes that change one entity, and those that pause or delete whole kinds.
 
+use axum::Extension;
 use axum::extract::{Request, State};
 use ordu::Name;
 use ordu::admin::{Admin, EntityAdmin, EntityAdminError, MethodCall};
 use serde::Deserialize;
 
-use crate::convert::text::parse_key;
+use crate::access::{AccessLevel, Granted};
+use crate::convert::text::{key_text, parse_key};
 use crate::entities::VALUE_BYTES_MAX;
-use crate::entities::desk::{Desk, SharedDesk, key_of, not_found, required};
+use crate::entities::gateway::{Gateway, SharedGateway, key_of, not_found, required};
 use crate::entities::lines::{LineWriter, respond};
-use crate::http::{Answer, bad_request, body, body_within, json, parameters};
+use crate::http::{
+    HttpResult, bad_request, body, body_within, has_empty_parameter, json, parameters,
+};
 use crate::model::{ApiError, Json, Line, Outcome, Repair, Reply};
 
-pub(super) async fn replace(State(desk): SharedDesk, request: Request) -> Answer {
+/// The largest JSON for the arguments of a call, whose encoding must fit into 1 MiB.
+const ARGUMENTS_BYTES_MAX: usize = 4 << 20;
+
+pub(super) async fn replace(State(gateway): SharedGateway, request: Request) -> HttpResult {
     let [kind, key, tag] = parameters(request.uri(), ["kind", "key", "tag"])?;
-    let change = desk.change(kind)?;
+    let change = gateway.change(kind)?;
     change.check_in_use()?;
     let key = &key_of(key)?;
     // A proxy can make the header `ETag` weak.
@@ -29,29 +36,42 @@ pub(super) async fn replace(State(desk): SharedDesk, request: Request) -> Answer
     Ok(json(&Outcome::new(text)))
 }
 
-pub(super) async fn call(State(desk): SharedDesk, request: Request) -> Answer {
+/// An operator's call is audited like any other change. Calls with `AccessLevel::Call` are the ordinary
+/// traffic of an application, which would flood the log and the timeline.
+pub(super) async fn call(
+    State(gateway): SharedGateway,
+    Extension(access): Granted,
+    request: Request,
+) -> HttpResult {
     let [kind, key, method, idempotency_key] =
         parameters(request.uri(), ["kind", "key", "method", "idempotency_key"])?;
-    let change = desk.change(kind)?;
+    let kind = required(kind, "kind")?;
     let key = &key_of(key)?;
+    let method = &required(method, "method")?;
+    // An unset variable in a script must not turn a safe retry into a second payment.
+    if has_empty_parameter(request.uri()) {
+        return Err(bad_request("the idempotency key is empty; give one, or omit the parameter"));
+    }
     let idempotency_key = idempotency_key.map(Name::new).transpose().map_err(bad_request)?;
-    let arguments = body_within::<Json>(request, VALUE_BYTES_MAX).await?.to_stored();
-    let call = &MethodCall { method: required(method, "method")?, arguments };
     let run = async |admin: EntityAdmin| {
-        let reply = admin.call(key.clone(), call, idempotency_key).await?;
-        Ok((format!("called {} of", call.method), reply))
+        let arguments = body_within::<Json>(request, ARGUMENTS_BYTES_MAX).await?.to_stored();
+        let call = MethodCall { method: method.clone(), arguments };
+        let reply = admin.call(key.clone(), &call, idempotency_key).await?;
+        Ok::<_, ApiError>((format!("called {method} of"), reply))
     };
-    let (text, reply) = change.run(&format!("call {}", call.method), Some(key), run).await?;
-    Ok(json(&if desk.rights().entity_reads {
-        Reply { text, reply: Json::from_stored(&reply) }
+    let (text, reply) = if access == AccessLevel::Operator {
+        gateway.change(Some(kind))?.run(&format!("call {method}"), Some(key), run).await?
     } else {
-        Reply { text: format!("{text}; this console may not read the reply"), ..Reply::default() }
-    }))
+        let _permit = gateway.admit_call()?;
+        let (done, reply) = run(gateway.live()?.node().admin().entities(&kind)).await?;
+        (format!("{done} {kind} {}", key_text(key.as_bytes())), reply)
+    };
+    Ok(json(&Reply { text, reply: Json::from_stored(&reply) }))
 }
 
-pub(super) async fn repair(State(desk): SharedDesk, request: Request) -> Answer {
+pub(super) async fn repair(State(gateway): SharedGateway, request: Request) -> HttpResult {
     let [kind, key] = parameters(request.uri(), ["kind", "key"])?;
-    let change = desk.change(kind)?;
+    let change = gateway.change(kind)?;
     let key = &key_of(key)?;
     let repair: &Repair = &body(request).await?;
     // A message can wait for a kind that no member has.
@@ -84,9 +104,9 @@ async fn carry_out(
     }
 }
 
-pub(super) async fn correct_call(State(desk): SharedDesk, request: Request) -> Answer {
+pub(super) async fn correct_call(State(gateway): SharedGateway, request: Request) -> HttpResult {
     let [kind, key, id] = parameters(request.uri(), ["kind", "key", "id"])?;
-    let change = desk.change(kind)?;
+    let change = gateway.change(kind)?;
     change.check_in_use()?;
     let key = &key_of(key)?;
     let id = &required(id, "id")?;
@@ -100,12 +120,12 @@ pub(super) async fn correct_call(State(desk): SharedDesk, request: Request) -> A
     Ok(json(&Outcome::new(text)))
 }
 
-pub(super) async fn pause_calls(State(desk): SharedDesk, request: Request) -> Answer {
-    set_paused(&desk, request, true).await
+pub(super) async fn pause_calls(State(gateway): SharedGateway, request: Request) -> HttpResult {
+    set_paused(&gateway, request, true).await
 }
 
-pub(super) async fn resume_calls(State(desk): SharedDesk, request: Request) -> Answer {
-    set_paused(&desk, request, false).await
+pub(super) async fn resume_calls(State(gateway): SharedGateway, request: Request) -> HttpResult {
+    set_paused(&gateway, request, false).await
 }
 
 /// The body `{}`. It refuses a misplaced kind, which would widen the request to all kinds.
@@ -113,12 +133,11 @@ pub(super) async fn resume_calls(State(desk): SharedDesk, request: Request) -> A
 #[serde(deny_unknown_fields)]
 struct NoFields {}
 
-/// Pauses or resumes one entity, one kind or all kinds. A repetition succeeds, and says so.
-async fn set_paused(desk: &Desk, request: Request, pauses: bool) -> Answer {
+/// Pauses or resumes one entity, one kind or all kinds. A retry succeeds, and says so.
+async fn set_paused(gateway: &Gateway, request: Request, pauses: bool) -> HttpResult {
     let [kind, key] = parameters(request.uri(), ["kind", "key"])?;
     // An unset variable in a script must not widen the request either.
-    let query = request.uri().query().unwrap_or_default().as_bytes();
-    if form_urlencoded::parse(query).any(|(_, value)| value.is_empty()) {
+    if has_empty_parameter(request.uri()) {
         return Err(bad_request("the kind or the key is empty; omit it to include all"));
     }
     body::<NoFields>(request).await?;
@@ -132,9 +151,9 @@ async fn set_paused(desk: &Desk, request: Request, pauses: bool) -> Answer {
             let shards = if pauses { admin.pause_calls() } else { admin.resume_calls() };
             outcome(!shards.await.map_err(EntityAdminError::Call)?.is_empty())
         };
-        desk.change_all_kinds()?.run(operation, None, run).await?
+        gateway.change_all_kinds()?.run(operation, None, run).await?
     } else {
-        let change = desk.change(kind)?;
+        let change = gateway.change(kind)?;
         change.check_in_use()?;
         let key = key.as_deref().map(parse_key).transpose()?;
         let run = async |admin: EntityAdmin| {
@@ -156,9 +175,9 @@ struct Confirmation {
     confirm: String,
 }
 
-pub(super) async fn delete_kind(State(desk): SharedDesk, request: Request) -> Answer {
+pub(super) async fn delete_kind(State(gateway): SharedGateway, request: Request) -> HttpResult {
     let [kind] = parameters(request.uri(), ["kind"])?;
-    let change = desk.change(kind)?;
+    let change = gateway.change(kind)?;
     if body::<Confirmation>(request).await?.confirm != change.kind() {
         return Err(bad_request("`confirm` must repeat the name of the kind"));
     }

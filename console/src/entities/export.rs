@@ -12,10 +12,11 @@ use ordu::admin::{
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::convert::text::key_text;
-use crate::entities::desk::SharedDesk;
+use crate::entities::gateway::SharedGateway;
 use crate::entities::lines::{LineWriter, encode, respond};
+use crate::entities::reads::ChangeFilter;
 use crate::entities::views;
-use crate::http::{Answer, parameters};
+use crate::http::{HttpResult, parameters};
 use crate::model::{ApiError, ExportedEntity, Json, Line};
 
 /// The version in [`Line::Export`].
@@ -24,38 +25,40 @@ pub(super) const FORMAT: u32 = 1;
 const PAGE: usize = 1_000;
 const ENTITIES_AT_ONCE: usize = 32;
 
-/// An entity that changes during its export is read again so often, unless a part of it has left.
+/// How often to read an entity that keeps changing during its export. A retry is only possible
+/// while none of its lines have been sent, so the export buffers them up to the second limit.
 const ATTEMPTS: usize = 10;
 const HELD_BYTES_MAX: usize = 8 << 20;
 
-pub(super) async fn export(State(desk): SharedDesk, uri: Uri) -> Answer {
-    let [kind] = parameters(&uri, ["kind"])?;
-    let admin = desk.reader(kind).await?;
-    let place = desk.open_stream()?;
+pub(super) async fn export(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+    let [kind, changed_since] = parameters(&uri, ["kind", "changed_since"])?;
+    let filter = ChangeFilter::parse(changed_since)?;
+    let admin = gateway.reader(kind).await?;
+    let permit = gateway.open_stream()?;
     Ok(respond(|writer| {
         Export { admin, writer, held: Vec::new(), has_begun: false, entities: 0, failed: 0 }
-            .run(place)
+            .run(filter, permit)
     }))
 }
 
 struct Export {
     admin: EntityAdmin,
     writer: LineWriter,
-    /// The last lines of the current entity. They leave only if all of it fits together.
+    /// The last lines of the current entity. They are sent only if they are consistent.
     held: Vec<u8>,
-    /// Whether earlier lines of it have left.
+    /// Whether earlier lines of that entity have been sent.
     has_begun: bool,
     entities: u64,
     failed: u64,
 }
 
 impl Export {
-    async fn run(mut self, _: OwnedSemaphorePermit) -> Result<(), ApiError> {
+    async fn run(mut self, filter: ChangeFilter, _: OwnedSemaphorePermit) -> Result<(), ApiError> {
         let kind = self.admin.kind().to_owned();
         self.writer.write_line(&Line::Export { format: FORMAT, kind }).await?;
         let mut keys = self.admin.keys(None, PAGE).await?;
         while !keys.is_empty() {
-            for keys in keys.chunks(ENTITIES_AT_ONCE) {
+            for keys in filter.apply(&self.admin, &keys).await?.chunks(ENTITIES_AT_ONCE) {
                 for entity in self.admin.read_many(keys).await? {
                     self.write_entity(entity).await?;
                 }
@@ -81,7 +84,7 @@ impl Export {
         let reason = match (entity.defect, entity.state) {
             (Some(defect), _) => defect,
             (None, Some(_)) => {
-                "its entries or timers have changed during the export; repeat it".to_owned()
+                "its entries or timers have changed during the export; retry it".to_owned()
             }
             // It was deleted after its key was listed.
             (None, None) => return Ok(()),

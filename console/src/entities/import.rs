@@ -1,5 +1,6 @@
-//! Creates entities from JSON lines, as fast as the cluster takes them.
+//! Creates or overwrites entities from JSON lines, as fast as the cluster takes them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::body::{BodyDataStream, Bytes};
@@ -16,27 +17,44 @@ use tokio::time::timeout;
 
 use crate::convert::text::parse_key;
 use crate::entities::VALUE_BYTES_MAX;
-use crate::entities::desk::SharedDesk;
 use crate::entities::export::FORMAT;
+use crate::entities::gateway::SharedGateway;
 use crate::hex::from_hex;
-use crate::http::{Answer, JSON_LINES, bad_request, check_content_type, json, parameters, parse};
+use crate::http::{
+    HttpResult, JSON_LINES, bad_request, check_content_type, flag_of, json, parameters, parse,
+};
+use crate::live::recording::now_ms;
 use crate::model::{ApiError, Entry, ErrorCode, ExportedEntity, Imported, Line, Timer};
 
-/// So many entities wait for their last commit at once.
-const CONCURRENCY: usize = 128;
+/// How many entities wait for their last commit at once. An overwrite keeps all entries of its
+/// entity in memory, so fewer of those run.
+const CREATIONS_AT_ONCE: usize = 128;
+const OVERWRITES_AT_ONCE: usize = 8;
 
 /// Each turn outlasts a failover.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// The result names so many entities, each with a text of this length.
+/// How many entities the result names, and the length of each text. If the client has selected the
+/// entities, the result names every one that has failed.
 const LISTED_MAX: usize = 100;
 const TEXT_CHARS_MAX: usize = 2_000;
 
-pub(super) async fn import(State(desk): SharedDesk, request: Request) -> Answer {
-    let [kind, first_line] = parameters(request.uri(), ["kind", "first_line"])?;
-    let change = desk.change(kind)?;
+#[derive(Clone, Copy)]
+struct Options {
+    overwrites: bool,
+    allows_private_timers: bool,
+}
+
+pub(super) async fn import(State(gateway): SharedGateway, request: Request) -> HttpResult {
+    let [kind, first_line, overwrite] =
+        parameters(request.uri(), ["kind", "first_line", "overwrite"])?;
+    let options = Options {
+        overwrites: flag_of(overwrite, "overwrite")?,
+        allows_private_timers: gateway.allows_private_timers(),
+    };
+    let change = gateway.change(kind)?;
     change.check_in_use()?;
     check_content_type(&request, JSON_LINES)?;
     let first_line = first_line.map_or(Ok(1), |number| number.parse::<u32>());
@@ -46,20 +64,23 @@ pub(super) async fn import(State(desk): SharedDesk, request: Request) -> Answer 
         chunk: Bytes::new(),
         number: first_line.saturating_sub(1).into(),
     };
-    let run = |admin| run(admin, lines, desk.rights().private_timers);
-    let (_, imported) = change.run("import", None, run).await?;
+    let run = |admin| run(admin, lines, options);
+    let operation = if options.overwrites { "overwrite" } else { "import" };
+    let (_, imported) = change.run(operation, None, run).await?;
     let status =
-        if imported.failed == 0 { StatusCode::OK } else { StatusCode::UNPROCESSABLE_ENTITY };
+        if imported.is_complete() { StatusCode::OK } else { StatusCode::UNPROCESSABLE_ENTITY };
     Ok((status, json(&imported)).into_response())
 }
 
 async fn run(
     admin: EntityAdmin,
     lines: LineReader,
-    allows_private_timers: bool,
+    options: Options,
 ) -> Result<(String, Imported), ApiError> {
     let mut import = Import {
-        timer_methods: Some(admin.methods()?).filter(|_| !allows_private_timers),
+        timer_methods: Some(admin.methods()?).filter(|_| !options.allows_private_timers),
+        overwrites: options.overwrites,
+        awaited: None,
         admin: admin.timeout(TURN_TIMEOUT),
         current: Current::None,
         finishing: JoinSet::new(),
@@ -69,35 +90,64 @@ async fn run(
     while !import.finishing.is_empty() {
         result = result.and(import.count_next().await);
     }
+    let mut tally = import.tally;
+    let done = if options.overwrites {
+        format!("overwrote {} entities", tally.overwritten)
+    } else {
+        format!("imported {} entities", tally.created)
+    };
     result.map_err(|ApiError { code, message }| {
-        let advice = "the entities so far stay; remove the cause, and repeat the import";
-        ApiError::new(code, format!("{message}; {advice}"))
+        let advice = "remove the cause, and retry the import";
+        ApiError::new(code, format!("{message}; before that, this request {done}; {advice}"))
     })?;
-    Ok((format!("imported {} entities of", import.tally.created), import.tally))
+    tally.missing.extend(import.awaited.into_iter().flatten());
+    Ok((format!("{done} of"), tally))
 }
 
 struct Import {
     admin: EntityAdmin,
     /// The methods that a timer may run; `None` stands for all.
     timer_methods: Option<Vec<PublicMethod>>,
+    overwrites: bool,
+    /// The selected keys that have not appeared yet; `None` if the import takes all entities.
+    awaited: Option<BTreeSet<String>>,
     current: Current,
-    /// Each task returns its key, and whether it has created the entity.
-    finishing: JoinSet<(String, Result<bool, ApiError>)>,
+    /// Each task also returns whether it has written its entity.
+    finishing: JoinSet<(Target, Result<bool, ApiError>)>,
     tally: Imported,
 }
 
 /// The entity to which the next entries belong.
 enum Current {
     None,
-    Open(String, Box<EntityImport>),
-    Failed,
+    Open(Target, Box<EntityImport>),
+    /// It has failed, or is not selected.
+    Skipped,
+}
+
+/// What the result says about an entity.
+struct Target {
+    key: String,
+    /// See [`Imported::mid_work`].
+    is_mid_work: bool,
+}
+
+impl Target {
+    fn of(entity: &ExportedEntity) -> Self {
+        let is_past = |timer: &Timer| timer.due_ms <= now_ms();
+        Self {
+            key: shortened(&entity.key),
+            is_mid_work: !entity.calls.is_empty() || entity.timers.iter().any(is_past),
+        }
+    }
 }
 
 impl Import {
     async fn read(&mut self, mut lines: LineReader) -> Result<(), ApiError> {
         // Counts the entities between the first and the last line of an export.
         let mut exported = None;
-        while let Some(line) = lines.next().await? {
+        let mut next = self.read_selection(&mut lines).await?;
+        while let Some(line) = next {
             if !matches!(line, Line::Entry(_)) {
                 self.finish_current().await?;
             }
@@ -113,18 +163,25 @@ impl Import {
                 Line::Export { .. } if exported.is_none() => exported = Some(0),
                 Line::Entity(entity) => {
                     exported = exported.map(|count| count + 1);
-                    let key = entity.key.chars().take(TEXT_CHARS_MAX).collect();
-                    let import =
-                        self.check_timers(&entity).and_then(|()| begin(&self.admin, entity));
-                    self.open(key, import)?;
+                    if self.selects(&entity.key) {
+                        self.open(Target::of(&entity), self.begin(entity))?;
+                    } else {
+                        self.current = Current::Skipped;
+                    }
                 }
-                Line::Entry(entry) => match std::mem::replace(&mut self.current, Current::Failed) {
-                    Current::None => return Err(lines.error("an entry must follow its entity")),
-                    Current::Open(key, import) => self.open(key, add(*import, entry).await)?,
-                    Current::Failed => (),
-                },
+                Line::Entry(entry) => {
+                    match std::mem::replace(&mut self.current, Current::Skipped) {
+                        Current::None => return Err(lines.error("an entry must follow its entity")),
+                        Current::Open(target, import) => {
+                            self.open(target, add(*import, entry).await)?
+                        }
+                        Current::Skipped => (),
+                    }
+                }
                 Line::Failure { key, reason } => {
-                    self.count(key, Err(bad_request(format!("the export lacks it: {reason}"))))?;
+                    if self.selects(&key) {
+                        self.count_failure(&key, &format!("the export lacks it: {reason}"));
+                    }
                 }
                 Line::End { entities, .. } => {
                     if exported.take().is_some_and(|count| count < entities) {
@@ -135,12 +192,43 @@ impl Import {
                 Line::Export { .. } | Line::Progress { .. } | Line::Error(_) => {
                     return Err(lines.error("the export breaks off here"));
                 }
+                Line::Select(_) => return Err(lines.error("only the first line can select keys")),
             }
+            next = lines.next().await?;
         }
         if exported.is_some() {
             return Err(lines.error("the export is cut off; it lacks its line `end`"));
         }
         self.finish_current().await
+    }
+
+    /// Takes the selection if the body begins with one, and returns the first line of the export.
+    async fn read_selection(&mut self, lines: &mut LineReader) -> Result<Option<Line>, ApiError> {
+        match lines.next().await? {
+            Some(Line::Select(keys)) => {
+                self.awaited = Some(keys.into_iter().collect());
+                // The client has put this line in front of its file.
+                lines.number -= 1;
+                lines.next().await
+            }
+            _ if self.overwrites => {
+                Err(bad_request(r#"an overwrite must begin with the line {"select":["KEY"]}"#))
+            }
+            first => Ok(first),
+        }
+    }
+
+    fn selects(&mut self, key: &str) -> bool {
+        self.awaited.as_mut().is_none_or(|awaited| awaited.remove(key))
+    }
+
+    fn begin(&self, entity: ExportedEntity) -> Result<EntityImport, ApiError> {
+        if self.overwrites {
+            let key = parse_key(&entity.key)?;
+            return Ok(self.admin.overwrite(key, entity.version, &entity.state.to_stored())?);
+        }
+        self.check_timers(&entity)?;
+        begin_creation(&self.admin, entity)
     }
 
     fn check_timers(&self, entity: &ExportedEntity) -> Result<(), ApiError> {
@@ -153,35 +241,44 @@ impl Import {
 
     fn open(
         &mut self,
-        key: String,
+        target: Target,
         import: Result<EntityImport, ApiError>,
     ) -> Result<(), ApiError> {
         self.current = match import {
-            Ok(import) => Current::Open(key, Box::new(import)),
-            Err(error) => self.count(key, Err(error)).map(|()| Current::Failed)?,
+            Ok(import) => Current::Open(target, Box::new(import)),
+            Err(error) => self.count(target, Err(error)).map(|()| Current::Skipped)?,
         };
         Ok(())
     }
 
     async fn finish_current(&mut self) -> Result<(), ApiError> {
-        if let Current::Open(key, import) = std::mem::replace(&mut self.current, Current::None) {
+        if let Current::Open(target, import) = std::mem::replace(&mut self.current, Current::None) {
             self.finishing.spawn(async move {
                 let refusal = refusal_of(&import);
-                (key, import.finish().await.map_err(refusal))
+                (target, import.finish().await.map_err(refusal))
             });
         }
-        if self.finishing.len() < CONCURRENCY { Ok(()) } else { self.count_next().await }
+        let limit = if self.overwrites { OVERWRITES_AT_ONCE } else { CREATIONS_AT_ONCE };
+        if self.finishing.len() < limit { Ok(()) } else { self.count_next().await }
     }
 
     async fn count_next(&mut self) -> Result<(), ApiError> {
         let ended = self.finishing.join_next().await.expect("an entity is finishing");
-        let (key, result) = ended.map_err(|error| ApiError::new(ErrorCode::Unavailable, error))?;
-        self.count(key, result)
+        let (target, result) =
+            ended.map_err(|error| ApiError::new(ErrorCode::Unavailable, error))?;
+        self.count(target, result)
     }
 
     /// Fails if the cluster is at fault, so that the next entities would fail too.
-    fn count(&mut self, key: String, result: Result<bool, ApiError>) -> Result<(), ApiError> {
+    fn count(&mut self, target: Target, result: Result<bool, ApiError>) -> Result<(), ApiError> {
+        let Target { key, is_mid_work } = target;
         match result {
+            Ok(true) if self.overwrites => {
+                let kind = self.admin.kind();
+                tracing::warn!(target: "ordu::audit", kind, key, "an entity is overwritten");
+                self.tally.overwritten += 1;
+                self.tally.mid_work.extend(is_mid_work.then_some(key));
+            }
             Ok(true) => self.tally.created += 1,
             Ok(false) => {
                 self.tally.existing += 1;
@@ -195,19 +292,24 @@ impl Import {
             }) => {
                 return Err(ApiError::new(code, format!("at the key {key}: {message}")));
             }
-            Err(error) => {
-                self.tally.failed += 1;
-                if self.tally.failures.len() < LISTED_MAX {
-                    let short = |text: String| text.chars().take(TEXT_CHARS_MAX).collect();
-                    self.tally.failures.push((short(key), short(error.message)));
-                }
-            }
+            Err(error) => self.count_failure(&key, &error.message),
         }
         Ok(())
     }
+
+    fn count_failure(&mut self, key: &str, reason: &str) {
+        self.tally.failed += 1;
+        if self.awaited.is_some() || self.tally.failures.len() < LISTED_MAX {
+            self.tally.failures.push((shortened(key), shortened(reason)));
+        }
+    }
 }
 
-fn begin(admin: &EntityAdmin, entity: ExportedEntity) -> Result<EntityImport, ApiError> {
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
+}
+
+fn begin_creation(admin: &EntityAdmin, entity: ExportedEntity) -> Result<EntityImport, ApiError> {
     if !entity.calls.is_empty() {
         return Err(bad_request(
             "an import cannot continue its jobs, messages and asks; export it once they have \
@@ -252,7 +354,7 @@ struct LineReader {
     body: BodyDataStream,
     /// What has arrived after the last line.
     chunk: Bytes,
-    /// That of the last line.
+    /// The number of the last line.
     number: u64,
 }
 

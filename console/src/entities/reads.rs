@@ -2,24 +2,26 @@
 
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::http::header::{CONTENT_TYPE, ETAG};
 use axum::response::IntoResponse;
 use futures_util::future::{OptionFuture, try_join_all};
-use ordu::Name;
 use ordu::admin::{BacklogQueue, EntityAdmin, EntrySelection, StoredCollection, StoredState};
+use ordu::{Name, WallTime};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
+use crate::access::{AccessLevel, Granted};
 use crate::convert::text::{key_text, parse_key};
-use crate::entities::desk::{SharedDesk, key_of, not_found, required};
+use crate::entities::gateway::{SharedGateway, key_of, not_found, required};
 use crate::entities::lines::{LineWriter, encode, respond};
 use crate::entities::views;
 use crate::hex::{from_hex, to_hex};
-use crate::http::{Answer, JSON, bad_request, json, limit_of, parameters};
+use crate::http::{HttpResult, JSON, bad_request, flag_of, json, limit_of, parameters};
 use crate::live::recording::now_ms;
-use crate::model::{ApiError, Backlog, Entity, ErrorCode, Json, Keys, Line, Rows};
+use crate::model::{ApiError, Backlog, Entity, ErrorCode, Json, Keys, Kind, Line, Rows};
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
@@ -27,30 +29,65 @@ const PAGE_MAX: usize = 1_000;
 /// The store has all that matters, so a missing owner must not hold a page up.
 const OWNER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A follower begins with so many entries, and looks for further ones so often.
+/// How many past entries a subscriber gets first, and how often it polls for new ones.
 const FOLLOW_BEGINS_WITH: u64 = 10;
 const FOLLOW_PERIOD: Duration = Duration::from_millis(250);
 
 /// Proxies close silent connections.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 
-pub(super) async fn kinds(State(desk): SharedDesk) -> Answer {
-    Ok(json(&desk.kinds().await?))
+pub(super) async fn kinds(
+    State(gateway): SharedGateway,
+    Extension(access): Granted,
+    uri: Uri,
+) -> HttpResult {
+    let [fresh] = parameters(&uri, ["fresh"])?;
+    let mut kinds = gateway.live()?.kinds(flag_of(fresh, "fresh")?).await;
+    if !access.includes(AccessLevel::Read) {
+        kinds = kinds.into_iter().map(Kind::without_keys).collect();
+    }
+    Ok(json(&kinds))
 }
 
-pub(super) async fn keys(State(desk): SharedDesk, uri: Uri) -> Answer {
-    let [kind, after, limit] = parameters(&uri, ["kind", "after", "limit"])?;
+/// The parameter `changed_since` of a listing or an export.
+#[derive(Clone, Copy)]
+pub(super) struct ChangeFilter(Option<WallTime>);
+
+impl ChangeFilter {
+    pub(super) fn parse(parameter: Option<String>) -> Result<Self, ApiError> {
+        let since = parameter.map(|text| text.parse().map(WallTime::from_millis)).transpose();
+        since.map(Self).map_err(|_| bad_request("changed_since must be milliseconds since 1970"))
+    }
+
+    pub(super) async fn apply(
+        self,
+        admin: &EntityAdmin,
+        keys: &[Name],
+    ) -> Result<Vec<Name>, ApiError> {
+        match self.0 {
+            Some(since) => Ok(admin.changed_since(keys, since).await?),
+            None => Ok(keys.to_vec()),
+        }
+    }
+}
+
+pub(super) async fn keys(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+    let [kind, after, limit, changed_since] =
+        parameters(&uri, ["kind", "after", "limit", "changed_since"])?;
+    let filter = ChangeFilter::parse(changed_since)?;
     let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
     let after = after.as_deref().map(parse_key).transpose()?;
-    let keys = desk.reader(kind).await?.keys(after.as_ref(), limit).await?;
-    let keys = Vec::from_iter(keys.iter().map(|key| key_text(key.as_bytes())));
-    Ok(json(&Keys { next: keys.get(limit - 1).cloned(), keys }))
+    let admin = gateway.reader(kind).await?;
+    let scanned = admin.keys(after.as_ref(), limit).await?;
+    let text = |key: &Name| key_text(key.as_bytes());
+    let keys = filter.apply(&admin, &scanned).await?.iter().map(text).collect();
+    Ok(json(&Keys { keys, next: scanned.get(limit - 1).map(text) }))
 }
 
-pub(super) async fn backlog(State(desk): SharedDesk, uri: Uri) -> Answer {
+pub(super) async fn backlog(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
     let [kind, limit] = parameters(&uri, ["kind", "limit"])?;
     let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
-    let admin = desk.reader(kind).await?;
+    let admin = gateway.reader(kind).await?;
     let (messages, jobs) =
         tokio::try_join!(admin.backlog(BacklogQueue::Messages), admin.backlog(BacklogQueue::Jobs))?;
     let shown = |(key, count): &(Name, usize)| (key_text(key.as_bytes()), *count);
@@ -60,40 +97,40 @@ pub(super) async fn backlog(State(desk): SharedDesk, uri: Uri) -> Answer {
         jobs: jobs.entities.len(),
         with_jobs: jobs.entities.iter().take(limit).map(shown).map(|(key, _)| key).collect(),
         complete: messages.is_complete && jobs.is_complete,
-        may_change: desk.rights().entity_changes,
     }))
 }
 
-pub(super) async fn find(State(desk): SharedDesk, uri: Uri) -> Answer {
+pub(super) async fn find(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
     let [key] = parameters(&uri, ["key"])?;
     let key = key_of(key)?;
-    let readers = desk.readers()?;
+    let readers = gateway.readers()?;
     let entities = try_join_all(readers.iter().map(|admin| admin.read(key.clone()))).await?;
     let found = readers.iter().zip(entities).filter(|(_, entity)| !entity.is_absent());
     Ok(json(&Vec::from_iter(found.map(|(admin, _)| admin.kind()))))
 }
 
-pub(super) async fn entity(State(desk): SharedDesk, uri: Uri) -> Answer {
+pub(super) async fn entity(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
     let [kind, key] = parameters(&uri, ["kind", "key"])?;
     let key = key_of(key)?;
-    let admin = desk.reader(kind).await?;
+    let admin = gateway.reader(kind).await?;
     let quick = admin.clone().timeout(OWNER_TIMEOUT);
     let locate = OptionFuture::from(admin.is_in_use().then(|| quick.locate(key.clone())));
-    let (entity, place) = tokio::join!(admin.read(key.clone()), locate);
+    let (entity, location) = tokio::join!(admin.read(key.clone()), locate);
     let entity = entity?;
-    let place = place.and_then(Result::ok);
-    let calls = entity.calls.iter().map(|call| views::stored_call(call, place.as_ref())).collect();
-    let place = place.map(views::place);
+    let location = location.and_then(Result::ok);
+    let calls =
+        entity.calls.iter().map(|call| views::stored_call(call, location.as_ref())).collect();
+    let location = location.map(views::location);
     // An entity can hang in its first turn.
-    if entity.is_absent() && place.as_ref().is_none_or(|place| place.turn.is_none()) {
+    if entity.is_absent() && location.as_ref().is_none_or(|location| location.turn.is_none()) {
         return Err(no_state(&admin, &key));
     }
     let state = entity.state.as_ref();
     let collections = state.map(StoredState::collections).unwrap_or_default();
     Ok(json(&Entity {
         time_ms: now_ms(),
-        may_change: desk.rights().entity_changes,
-        place,
+        changed_ms: entity.changed_at.map(WallTime::as_millis),
+        location,
         state: state.map(|state| Json::from_stored(state.value())).unwrap_or_default(),
         tag: state.map(tag_of),
         version: state.map(StoredState::version),
@@ -106,14 +143,14 @@ pub(super) async fn entity(State(desk): SharedDesk, uri: Uri) -> Answer {
 }
 
 /// Returns the text for an editor. A parser in the client could reorder its fields.
-pub(super) async fn state(State(desk): SharedDesk, uri: Uri) -> Answer {
+pub(super) async fn state(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
     let [kind, key] = parameters(&uri, ["kind", "key"])?;
-    let state = read_state(&desk.reader(kind).await?, &key_of(key)?).await?;
+    let state = read_state(&gateway.reader(kind).await?, &key_of(key)?).await?;
     let headers = [(CONTENT_TYPE, JSON.to_owned()), (ETAG, format!("\"{}\"", tag_of(&state)))];
     Ok((headers, format!("{:#}\n", Json::from_stored(state.value()))).into_response())
 }
 
-pub(super) async fn rows(State(desk): SharedDesk, uri: Uri) -> Answer {
+pub(super) async fn rows(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
     let [kind, key, path, after, limit, last] =
         parameters(&uri, ["kind", "key", "path", "after", "limit", "last"])?;
     let which = match (after.as_deref().map(from_hex), &last) {
@@ -123,7 +160,7 @@ pub(super) async fn rows(State(desk): SharedDesk, uri: Uri) -> Answer {
         (Some(_), _) => return Err(bad_request("give `last`, or a page's `next` as `after`")),
     };
     let limit = limit_of(last.or(limit), PAGE_DEFAULT, PAGE_MAX)?;
-    let admin = desk.reader(kind).await?;
+    let admin = gateway.reader(kind).await?;
     let key = key_of(key)?;
     let state = read_state(&admin, &key).await?;
     let collection = collection_at(&state, &required(path, "path")?)?;
@@ -135,21 +172,21 @@ pub(super) async fn rows(State(desk): SharedDesk, uri: Uri) -> Answer {
     }))
 }
 
-pub(super) async fn follow(State(desk): SharedDesk, uri: Uri) -> Answer {
+pub(super) async fn follow(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
     let [kind, key, path, after] = parameters(&uri, ["kind", "key", "path", "after"])?;
     let after = after.map(|number| number.parse::<u64>()).transpose();
     let after = after.map_err(|_| bad_request("after must be the number of an entry"))?;
-    let admin = desk.reader(kind).await?;
+    let admin = gateway.reader(kind).await?;
     let key = key_of(key)?;
     let log = collection_at(&read_state(&admin, &key).await?, &required(path, "path")?)?;
     let numbers = log.numbers().ok_or_else(|| bad_request("only a log can be followed"))?;
     let recent = numbers.end.saturating_sub(FOLLOW_BEGINS_WITH).max(numbers.start);
-    let subscriber = Follower { admin, key, log, after: after.unwrap_or(recent - 1) };
-    let place = desk.open_stream()?;
-    Ok(respond(|writer| subscriber.run(writer, place)))
+    let subscription = Subscription { admin, key, log, after: after.unwrap_or(recent - 1) };
+    let permit = gateway.open_stream()?;
+    Ok(respond(|writer| subscription.run(writer, permit)))
 }
 
-struct Follower {
+struct Subscription {
     admin: EntityAdmin,
     key: Name,
     log: StoredCollection,
@@ -157,7 +194,7 @@ struct Follower {
     after: u64,
 }
 
-impl Follower {
+impl Subscription {
     async fn run(mut self, writer: LineWriter, _: OwnedSemaphorePermit) -> Result<(), ApiError> {
         let mut written_at = Instant::now();
         loop {

@@ -6,10 +6,13 @@ use ordu::inspect::EntityLocation;
 
 use crate::convert::text::millis;
 use crate::hex::to_hex;
-use crate::model::{CallRole, CallState, Collection, Entry, Json, Place, StoredCall, Timer, Turn};
+use crate::live::entities::entity_name;
+use crate::model::{
+    CallRole, CallState, Collection, Entry, Json, Location, StoredCall, Timer, Turn,
+};
 
-pub(super) fn place(EntityLocation { node, shard, presence, .. }: EntityLocation) -> Place {
-    Place {
+pub(super) fn location(EntityLocation { node, shard, presence, .. }: EntityLocation) -> Location {
+    Location {
         node: node.to_string(),
         shard,
         awake: presence.is_awake,
@@ -48,9 +51,12 @@ pub(super) fn timer(timer: &StoredTimer) -> Timer {
     }
 }
 
-/// Without the `place`, the state is the one in the row of the call.
-pub(super) fn stored_call(call: &admin::StoredCall, place: Option<&EntityLocation>) -> StoredCall {
-    let (state, next) = state_of(call, place);
+/// Without the `location`, the state is the one in the row of the call.
+pub(super) fn stored_call(
+    call: &admin::StoredCall,
+    location: Option<&EntityLocation>,
+) -> StoredCall {
+    let (state, next) = state_of(call, location);
     let timer = call.timer.as_ref();
     let role = match call.role {
         admin::CallRole::Message => CallRole::Message,
@@ -62,7 +68,7 @@ pub(super) fn stored_call(call: &admin::StoredCall, place: Option<&EntityLocatio
         id: call.id.clone(),
         role,
         name: matches!(role, CallRole::Timer | CallRole::Job).then(|| call.name.clone()),
-        peer: call.peer.as_ref().map(|(kind, key)| format!("{kind} {key}")),
+        peer: call.peer.as_ref().map(entity_name),
         method: call.call.method.clone(),
         arguments: Json::from_stored(&call.call.arguments),
         state,
@@ -81,15 +87,15 @@ pub(super) fn stored_call(call: &admin::StoredCall, place: Option<&EntityLocatio
 /// turn runs, and whether the whole entity is paused.
 fn state_of(
     call: &admin::StoredCall,
-    place: Option<&EntityLocation>,
+    location: Option<&EntityLocation>,
 ) -> (CallState, Option<WallTime>) {
-    let running = place.and_then(|place| place.presence.running_call.as_deref());
+    let running = location.and_then(|location| location.presence.running_call.as_deref());
     if running.is_some_and(|id| to_hex(id) == call.id) {
         return (CallState::Running, None);
     }
     // An open `ask` waits for another entity, which the pause does not stop.
-    let is_paused =
-        place.is_some_and(|place| place.presence.is_paused) && call.role != admin::CallRole::Ask;
+    let is_paused = location.is_some_and(|location| location.presence.is_paused)
+        && call.role != admin::CallRole::Ask;
     match call.state {
         admin::CallState::Running { .. } => (CallState::Running, None),
         admin::CallState::Waiting if !is_paused => {

@@ -1,20 +1,21 @@
 //! The numbers of the entities of a running cluster.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use ordu::admin::PublicMethod;
-use ordu::inspect::{EntityStats, KindStats};
+use ordu::admin::{CallState, PublicMethod};
+use ordu::inspect::{self, EntityStats, KindStats};
 use ordu::internal::ShardKind;
 use ordu::{Blob, Node};
 use tokio::time::Instant;
 
 use crate::convert::text::{key_text, millis};
 use crate::live::Live;
-use crate::live::survey::Reports;
-use crate::model::{ApiError, Entities, ErrorCode, Kind, Method};
+use crate::live::survey::{self, Reports};
+use crate::model::{ApiError, Entities, EntityName, ErrorCode, Kind, Method, StuckCall};
 
-pub(super) const ACTIONS: [&str; 1] = ["accept_lost_writes"];
+pub(super) const ACTIONS: [&str; 2] = ["accept_lost_writes", "repair"];
 
 const WINDOW: Duration = Duration::from_secs(60);
 
@@ -43,7 +44,13 @@ impl Readings {
 }
 
 impl Live {
-    pub(crate) async fn kinds(&self) -> Vec<Kind> {
+    /// Pages share a survey that can be a few seconds old. A command that acts on the result needs
+    /// a fresh one.
+    pub(crate) async fn kinds(&self, is_fresh: bool) -> Vec<Kind> {
+        if is_fresh {
+            return kinds(&self.node, &self.node.admin().survey().timeout(survey::TIMEOUT).await);
+        }
+
         let reports = self.surveys.recent(&self.node, Duration::MAX).await;
         kinds(&self.node, &reports.unwrap_or_default())
     }
@@ -70,6 +77,8 @@ fn kinds(node: &Node, reports: &Reports) -> Vec<Kind> {
         for own in reports.values().flatten().filter_map(|report| report.kinds.get(&name)) {
             stats.merge(own.clone());
         }
+        stats.stuck.sort_by_key(|(_, call)| Reverse(call.age));
+        stats.paused.sort();
         let methods = node.admin().entities(&name).methods().unwrap_or_default();
         Kind {
             name,
@@ -86,10 +95,40 @@ fn kinds(node: &Node, reports: &Reports) -> Vec<Kind> {
             largest: by_key(stats.largest),
             failing: by_key(stats.failing),
             failing_count: stats.failing_count,
+            stuck: stats.stuck.into_iter().map(|(key, call)| stuck_call(&key, call)).collect(),
+            stuck_count: stats.stuck_count,
+            has_unlisted_calls: stats.has_unlisted_calls,
+            paused: stats.paused.iter().map(|key| key_text(key)).collect(),
+            paused_count: stats.paused_count,
+            paused_shards: stats.paused_shards,
             unreported: silent.clone().map(|(node, _)| node.to_string()).collect(),
         }
     };
     kind_names(node).into_iter().map(kind).collect()
+}
+
+fn stuck_call(key: &[u8], call: inspect::StuckCall) -> StuckCall {
+    let trouble = if call.state == CallState::Paused.to_string() {
+        "paused"
+    } else if call.has_failed {
+        "failing"
+    } else {
+        "old"
+    };
+    StuckCall {
+        entity: EntityName { kind: call.kind, key: key_text(key) },
+        id: call.id,
+        what: call.what,
+        peer: call.peer.as_ref().map(entity_name),
+        trouble: trouble.to_owned(),
+        age_ms: millis(call.age),
+        attempts: call.attempts,
+        reason: call.cause,
+    }
+}
+
+pub(crate) fn entity_name((kind, key): &(String, Blob)) -> EntityName {
+    EntityName { kind: kind.clone(), key: key_text(key) }
 }
 
 fn method(method: &PublicMethod) -> Method {

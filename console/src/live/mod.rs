@@ -12,9 +12,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use ordu::admin::DrainError;
+use ordu::admin::{DrainError, EvictError};
 use ordu::inspect::Events;
 use ordu::{ChildId, ExitReason, Node, NodeId, Supervisor};
+use ordu_core::MemberStatus;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,7 +33,7 @@ use crate::model::{
 use crate::prometheus;
 use crate::source::Source;
 
-/// The shortest and the longest pause between two comparisons of the children without a page.
+/// The shortest and the longest interval between two comparisons of the children without a page.
 const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long snapshots of an idle node share a health report.
@@ -43,13 +44,15 @@ const SURVEY_WAIT: Duration = Duration::from_millis(500);
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the action `drain` waits for the member to become empty.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the action `evict` waits until the member is gone.
+const EVICT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a probe waits for the state machine.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a scrape waits for the state machine, before it uses the last reading.
 const METRICS_TIMEOUT: Duration = Duration::from_millis(500);
 
-const ACTIONS: [&str; 7] =
-    ["restart", "release", "drain", "cordon", "uncordon", "pause_moves", "resume_moves"];
+const ACTIONS: [&str; 8] =
+    ["restart", "release", "drain", "cordon", "uncordon", "evict", "pause_moves", "resume_moves"];
 
 pub(crate) struct Live {
     node: Node,
@@ -177,6 +180,7 @@ impl Live {
                 self.node.admin().uncordon(&node_id(&node)?).await?;
                 format!("removed the cordon of {node}")
             }
+            Action::Evict { node } => self.evict(&node_id(&node)?).await?,
             Action::PauseMoves { supervisor } => {
                 self.supervisor(&supervisor).await?.pause_moves().await?;
                 format!("paused the moves of supervisor {supervisor}")
@@ -204,6 +208,27 @@ impl Live {
             error.message = format!("{}. {}", error.message, detail.sentences.join(" "));
         }
         Err(error)
+    }
+
+    /// Refuses a member that is up, so that a typo cannot stop a healthy node.
+    async fn evict(&self, node: &NodeId) -> Result<String, ApiError> {
+        let members = self.node.members();
+        if members.iter().any(|member| member.node == *node && member.status != MemberStatus::Down)
+        {
+            let message = format!("{node} is not down; to remove a running node, stop its process");
+            return Err(ApiError::new(ErrorCode::Refused, message));
+        }
+        match self.node.admin().evict(node).timeout(EVICT_TIMEOUT).await {
+            Ok(()) => Ok(format!("evicted {node}")),
+            Err(EvictError::Request(error)) => Err(error.into()),
+            Err(error @ EvictError::Unknown { .. }) => {
+                Err(ApiError::new(ErrorCode::NotFound, error))
+            }
+            Err(error @ EvictError::TimedOut { .. }) => {
+                Err(ApiError::new(ErrorCode::TimedOut, error))
+            }
+            Err(error) => Err(ApiError::new(ErrorCode::Refused, error)),
+        }
     }
 
     async fn drain(&self, node: &NodeId) -> Result<String, ApiError> {
@@ -321,7 +346,7 @@ impl Source for Live {
             let (is_ready, progress) =
                 ordu::internal::with_machine(&self.node.admin(), read).await.unwrap_or_default();
             if let Some(progress) = progress {
-                // The probe needs no token, so its answer names no nodes.
+                // The probe needs no token, so its response names no nodes.
                 let received = progress.received();
                 let total = progress.total();
                 let text = format!("the node has {received} of {total} writes of its cluster");
@@ -354,18 +379,18 @@ async fn probe(check: impl Future<Output = Result<(), ApiError>>) -> Result<(), 
 
 /// Records events and changes of children, until the node stops or the source is dropped.
 async fn record(live: Weak<Live>, mut events: Events) -> Option<()> {
-    let mut pause = std::pin::pin!(sleep(Duration::ZERO));
+    let mut comparison = std::pin::pin!(sleep(Duration::ZERO));
     loop {
         tokio::select! {
             biased;
-            () = &mut pause => {
+            () = &mut comparison => {
                 let (live, began) = (live.upgrade()?, Instant::now());
                 live.entities.lock().await.record(&live.node);
                 // After an error, the next attempt finds the same changes.
                 let _ = live.recording.lock().await.refresh(&live.node).await;
                 // In a large cluster, the comparisons take at most 2 % of the time.
                 let next = (began.elapsed() * 50).clamp(RECORD_INTERVAL, RECORD_INTERVAL_MAX);
-                pause.as_mut().reset(Instant::now() + next);
+                comparison.as_mut().reset(Instant::now() + next);
             }
             event = events.next() => {
                 let (live, event) = (live.upgrade()?, event?);

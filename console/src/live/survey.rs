@@ -4,19 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::inspect::{Finding, MemberReport};
+use ordu::inspect::{self, Finding, MemberReport};
 use ordu::{Node, NodeId};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::model::{Health, Problem, Severity};
+use crate::convert::text::key_text;
+use crate::model::{EntityName, Health, Problem, Severity, Subject};
 
-/// At the first age, a survey is repeated. At the second, it is not shown any more.
+/// When a survey is refreshed, and when it is too old to be shown.
 const AGE: Duration = Duration::from_secs(2);
 const AGE_MAX: Duration = Duration::from_secs(6);
 
 /// How long a member may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+
+const NO_REPORT: &str = "A health report is missing";
 
 pub(super) type Reports = BTreeMap<NodeId, Option<MemberReport>>;
 
@@ -30,8 +33,8 @@ pub(super) struct Surveys {
 }
 
 impl Surveys {
-    /// Returns a recent survey. Without one, it waits for the next, but only for `patience`.
-    pub(super) async fn recent(&self, node: &Node, patience: Duration) -> Option<Arc<Reports>> {
+    /// Returns a recent survey. Without one, it waits for the next, but only for `wait_max`.
+    pub(super) async fn recent(&self, node: &Node, wait_max: Duration) -> Option<Arc<Reports>> {
         let younger_than = |age, latest: &Latest| {
             latest.clone().filter(|(at, _)| at.elapsed() < age).map(|(_, reports)| reports)
         };
@@ -47,7 +50,7 @@ impl Surveys {
             });
         }
         let is_recent = |latest: &Latest| younger_than(AGE_MAX, latest).is_some();
-        drop(timeout(patience, latest.wait_for(is_recent)).await);
+        drop(timeout(wait_max, latest.wait_for(is_recent)).await);
         younger_than(AGE_MAX, &latest.borrow())
     }
 }
@@ -56,7 +59,7 @@ impl Surveys {
 /// an entry, and errors come first.
 pub(super) fn health(
     observer: &NodeId,
-    own: &ordu::inspect::Health,
+    own: &inspect::Health,
     reports: Option<&Reports>,
 ) -> Health {
     let mut found = Vec::<(Problem, Vec<&str>)>::new();
@@ -64,7 +67,11 @@ pub(super) fn health(
     let others = others.map(|(node, report)| (node, problems_of(report.as_ref())));
     let mut of_observer = Vec::from_iter(own.findings().iter().map(problem));
     if reports.is_none() {
-        of_observer.push(warning("no-report", "some members have not reported their health yet"));
+        of_observer.push(warning(
+            "no-report",
+            NO_REPORT,
+            "some members have not reported their health yet",
+        ));
     }
     for (node, problems) in [(observer, of_observer)].into_iter().chain(others) {
         for problem in problems {
@@ -76,6 +83,7 @@ pub(super) fn health(
     }
     found.sort_by_key(|(problem, _)| problem.severity != Severity::Error);
     let named = |(mut problem, nodes): (Problem, Vec<&str>)| {
+        problem.subject.get_or_insert_with(|| Subject::Member(nodes[0].to_owned()));
         if nodes != [observer.as_str()] {
             problem.text = format!("on {}: {}", nodes.join(", "), problem.text);
         }
@@ -86,17 +94,32 @@ pub(super) fn health(
 
 fn problems_of(report: Option<&MemberReport>) -> Vec<Problem> {
     let Some(report) = report else {
-        return vec![warning("no-report", "the node has not reported its health")];
+        return vec![warning("no-report", NO_REPORT, "the node has not reported its health")];
     };
-    let unready = (!report.is_ready).then(|| warning("not-ready", "the node is not ready"));
+    let unready = (!report.is_ready)
+        .then(|| warning("not-ready", "A node is not ready", "the node is not ready"));
     report.findings.iter().map(problem).chain(unready).collect()
 }
 
 fn problem(finding: &Finding) -> Problem {
     let severity = if finding.is_warning { Severity::Warning } else { Severity::Error };
-    Problem { code: finding.code.clone(), severity, text: finding.text.clone() }
+    let subject = finding.subject.clone().map(|subject| match subject {
+        inspect::Subject::Member(node) => Subject::Member(node.to_string()),
+        inspect::Subject::Child(child) => Subject::Child(child.to_string()),
+        inspect::Subject::Kind(kind) => Subject::Kind(kind),
+        inspect::Subject::Entity { kind, key } => {
+            Subject::Entity(EntityName { kind, key: key_text(key.as_bytes()) })
+        }
+    });
+    Problem { severity, subject, ..warning(&finding.code, &finding.title, &finding.text) }
 }
 
-fn warning(code: &str, text: &str) -> Problem {
-    Problem { code: code.to_owned(), severity: Severity::Warning, text: text.to_owned() }
+fn warning(code: &str, title: &str, text: &str) -> Problem {
+    Problem {
+        code: code.to_owned(),
+        severity: Severity::Warning,
+        title: title.to_owned(),
+        text: text.to_owned(),
+        subject: None,
+    }
 }

@@ -1,8 +1,25 @@
 //! Single entities, and their repairs. Each moment counts milliseconds from 1970.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::model::json::Json;
+
+/// Identifies an entity.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct EntityName {
+    /// The name of its kind.
+    pub kind: String,
+    /// Its key.
+    pub key: String,
+}
+
+impl fmt::Display for EntityName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind, self.key)
+    }
+}
 
 /// One page of the keys of a kind, in the order of their hashes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -10,7 +27,8 @@ use crate::model::json::Json;
 pub struct Keys {
     /// A key that is no printable text is `$hex:` and its digits, in all of the model.
     pub keys: Vec<String>,
-    /// The parameter `after` for the next page; `None` on the last page.
+    /// The parameter `after` for the next page; `None` on the last page. With a filter, a page
+    /// can be empty although more follow.
     pub next: Option<String>,
 }
 
@@ -28,8 +46,6 @@ pub struct Backlog {
     pub with_jobs: Vec<String>,
     /// Whether both numbers are exact. Otherwise they are lower bounds.
     pub complete: bool,
-    /// Whether this console may pause and resume the work.
-    pub may_change: bool,
 }
 
 /// An entity as of its last commit.
@@ -38,10 +54,10 @@ pub struct Backlog {
 pub struct Entity {
     /// The time of the reading.
     pub time_ms: u64,
-    /// Whether this console may change it.
-    pub may_change: bool,
+    /// When its state, a map or a log last changed; `None` if it does not exist.
+    pub changed_ms: Option<u64>,
     /// `None` if no owner has answered at once.
-    pub place: Option<Place>,
+    pub location: Option<Location>,
     /// Its state; `null` without a `tag`.
     pub state: Json,
     /// Identifies that state in an edit; `None` if the entity has none.
@@ -63,7 +79,7 @@ pub struct Entity {
 /// What the owner of an [`Entity`] says about it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Place {
+pub struct Location {
     /// The node that owns its shard.
     pub node: String,
     /// The number of its shard.
@@ -92,7 +108,7 @@ pub struct Turn {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Collection {
-    /// Its place in the state, such as `/history`.
+    /// Its path in the state, such as `/history`.
     pub path: String,
     /// Whether it is a log.
     pub is_log: bool,
@@ -115,7 +131,7 @@ pub struct Rows {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Entry {
-    /// The place of the collection.
+    /// The path of the collection.
     pub path: String,
     /// The key, or the number in a log; `null` with a `raw_key`.
     #[serde(default)]
@@ -137,8 +153,8 @@ pub struct StoredCall {
     pub role: CallRole,
     /// The name that the entity has given a timer or a job.
     pub name: Option<String>,
-    /// The kind and the key of the sender of a message, or of the receiver of an `ask`.
-    pub peer: Option<String>,
+    /// The sender of a message, or the receiver of an `ask`.
+    pub peer: Option<EntityName>,
     /// The method or the job function that it runs. An `ask` has its reply method.
     pub method: String,
     /// The arguments, by the names of their parameters. A reply has its value after them.
@@ -223,7 +239,7 @@ impl CallState {
 pub struct Reply {
     /// What the console has done, for people.
     pub text: String,
-    /// What the method has returned; `null` without the right to read.
+    /// What the method has returned.
     pub reply: Json,
 }
 

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::entities::EntityName;
+
 /// The entities of the cluster. Only a live source has any.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -15,7 +17,7 @@ pub struct Entities {
 }
 
 /// One kind on all members that have answered. [`KindStats`](ordu::inspect::KindStats) has the
-/// exact meaning of each number. A snapshot has no keys, nor has a console that may not read them.
+/// exact meaning of each number. A snapshot has no keys, and neither does `AccessLevel::Monitor`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Kind {
@@ -27,7 +29,7 @@ pub struct Kind {
     pub shards: usize,
     /// The entities in memory.
     pub awake: usize,
-    /// The answered calls.
+    /// The rate of completed calls.
     pub calls_per_second: f64,
     /// The calls among them without a reply of their method.
     pub failures_per_second: f64,
@@ -47,6 +49,18 @@ pub struct Kind {
     pub failing: Vec<(String, String)>,
     /// The number of failing entities.
     pub failing_count: usize,
+    /// The stored calls that fail, are old or are paused, oldest first.
+    pub stuck: Vec<StuckCall>,
+    /// The number of such calls, including those that did not fit into the list.
+    pub stuck_count: usize,
+    /// Whether there may be more such calls than the list has.
+    pub has_unlisted_calls: bool,
+    /// The keys of the entities that are paused one by one.
+    pub paused: Vec<String>,
+    /// The number of such entities, including those that did not fit into the list.
+    pub paused_count: usize,
+    /// The shards that are paused because the whole kind is.
+    pub paused_shards: usize,
     /// The members that have not answered, so that the numbers lack their part.
     pub unreported: Vec<String>,
 }
@@ -54,8 +68,38 @@ pub struct Kind {
 impl Kind {
     /// Keys can be personal data.
     pub(crate) fn without_keys(self) -> Self {
-        Self { busiest: Vec::new(), largest: Vec::new(), failing: Vec::new(), ..self }
+        Self {
+            busiest: Vec::new(),
+            largest: Vec::new(),
+            failing: Vec::new(),
+            stuck: Vec::new(),
+            paused: Vec::new(),
+            has_unlisted_calls: 0 < self.stuck_count,
+            ..self
+        }
     }
+}
+
+/// A stored call that needs attention.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StuckCall {
+    /// The entity that has it.
+    pub entity: EntityName,
+    /// Identifies it within the entity, for a [`Repair`](super::Repair).
+    pub id: String,
+    /// Names it for people, as in `job "charge"`.
+    pub what: String,
+    /// The sender of a message, or the receiver of an `ask`.
+    pub peer: Option<EntityName>,
+    /// `failing` or `paused` if it has an error, and `old` if it only takes long.
+    pub trouble: String,
+    /// The time since it fell due, or since the attempt of an `old` job began.
+    pub age_ms: u64,
+    /// How many attempts have begun.
+    pub attempts: u32,
+    /// Its last error, or what it waits for.
+    pub reason: String,
 }
 
 /// A method that operators can call.

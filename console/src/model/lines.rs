@@ -11,6 +11,8 @@ use crate::model::requests::ApiError;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Line {
+    /// Limits an import to the entities with these keys. It goes in front of the export.
+    Select(Vec<String>),
     /// Begins an export, which is complete only with its [end](Self::End).
     Export {
         /// The version of the layout of its lines. This release writes and reads only 1.
@@ -61,7 +63,7 @@ pub struct ExportedEntity {
     /// All its timers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub timers: Vec<Timer>,
-    /// Its first messages, jobs and open asks. An import refuses an entity with any.
+    /// Its first messages, jobs and open asks. An import does not create an entity with any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<StoredCall>,
 }
@@ -96,12 +98,26 @@ pub struct Timer {
 pub struct Imported {
     /// The entities that it has created.
     pub created: u64,
+    /// The entities that it has overwritten.
+    pub overwritten: u64,
+    /// The overwritten entities that had a job, a message or an `ask` in the backup, or a timer
+    /// that has fallen due since. If that work has finished, the restored state lacks its result.
+    pub mid_work: Vec<String>,
+    /// The selected keys that the export does not contain. These entities are unchanged.
+    pub missing: Vec<String>,
     /// Those that existed, and have stayed as they were.
     pub existing: u64,
     /// The keys of the first 100 of these.
     pub existing_keys: Vec<String>,
     /// Those that it has refused, or that the export lacks.
     pub failed: u64,
-    /// The keys of the first 100 of these, each with the reason.
+    /// Their keys, each with the reason. Without a selection, it has only the first 100.
     pub failures: Vec<(String, String)>,
+}
+
+impl Imported {
+    /// Returns whether no entity has failed or is missing.
+    pub fn is_complete(&self) -> bool {
+        self.failed == 0 && self.missing.is_empty()
+    }
 }

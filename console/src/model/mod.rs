@@ -14,17 +14,17 @@ mod update;
 
 pub use self::detail::{ChildDetail, Mailbox};
 pub use self::entities::{
-    Backlog, CallRole, CallState, Collection, Entity, Entry, Keys, Place, Repair, Reply, Rows,
-    StoredCall, Turn,
+    Backlog, CallRole, CallState, Collection, Entity, EntityName, Entry, Keys, Location, Repair,
+    Reply, Rows, StoredCall, Turn,
 };
 pub use self::json::Json;
-pub use self::kinds::{Entities, Kind, Method};
+pub use self::kinds::{Entities, Kind, Method, StuckCall};
 pub use self::lines::{ExportedEntity, Imported, Line, Timer};
 pub use self::requests::{
     Action, ApiError, Control, ErrorCode, NameEntry, NameQuery, Names, Outcome, Plan, PlannedMove,
 };
 pub use self::snapshot::{
     Child, ChildState, Controls, Event, Health, Link, Member, Problem, Severity, Snapshot,
-    SourceKind, Supervisor,
+    SourceKind, Subject, Supervisor,
 };
 pub use self::update::{Changes, Update};

@@ -34,6 +34,11 @@ pub enum Action {
         /// The name of the member.
         node: String,
     },
+    /// Makes the cluster forget a member that is down and will not return.
+    Evict {
+        /// The name of the member.
+        node: String,
+    },
     /// Pauses the rebalancing of a supervisor.
     PauseMoves {
         /// The name of the supervisor.
@@ -194,7 +199,7 @@ pub enum ErrorCode {
     BadRequest = 400,
     /// The token is missing or wrong.
     Unauthorized = 401,
-    /// The request names an unknown host, comes from another site, or lacks a right.
+    /// The request names an unknown host, comes from another site, or lacks the access.
     Forbidden = 403,
     /// The route, child, entity, member, supervisor or registry does not exist.
     NotFound = 404,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::entities::EntityName;
 use crate::model::kinds::Entities;
 
 /// A cluster at one moment, as one node sees it.
@@ -23,7 +24,7 @@ pub struct Snapshot {
     /// The time on the clock of the source. A live source counts from 1970-01-01 UTC.
     pub time_ms: u64,
     /// The names of the [actions](super::Action) and [controls](super::Control) that the source
-    /// supports.
+    /// supports and the client may use. `repair` stands for all changes to entities.
     pub can: Vec<String>,
     /// The health of the cluster. A replay has only that of the observer.
     pub health: Health,
@@ -77,8 +78,26 @@ pub struct Problem {
     pub code: String,
     /// How urgent the problem is.
     pub severity: Severity,
-    /// What is wrong, for people.
+    /// What is wrong, in a few words.
+    pub title: String,
+    /// What exactly is wrong, and what to do.
     pub text: String,
+    /// Where to look.
+    pub subject: Option<Subject>,
+}
+
+/// What a [`Problem`] is about, as in `{"member": "a"}`.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Subject {
+    /// The member with this id.
+    Member(String),
+    /// The child with this id.
+    Child(String),
+    /// The kind of entity with this name.
+    Kind(String),
+    /// One entity.
+    Entity(EntityName),
 }
 
 /// How urgent an event or a problem is.

@@ -1,86 +1,104 @@
 //! Mounting, the token, and attacks from other sites.
 
+use std::collections::BTreeSet;
+
 use axum::Router;
 use axum::routing::get;
 use ordu_console::model::Snapshot;
-use ordu_console::{Console, ConsoleError};
+use ordu_console::{AccessLevel, Console, ConsoleError};
 use tokio::net::TcpListener;
 
 use crate::cluster::{builder, serve, started};
 use crate::http::{Http, JSON};
 
 const TOKEN: &str = "correct-horse-battery";
-const ROUTES: [(&str, &str, Right); 27] = [
-    ("GET", "metrics", Right::View),
-    ("GET", "api/snapshot", Right::View),
-    ("GET", "api/overview", Right::View),
-    ("GET", "api/stream", Right::View),
-    ("GET", "api/health", Right::View),
-    ("GET", "api/child", Right::View),
-    ("GET", "api/names", Right::View),
-    ("GET", "api/plan", Right::View),
-    ("POST", "api/action", Right::Actions),
-    ("POST", "api/control", Right::Actions),
-    ("GET", "api/kinds", Right::View),
-    ("GET", "api/keys", Right::EntityReads),
-    ("GET", "api/backlog", Right::EntityReads),
-    ("GET", "api/find", Right::EntityReads),
-    ("GET", "api/entity", Right::EntityReads),
-    ("GET", "api/rows", Right::EntityReads),
-    ("GET", "api/follow", Right::EntityReads),
-    ("GET", "api/state", Right::EntityReads),
-    ("GET", "api/export", Right::EntityReads),
-    ("POST", "api/state", Right::EntityChanges),
-    ("POST", "api/call", Right::EntityChanges),
-    ("POST", "api/repair", Right::EntityChanges),
-    ("POST", "api/correct-call", Right::EntityChanges),
-    ("POST", "api/pause-calls", Right::EntityChanges),
-    ("POST", "api/resume-calls", Right::EntityChanges),
-    ("POST", "api/delete-kind", Right::EntityChanges),
-    ("POST", "api/import", Right::EntityChanges),
+
+const ALL: [AccessLevel; 4] =
+    [AccessLevel::Monitor, AccessLevel::Read, AccessLevel::Call, AccessLevel::Operator];
+const MONITORS: &[AccessLevel] = &[AccessLevel::Monitor, AccessLevel::Read, AccessLevel::Operator];
+const READERS: &[AccessLevel] = &[AccessLevel::Read, AccessLevel::Operator];
+const CALLERS: &[AccessLevel] = &[AccessLevel::Call, AccessLevel::Operator];
+const OPERATORS: &[AccessLevel] = &[AccessLevel::Operator];
+
+/// Every route with data, and who may use it.
+const ROUTES: [(&str, &str, &[AccessLevel]); 27] = [
+    ("GET", "metrics", MONITORS),
+    ("GET", "api/snapshot", MONITORS),
+    ("GET", "api/overview", MONITORS),
+    ("GET", "api/stream", MONITORS),
+    ("GET", "api/health", MONITORS),
+    ("GET", "api/child", MONITORS),
+    ("GET", "api/names", MONITORS),
+    ("GET", "api/plan", MONITORS),
+    ("POST", "api/action", OPERATORS),
+    ("POST", "api/control", OPERATORS),
+    ("GET", "api/kinds", MONITORS),
+    ("GET", "api/keys", READERS),
+    ("GET", "api/backlog", READERS),
+    ("GET", "api/find", READERS),
+    ("GET", "api/entity", READERS),
+    ("GET", "api/rows", READERS),
+    ("GET", "api/follow", READERS),
+    ("GET", "api/state", READERS),
+    ("GET", "api/export", READERS),
+    ("POST", "api/state", OPERATORS),
+    ("POST", "api/call", CALLERS),
+    ("POST", "api/repair", OPERATORS),
+    ("POST", "api/correct-call", OPERATORS),
+    ("POST", "api/pause-calls", OPERATORS),
+    ("POST", "api/resume-calls", OPERATORS),
+    ("POST", "api/delete-kind", OPERATORS),
+    ("POST", "api/import", OPERATORS),
 ];
 const CORDON: &str = r#"{"action": "cordon", "node": "a"}"#;
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Right {
-    View,
-    Actions,
-    EntityReads,
-    EntityChanges,
-}
-
-/// A router cannot list its routes, so this test finds them in the source.
-#[test]
-fn tests_cover_every_route() {
-    let source = [include_str!("../../src/routes.rs"), include_str!("../../src/entities/mod.rs")];
-    let literals = source.iter().flat_map(|text| text.split('"'));
-    let mut served = Vec::from_iter(literals.filter_map(|literal| literal.strip_prefix('/')));
-    let without_data = ["", "healthz", "readyz", "api", "api/", "api/{*unknown}"];
-    served.retain(|path| !without_data.contains(path) && !path.starts_with("/!"));
-    assert_eq!(served, ROUTES.map(|(_, path, _)| path));
+/// A router lists its paths only in its debug output. The next test covers the methods.
+#[tokio::test]
+async fn table_lists_every_path_of_the_router() {
+    let console = Console::new(started(builder("a")).await).token(AccessLevel::Monitor, TOKEN);
+    let debug = format!("{:?}", console.router().unwrap());
+    let mut served =
+        BTreeSet::from_iter(debug.split('"').filter_map(|text| text.strip_prefix('/')));
+    let without_data = ["", "index.html", "healthz", "readyz", "api", "api/"];
+    served.retain(|path| !without_data.contains(path) && !path.starts_with("page/"));
+    served.retain(|path| *path != "api/{*unknown}" && !path.contains("axum_fallback"));
+    assert_eq!(served, ROUTES.map(|(_, path, _)| path).into());
 }
 
 #[tokio::test]
-async fn each_right_opens_only_its_own_routes() {
+async fn each_token_opens_only_its_own_routes() {
     let node = started(builder("a")).await;
-    let console = Console::new(node.clone());
-    for (granted, console) in [
-        (Right::View, console.clone()),
-        (Right::View, console.clone().allow_private_timers()),
-        (Right::EntityReads, console.clone().allow_entity_reads()),
-        (Right::EntityChanges, console.clone().allow_entity_changes()),
-        (Right::Actions, console.allow_actions()),
-    ] {
-        let http = serve(console).await;
-        for (method, path, needed) in ROUTES {
-            let (response, _) = http.open(method, path, &[JSON], CORDON).await;
-            let is_forbidden = needed != Right::View && needed != granted;
-            assert_eq!(response.status == 403, is_forbidden, "{method} {path} with {granted:?}");
+    // Neither of these settings may widen what a token allows.
+    let mut console =
+        Console::new(node.clone()).allow_private_timers().without_token(AccessLevel::Operator);
+    for access in ALL {
+        console = console.token(access, format!("{TOKEN}-{access:?}"));
+    }
+    let http = serve(console).await;
+    assert_eq!(http.get("api/health").await.status, 401);
+    for access in ALL {
+        let headers = [&format!("Authorization: Bearer {TOKEN}-{access:?}"), JSON];
+        for (_, path, _) in ROUTES {
+            for method in ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"] {
+                let listed = if method == "HEAD" { "GET" } else { method };
+                let route = ROUTES.iter().find(|route| (route.0, route.1) == (listed, path));
+                let expected = match route {
+                    Some((.., allowed)) if allowed.contains(&access) => None,
+                    Some(_) => Some(403),
+                    None => Some(405),
+                };
+                let (response, _) = http.open(method, path, &headers, CORDON).await;
+                let refusal =
+                    [401, 403, 405, 500].into_iter().find(|code| *code == response.status);
+                assert_eq!(refusal, expected, "{method} {path} with {access:?}");
+            }
         }
-        let may_act = granted == Right::Actions;
+        let may_act = access == AccessLevel::Operator;
         assert_eq!(node.admin().cordons().await.unwrap().len(), usize::from(may_act));
-        let snapshot: Snapshot = http.get("api/snapshot").await.json();
-        assert_eq!(snapshot.can.is_empty(), !may_act);
+        if MONITORS.contains(&access) {
+            let snapshot: Snapshot = http.send("GET", "api/snapshot", &headers, "").await.json();
+            assert_eq!(snapshot.can.is_empty(), !may_act);
+        }
     }
 }
 
@@ -88,15 +106,21 @@ async fn each_right_opens_only_its_own_routes() {
 async fn console_is_never_open_by_accident() {
     let console = Console::new(started(builder("a")).await);
     assert!(matches!(console.clone().router(), Err(ConsoleError::NoToken)));
-    for console in [console.clone(), console.clone().without_token()] {
+    for console in [console.clone(), console.clone().without_token(AccessLevel::Monitor)] {
         let refused = console.serve("0.0.0.0:0").await;
         assert!(matches!(refused, Err(ConsoleError::NotLoopback { .. })), "{refused:?}");
     }
     for token in ["", "short", "sixteen letters with spaces"] {
-        let router = console.clone().without_token().token(token).router();
+        let router = console
+            .clone()
+            .without_token(AccessLevel::Monitor)
+            .token(AccessLevel::Operator, token)
+            .router();
         assert!(matches!(router, Err(ConsoleError::InvalidToken)), "{token}");
     }
-    let console = console.token(TOKEN);
+    let console = console.token(AccessLevel::Operator, TOKEN);
+    let ambiguous = console.clone().token(AccessLevel::Read, TOKEN).router();
+    assert!(matches!(ambiguous, Err(ConsoleError::InvalidToken)));
     assert!(!format!("{console:?}").contains(TOKEN));
     let server = console.clone().serve("0.0.0.0:0").await.unwrap();
     assert!(server.url().starts_with("http://127.0.0.1:"));
@@ -106,7 +130,7 @@ async fn console_is_never_open_by_accident() {
 #[tokio::test]
 async fn token_guards_all_routes_with_data() {
     let node = started(builder("a")).await;
-    let http = serve(Console::new(node.clone()).allow_actions().token(TOKEN)).await;
+    let http = serve(Console::new(node.clone()).token(AccessLevel::Operator, TOKEN)).await;
     for path in ["", "index.html", "healthz", "readyz"] {
         assert_eq!(http.get(path).await.status, 200, "{path}");
     }
@@ -118,7 +142,7 @@ async fn token_guards_all_routes_with_data() {
         format!("Authorization: Bearer {}", TOKEN.to_uppercase()),
         format!("Authorization: Basic {TOKEN}"),
     ];
-    for (method, path, _) in ROUTES.into_iter().chain([("GET", "api/other", Right::View)]) {
+    for (method, path, _) in ROUTES.into_iter().chain([("GET", "api/other", MONITORS)]) {
         for header in &wrong {
             let response = http.send(method, path, &[header, JSON], CORDON).await;
             assert_eq!(response.error(), "401 unauthorized", "{path} {header}");
@@ -136,7 +160,10 @@ async fn token_guards_all_routes_with_data() {
 #[tokio::test]
 async fn other_sites_cannot_use_a_console_without_token() {
     let node = started(builder("a")).await;
-    let http = serve(Console::new(node.clone()).allow_actions().allow_host("admin.example")).await;
+    let http = serve(
+        Console::new(node.clone()).without_token(AccessLevel::Operator).allow_host("admin.example"),
+    )
+    .await;
     for header in [
         "Host: evil.example",
         "Host: localhost.evil.example:80",
@@ -172,7 +199,10 @@ async fn other_sites_cannot_use_a_console_without_token() {
 
 #[tokio::test]
 async fn router_works_under_any_prefix() {
-    let console = Console::new(started(builder("a")).await).without_token().router().unwrap();
+    let console = Console::new(started(builder("a")).await)
+        .without_token(AccessLevel::Monitor)
+        .router()
+        .unwrap();
     let routes = Router::new().route("/own", get("own")).fallback(get("fallback"));
     let routes =
         routes.nest_service("/deep/ordu", console.clone()).nest("/nested", console.clone());

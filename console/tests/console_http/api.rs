@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering;
 
 use ordu::NodeId;
 use ordu::store::MemoryStore;
-use ordu_console::Console;
 use ordu_console::convert::{self, ScopeNames};
 use ordu_console::model::{
     ChildDetail, ChildState, Health, NameQuery, Names, Outcome, Plan, Snapshot,
 };
+use ordu_console::{AccessLevel, Console};
 use serde_json::json;
 
 use crate::cluster::{
@@ -135,7 +135,7 @@ async fn history_of_a_child_covers_other_nodes() {
 #[tokio::test]
 async fn quarantine_is_explained_and_released() {
     let node = started(builder("a")).await;
-    let http = serve(Console::new(node.clone()).allow_actions()).await;
+    let http = serve(Console::new(node.clone()).without_token(AccessLevel::Operator)).await;
     let id = quarantine(&node).await.to_string();
     let seen = snapshot(&http).await;
     assert_eq!(seen.children[0].state, ChildState::Quarantined);
@@ -170,7 +170,8 @@ async fn stranded_child_is_named() {
 
 #[tokio::test]
 async fn bad_requests_get_typed_errors() {
-    let http = serve(Console::new(started(builder("a")).await).allow_actions()).await;
+    let http =
+        serve(Console::new(started(builder("a")).await).without_token(AccessLevel::Operator)).await;
     let unknown = "0".repeat(32);
     for (path, error) in [
         ("api/child", "400 bad_request"),
@@ -269,7 +270,7 @@ async fn node_with_another_store_is_not_ready() {
     let a = started(node("a")).await;
     a.entity::<Room>("1").book("Ann".into()).timeout(TIMEOUT).await.unwrap();
     let b = node("b").seeds([a.local_addr()]).start().await.unwrap();
-    let http = serve(Console::new(b.clone()).allow_actions()).await;
+    let http = serve(Console::new(b.clone()).without_token(AccessLevel::Operator)).await;
     wait_until("the report", async || {
         let health: Health = http.get("api/health").await.json();
         b.is_ready() && health.problems.iter().any(|found| found.text.contains("another store"))

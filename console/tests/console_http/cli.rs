@@ -9,14 +9,15 @@ use std::{env, fs};
 use ordu::Context;
 use ordu::config::FlightRecorder;
 use ordu::store::MemoryStore;
-use ordu_console::Console;
+use ordu_console::model::Imported;
+use ordu_console::{AccessLevel, Console};
 use serde_json::Value;
 
 use crate::cluster::{
     Counter, TIMEOUT, builder, converge, pair, quarantine, register_children, serve, start,
     started, wait_until,
 };
-use crate::rooms::{Room, hotel, with_all_rights};
+use crate::rooms::{Room, hotel, operator_console};
 
 const TOKEN: &str = "correct-horse-battery";
 
@@ -53,7 +54,7 @@ async fn commands_show_and_change_the_cluster() {
     let directory = env::temp_dir().join(format!("ordu-console-{}", std::process::id()));
     let (a, b, _) = pair(builder("a").flight_recorder(FlightRecorder::new(&directory))).await;
     let cli = Cli {
-        url: serve(Console::new(a.clone()).allow_actions().token(TOKEN)).await.url,
+        url: serve(Console::new(a.clone()).token(AccessLevel::Operator, TOKEN)).await.url,
         token: TOKEN,
     };
 
@@ -96,7 +97,7 @@ async fn commands_show_and_change_the_cluster() {
 #[tokio::test]
 async fn exit_status_tells_what_went_wrong() {
     let node = started(builder("a")).await;
-    let url = serve(Console::new(node.clone()).allow_actions().token(TOKEN)).await.url;
+    let url = serve(Console::new(node.clone()).token(AccessLevel::Operator, TOKEN)).await.url;
     let cli = Cli { url: url.clone(), token: TOKEN };
     // A stranger causes only a warning.
     let mut stranger = TcpStream::connect(node.local_addr().as_str()).unwrap();
@@ -118,7 +119,10 @@ async fn exit_status_tells_what_went_wrong() {
         (&format!("members --url {url}other"), 3, "status 404"),
         (&format!("members --url http://{}", node.local_addr()), 3, "sends no HTTP"),
         ("explain other", 4, "no child"),
-        ("entity counter 7", 3, "allow_entity_reads"),
+        ("evict a --yes", 1, "a is not down"),
+        ("evict z --yes", 4, "not a member"),
+        ("keys room --changed-since 2027-03-01T14:00", 2, "with its offset"),
+        ("import room --overwrite --yes", 2, "--keys"),
         ("kinds counter", 4, "no member has the kind"),
         ("children --node z", 4, "not a member"),
         ("names --registry other", 4, "not declared"),
@@ -126,8 +130,11 @@ async fn exit_status_tells_what_went_wrong() {
         let (found, _, errors) = cli.run(words).await;
         assert!(found == status && errors.contains(reason), "{words}: {found} {errors}");
     }
-    // The console checks the right before it looks at the parameters.
-    let reader = serve(Console::new(node.clone()).allow_entity_reads()).await;
+    // The console checks the access before it looks at the parameters.
+    let monitor = serve(Console::new(node.clone())).await;
+    let (status, _, errors) = Cli { url: monitor.url, token: "" }.run("entity room ").await;
+    assert!(status == 3 && errors.contains("`AccessLevel::Read`"), "{errors}");
+    let reader = serve(Console::new(node.clone()).without_token(AccessLevel::Read)).await;
     let (status, _, errors) = Cli { url: reader.url, token: "" }.run("entity room ").await;
     assert!(status == 2 && errors.contains("the parameter `key`"), "{errors}");
 
@@ -165,8 +172,10 @@ async fn drain_fails_if_a_state_is_lost() {
     child.fail().deliver_at_most_once().await.unwrap();
     let b = started(builder("b").kind::<Brittle>(()).seeds([a.local_addr()])).await;
     converge(&b).await;
-    let cli =
-        Cli { url: serve(Console::new(b).allow_actions().token(TOKEN)).await.url, token: TOKEN };
+    let cli = Cli {
+        url: serve(Console::new(b).token(AccessLevel::Operator, TOKEN)).await.url,
+        token: TOKEN,
+    };
     let (status, _, errors) = cli.run("drain a").await;
     assert!(status == 1 && errors.contains("lost their state"), "{status} {errors}");
 }
@@ -192,7 +201,7 @@ async fn commands_show_and_repair_an_entity() {
     let before = calls().await;
     let [timer, job] = [0, 1].map(|index| before[index]["id"].as_str().unwrap());
     assert!(text.contains(timer) && text.contains(job), "{text}");
-    cli.text(&format!("restart-call room 1&2 {job}")).await;
+    cli.text("restart-call room 1&2 clean").await;
     wait_until("another failure", async || {
         let job = &calls().await[1];
         job["state"] == "backing_off" && job["next_ms"] != before[1]["next_ms"]
@@ -215,7 +224,8 @@ async fn commands_show_and_repair_an_entity() {
     assert!(cli.run("edit room 1&2").await.2.contains("saved no change"));
     assert_eq!(cli.json("call room 1&2 guest").await["reply"], "Eve\u{1b}\u{9b}");
 
-    cli.text(&format!("discard-call room 1&2 {timer}")).await;
+    assert_eq!(cli.run(&format!("discard-call room 1&2 {timer}")).await.0, 2);
+    cli.text(&format!("discard-call room 1&2 {timer} --yes")).await;
     assert!(!cli.text("entity room 1&2").await.contains("STORED CALL"));
     assert_eq!(cli.run("delete room 1&2").await.0, 2);
     cli.text("delete room 1&2 --yes").await;
@@ -234,7 +244,7 @@ async fn kind_without_code_is_exported_deleted_and_imported_elsewhere() {
     }
     old.abort().await;
     let new = started(builder("a").store(store).shards(2)).await;
-    let cli = Cli { url: with_all_rights(new).await.url, token: "" };
+    let cli = Cli { url: operator_console(new).await.url, token: "" };
     let export = cli.text("export room").await;
     assert_eq!(cli.text("delete-kind room --yes").await, "deleted 4 entities of the kind room\n");
     assert_eq!(cli.run("keys room").await.0, 4);
@@ -247,6 +257,112 @@ async fn kind_without_code_is_exported_deleted_and_imported_elsewhere() {
     let (status, _, errors) = cli.run(&import).await;
     assert!(status == 2 && errors.contains("line 10: the export is cut off"), "{errors}");
     fs::write(&file, export).unwrap();
-    assert_eq!(cli.text(&import).await, "created 1 entities, left 3 that exist, and refused 0\n");
+    assert_eq!(
+        cli.text(&import).await,
+        "created 1 entities, skipped 3 that exist, and refused 0\n"
+    );
     assert_eq!(cli.text("rows room 4 /bar").await, "[\"tea\",2]  6\n");
+}
+
+fn file_with(text: &str) -> tempfile::TempPath {
+    let path = tempfile::NamedTempFile::new().expect("there is a folder for it").into_temp_path();
+    fs::write(&path, text).expect("the disk has space");
+    path
+}
+
+#[tokio::test]
+async fn member_that_is_down_is_evicted() {
+    let (a, b, http) = pair(builder("a")).await;
+    let cli = Cli { url: http.url, token: "" };
+    b.abort().await;
+    wait_until("the failure", async || cli.json("members").await[1]["status"] == "down").await;
+    assert_eq!(cli.run("evict b").await.0, 2);
+    assert_eq!(cli.text("evict b --yes").await, "evicted b\n");
+    wait_until("the eviction", async || a.members().len() == 1).await;
+}
+
+#[tokio::test]
+async fn bulk_actions_touch_only_the_chosen_entities_and_name_each_failure() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    let cli = Cli { url: http.url, token: "" };
+    for key in ["1", "2", "3"] {
+        node.entity::<Room>(key).book("Ada".into()).timeout(TIMEOUT).await.unwrap();
+        node.entity::<Room>(key).flood().timeout(TIMEOUT).send().await.unwrap();
+    }
+    let flooded = async || cli.text("stuck").await.matches(" failing ").count();
+    wait_until("the failures", async || flooded().await == 3).await;
+    assert_eq!(cli.run("discard-calls room --matching fire --yes").await.0, 4);
+    assert_eq!(cli.run("discard-calls room").await.0, 2);
+    assert_eq!(
+        cli.text("restart-calls room --matching water --yes").await,
+        "3 succeeded, 0 failed\n"
+    );
+    wait_until("the next failures", async || flooded().await == 3).await;
+
+    let file = file_with("1\n3\n");
+    let odd = format!("room --keys {}", file.display());
+    cli.text(&format!("discard-calls {odd} --yes")).await;
+    assert_eq!(flooded().await, 1);
+    cli.text(&format!("pause-calls {odd}")).await;
+    assert!(cli.text("stuck").await.ends_with("PAUSED\nroom 1\nroom 3\n"));
+    cli.text(&format!("resume-calls {odd}")).await;
+    assert!(!cli.text("stuck").await.contains("PAUSED"));
+
+    // The message of room 2 blocks its deletion.
+    fs::write(&file, "1\n2\n3\n").unwrap();
+    let (status, output, errors) = cli.run(&format!("delete {odd} --yes")).await;
+    assert_eq!((status, &*output), (1, "2 succeeded, 1 failed\n"));
+    assert!(errors.contains("2: ") && errors.contains("under water"), "{errors}");
+    assert_eq!(cli.text("keys room").await, "2\n");
+
+    // An empty selection must not stand for the whole kind.
+    fs::write(&file, "\n").unwrap();
+    assert_eq!(cli.run(&format!("pause-calls {odd}")).await.0, 2);
+    fs::write(&file, "1\n2\n3\n4\n5\n6\n7\n").unwrap();
+    let (status, output, _) = cli.run(&format!("pause-calls {odd} --url http://127.0.0.1:1")).await;
+    assert_eq!((status, &*output), (1, "0 succeeded, 5 failed, 2 not attempted\n"));
+}
+
+#[tokio::test]
+async fn bulk_action_fails_while_more_calls_are_stuck_than_are_listed() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    let cli = Cli { url: http.url, token: "" };
+    for key in 0..200 {
+        node.entity::<Room>(key.to_string()).flood().timeout(TIMEOUT).send().await.unwrap();
+    }
+    wait_until("a full list", async || cli.text("stuck").await.contains("INCOMPLETE")).await;
+    let (status, _, errors) = cli.run("discard-calls room --yes").await;
+    assert!(status == 1 && errors.contains("run the command again"), "{errors}");
+}
+
+/// The backup takes several requests, each of which lacks most of the chosen keys.
+#[tokio::test]
+async fn overwrite_names_each_entity_that_it_has_not_simply_restored() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    let cli = Cli { url: http.url, token: "" };
+    let room = |key| node.entity::<Room>(key);
+    let old = ["plain", "busy", "unpaused", "unchosen"];
+    for key in old {
+        room(key).book("x".repeat(600_000)).timeout(TIMEOUT).await.unwrap();
+    }
+    room("busy").order_cleaning().timeout(TIMEOUT).await.unwrap();
+    let backup = file_with(&cli.text("export room").await);
+    for key in old.into_iter().chain(["new"]) {
+        room(key).book("bad".into()).timeout(TIMEOUT).await.unwrap();
+        cli.text(&format!("pause-calls room {key}")).await;
+    }
+    cli.text("resume-calls room unpaused").await;
+
+    let keys = file_with("plain\nbusy\nunpaused\nnew\n");
+    let import = format!("import room {} --overwrite --keys {}", backup.display(), keys.display());
+    assert_eq!(cli.run(&import).await.0, 2);
+    let (status, output, errors) = cli.run(&format!("{import} --yes --json")).await;
+    let result: Imported = serde_json::from_str(&output).expect(&errors);
+    assert_eq!((status, result.overwritten, result.failed), (1, 2, 1));
+    assert_eq!([result.mid_work, result.missing], [["busy"], ["new"]]);
+    assert!(errors.contains("unpaused: invalid entity: it is not paused"), "{errors}");
+    for key in old.into_iter().chain(["new"]) {
+        let is_restored = room(key).guest().timeout(TIMEOUT).await.unwrap() != "bad";
+        assert_eq!(is_restored, ["plain", "busy"].contains(&key), "{key}");
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ordu::placement::Rebalance;
 use ordu::{Budget, ChildId, Context, Node, NodeBuilder, Restart, StartChild};
-use ordu_console::Console;
+use ordu_console::{AccessLevel, Console};
 use tokio::time::{Instant, sleep};
 
 use crate::http::Http;
@@ -66,7 +66,7 @@ pub(crate) async fn pair(a: NodeBuilder) -> (Node, Node, Http) {
     let a = started(a).await;
     let b = started(builder("b").seeds([a.local_addr()])).await;
     converge(&b).await;
-    let http = serve(Console::new(a.clone()).allow_actions()).await;
+    let http = serve(Console::new(a.clone()).without_token(AccessLevel::Operator)).await;
     // From the first snapshot on, new children count as started.
     http.get("api/overview").await;
     for number in 0..20 {

@@ -1,8 +1,10 @@
 //! The routes of entities, as curl uses them.
 
 use ordu::store::MemoryStore;
-use ordu_console::Console;
-use ordu_console::model::{CallState, Entity, Health, Imported, Kind, Line, Severity, Snapshot};
+use ordu_console::model::{
+    CallState, Entity, Health, Imported, Kind, Line, Severity, Snapshot, Subject,
+};
+use ordu_console::{AccessLevel, Console};
 use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt;
 
@@ -29,14 +31,14 @@ async fn show(http: &Http) -> Entity {
 }
 
 #[tokio::test]
-async fn reading_and_changing_are_separate_rights_and_off_by_default() {
+async fn reading_calling_and_changing_need_their_own_access() {
     let (node, all) = hotel(&MemoryStore::new()).await;
     node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
     let before = export(&all).await;
     let console = Console::new(node);
     let none = serve(console.clone()).await;
-    let reader = serve(console.clone().allow_entity_reads()).await;
-    let changer = serve(console.allow_entity_changes()).await;
+    let reader = serve(console.clone().without_token(AccessLevel::Read)).await;
+    let caller = serve(console.without_token(AccessLevel::Call)).await;
 
     let of_kind = ["keys", "backlog", "export"].map(|route| format!("{route}?kind=room"));
     let of_entity = ["entity?", "state?", "rows?path=diary&", "follow?path=diary&"];
@@ -45,7 +47,7 @@ async fn reading_and_changing_are_separate_rights_and_off_by_default() {
         let path = format!("api/{route}");
         assert_eq!(reader.open("GET", &path, &[], "").await.0.status, 200, "{path}");
         assert_eq!(none.get(&path).await.error(), "403 forbidden", "{path}");
-        assert_eq!(changer.get(&path).await.error(), "403 forbidden", "{path}");
+        assert_eq!(caller.get(&path).await.error(), "403 forbidden", "{path}");
     }
     let Entity { state, tag, .. } = show(&all).await;
     for (route, body) in [
@@ -62,11 +64,18 @@ async fn reading_and_changing_are_separate_rights_and_off_by_default() {
 
     let call = format!("call?{ROOM}&method=guest");
     assert_eq!(post(&all, &call, "{}").await.json::<Value>()["reply"], "Ada");
-    assert_eq!(post(&changer, &call, "{}").await.json::<Value>()["reply"], Value::Null);
+    assert_eq!(post(&caller, &call, "{}").await.json::<Value>()["reply"], "Ada");
+    for private in ["leave", "clean", "cleaned", "$versions"] {
+        let refused = post(&caller, &format!("call?{ROOM}&method={private}"), "{}").await;
+        assert_eq!(refused.error(), "404 not_found", "{private}");
+    }
+    post(&all, &format!("pause-calls?{ROOM}"), "{}").await.json::<Value>();
     for (http, path, has_keys) in
         [(&reader, "kinds", true), (&none, "kinds", false), (&none, "snapshot", false)]
     {
-        assert_eq!(http.get(&format!("api/{path}")).await.body.contains(r#"[["1","#), has_keys);
+        let body = http.get(&format!("api/{path}")).await.body;
+        assert_eq!(body.contains(r#"[["1","#), has_keys);
+        assert_eq!(body.contains(r#""paused":["1"]"#), has_keys);
     }
 }
 
@@ -95,7 +104,7 @@ async fn import_checks_timers_fields_and_the_number_of_entities() {
     let (node, all) = hotel(&MemoryStore::new()).await;
     node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
     let before = export(&all).await;
-    let changer = serve(Console::new(node).allow_entity_changes()).await;
+    let changer = serve(Console::new(node).without_token(AccessLevel::Operator)).await;
     let second = before.replace(r#""key":"1""#, r#""key":"2""#);
     assert!(import(&changer, &second).await.body.contains("allow_private_timers"));
     let misspelt = second.replace(r#""method":"leave""#, r#""method":"leaf""#);
@@ -128,6 +137,7 @@ async fn bad_changes_say_what_is_wrong_and_change_nothing() {
         ("call?method=$versions&", "{}", 404, "no public method"),
         ("call?method=book&", "{}", 400, "missing field `guest`"),
         ("call?method=guest&", r#"{"of":1}"#, 400, "no parameter `of`"),
+        ("call?method=guest&idempotency_key=&", "{}", 400, "idempotency key is empty"),
         ("call?method=flood&", "{}", 409, "under water"),
         ("repair?", r#"{"restart_call":"03"}"#, 404, "no stored call 03"),
         ("repair?", r#"{"discard_call":"zz"}"#, 404, "no stored call zz"),
@@ -149,7 +159,7 @@ async fn bad_changes_say_what_is_wrong_and_change_nothing() {
 }
 
 #[tokio::test]
-async fn import_that_is_cut_anywhere_fails_and_its_repetition_completes_it() {
+async fn import_that_is_cut_anywhere_fails_and_a_retry_completes_it() {
     let (node, source) = hotel(&MemoryStore::new()).await;
     for key in [&b"1"[..], b"\xff\n", b"$hex:31"] {
         let room = node.entity::<Room>(key);
@@ -187,7 +197,7 @@ async fn import_names_each_refused_entity_and_takes_the_others() {
 }
 
 #[tokio::test]
-async fn follower_gets_each_entry_and_learns_of_a_deletion() {
+async fn subscriber_gets_each_entry_and_learns_of_a_deletion() {
     let (node, http) = hotel(&MemoryStore::new()).await;
     let room = node.entity::<Room>("1");
     room.write("old".into(), 20).timeout(TIMEOUT).await.unwrap();
@@ -210,7 +220,7 @@ async fn follower_gets_each_entry_and_learns_of_a_deletion() {
 async fn node_without_entities_shows_the_errors_and_the_numbers_of_the_others() {
     let (a, _) = hotel(&MemoryStore::new()).await;
     let b = started(builder("b").seeds([a.local_addr()])).await;
-    let http = serve(Console::new(b.clone()).allow_entity_reads()).await;
+    let http = serve(Console::new(b.clone()).without_token(AccessLevel::Read)).await;
     b.entity::<Room>("1").flood().timeout(TIMEOUT).send().await.unwrap();
     let has_error = |health: Health| {
         health.problems.first().is_some_and(|problem| {
@@ -225,6 +235,13 @@ async fn node_without_entities_shows_the_errors_and_the_numbers_of_the_others() 
         kinds[0].failing,
         [("1".into(), "message `flood` from outside: the room is under water".into())]
     );
+    assert_eq!(kinds[0].stuck[0].trouble, "failing");
+    let alert = http.get("api/health").await.json::<Health>().problems.remove(0);
+    assert_eq!(alert.title, "Stored calls are stuck");
+    assert_eq!(alert.subject, Some(Subject::Entity(kinds[0].stuck[0].entity.clone())));
+    let monitor = serve(Console::new(b)).await;
+    let hidden = monitor.get("api/kinds").await.json::<Vec<Kind>>().remove(0);
+    assert!(hidden.stuck.is_empty() && hidden.has_unlisted_calls);
 }
 
 #[tokio::test]
@@ -284,4 +301,17 @@ async fn deletion_names_the_message_that_blocks_it() {
     assert!(blocked.status == 409 && blocked.body.contains(id), "{blocked:?}");
     post(&http, &repair, &json!({"discard_call": id}).to_string()).await.json::<Value>();
     post(&http, &repair, r#""delete""#).await.json::<Value>();
+}
+
+#[tokio::test]
+async fn overwrite_needs_a_selection() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
+    node.admin().pause_calls().timeout(TIMEOUT).await.unwrap();
+    let before = export(&http).await;
+    let headers = ["Content-Type: application/x-ndjson"];
+    let body = before.replace("Ada", "Eve");
+    let response = http.send("POST", "api/import?kind=room&overwrite=true", &headers, &body).await;
+    assert_eq!(response.error(), "400 bad_request");
+    assert_eq!(export(&http).await, before);
 }

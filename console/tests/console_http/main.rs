@@ -8,5 +8,7 @@ mod cluster;
 mod entities;
 mod http;
 mod rooms;
+#[cfg(all(feature = "cli", unix))]
+mod runbook;
 mod server;
 mod stream;

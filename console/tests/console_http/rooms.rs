@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ordu::store::MemoryStore;
 use ordu::{Job, JobOutcome, JobResult, Log, Map, Node, Turn};
-use ordu_console::Console;
+use ordu_console::{AccessLevel, Console};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{builder, serve, started};
@@ -66,13 +66,13 @@ impl Room {
     }
 }
 
-/// Starts the node `a` with rooms, and a console with all rights.
+/// Starts the node `a` with rooms, and a console for an operator.
 pub(crate) async fn hotel(store: &MemoryStore) -> (Node, Http) {
     let node = started(builder("a").store(store.clone()).shards(2).entity::<Room>(())).await;
-    (node.clone(), with_all_rights(node).await)
+    (node.clone(), operator_console(node).await)
 }
 
-pub(crate) async fn with_all_rights(node: Node) -> Http {
-    let console = Console::new(node).allow_entity_reads().allow_entity_changes();
+pub(crate) async fn operator_console(node: Node) -> Http {
+    let console = Console::new(node).without_token(AccessLevel::Operator);
     serve(console.allow_private_timers()).await
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::Request;
-use ordu_console::Console;
+use ordu_console::{AccessLevel, Console};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -39,7 +39,7 @@ async fn probes_fail_while_the_state_machine_hangs() {
     assert_eq!(timeout(TIMEOUT, cordons).await, Ok(Err(ordu::inspect::QueryError::TimedOut)));
 
     pause();
-    let mut router = Console::new(node).without_token().router().unwrap();
+    let mut router = Console::new(node).without_token(AccessLevel::Monitor).router().unwrap();
     for (path, status) in [("/healthz", 503), ("/readyz", 503), ("/metrics", 200)] {
         let request = Request::get(path).header("host", "localhost").body(Body::empty()).unwrap();
         assert_eq!(router.call(request).await.unwrap().status(), status, "{path}");
@@ -59,7 +59,8 @@ async fn probes_fail_after_a_crash() {
 #[tokio::test]
 async fn idle_connections_give_way_until_the_server_stops() {
     let node = started(builder("a")).await;
-    let server = Console::new(node).allow_actions().serve("127.0.0.1:0").await.unwrap();
+    let server =
+        Console::new(node).without_token(AccessLevel::Operator).serve("127.0.0.1:0").await.unwrap();
     let http = Http { url: server.url() };
     let address = server.local_addr();
     let (_, mut stream) = http.open("GET", "api/stream", &[], "").await;

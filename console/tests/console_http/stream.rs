@@ -17,7 +17,7 @@ use ordu::{ChildId, NodeId, ProcessId};
 use ordu_console::model::{
     ApiError, Changes, ChildDetail, NameQuery, Names, Plan, Snapshot, Update,
 };
-use ordu_console::{Console, Source, Timeline};
+use ordu_console::{AccessLevel, Console, Source, Timeline};
 use ordu_core::{Output, Scope, ViewChange};
 use tokio::io::AsyncBufReadExt;
 use tokio::time::{sleep, timeout};
@@ -128,7 +128,8 @@ async fn next_event(stream: &mut BodyDataStream) -> String {
 #[tokio::test(start_paused = true)]
 async fn streams_share_their_work_and_have_no_queue() {
     let clock = Arc::new(Clock::default());
-    let mut router = Console::with_source(clock.clone()).without_token().router().unwrap();
+    let mut router =
+        Console::with_source(clock.clone()).without_token(AccessLevel::Monitor).router().unwrap();
     let tick = async || {
         clock.time_ms.fetch_add(1, Ordering::Relaxed);
         sleep(Duration::from_secs(1)).await;
@@ -196,7 +197,8 @@ fn timeline_of_outputs_is_grouped_and_bounded() {
 async fn means_of_commits_cover_the_last_minute() {
     let node =
         started(ordu::test::node().store(MemoryStore::new()).shards(1).entity::<Room>(())).await;
-    let mut router = Console::new(node.clone()).without_token().router().unwrap();
+    let mut router =
+        Console::new(node.clone()).without_token(AccessLevel::Monitor).router().unwrap();
     for rooms in [4, 2] {
         sleep(Duration::from_secs(62)).await;
         let mut stream = open(&mut router).await.into_body().into_data_stream();

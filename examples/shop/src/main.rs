@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use ordu::{EntityConfig, Node};
-use ordu_console::Console;
+use ordu_console::{AccessLevel, Console};
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
 use tokio::net::TcpListener;
@@ -70,9 +70,8 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     eprintln!("try http://{address}/carts/7");
     // The console can operate the cluster. Beyond loopback or behind a proxy, give it a token.
     if address.ip().is_loopback() {
-        let console =
-            Console::new(node.clone()).allow_actions().allow_entity_reads().allow_entity_changes();
-        app = app.nest_service("/ordu", console.without_token().router()?);
+        let console = Console::new(node.clone()).without_token(AccessLevel::Operator);
+        app = app.nest_service("/ordu", console.router()?);
     }
     let server = axum::serve(listener, app).with_graceful_shutdown(async move {
         node.wait_stopped().await;

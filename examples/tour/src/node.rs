@@ -13,7 +13,7 @@ use ordu::config::FlightRecorder;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
 use ordu::{Context, Node, NodeId, Secret, Turn};
-use ordu_console::Console;
+use ordu_console::{AccessLevel, Console};
 use ordu_store_raft::Raft;
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
@@ -210,8 +210,10 @@ impl NodeService {
             Request::Heal => self.cut.heal(),
             Request::Leave => self.node.leave().timeout(LEAVE_TIMEOUT).await?,
             Request::ServeConsole => {
-                let server =
-                    Console::new(self.node.clone()).allow_actions().serve("127.0.0.1:0").await?;
+                let server = Console::new(self.node.clone())
+                    .without_token(AccessLevel::Operator)
+                    .serve("127.0.0.1:0")
+                    .await?;
                 return Ok(server.url().into());
             }
             #[cfg(not(feature = "dumps"))]

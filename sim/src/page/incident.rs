@@ -200,7 +200,12 @@ fn contains(outer: &Dump, inner: &Dump) -> bool {
 }
 
 fn add_problem(snapshot: &mut Snapshot, severity: Severity, code: &str, text: String) {
-    snapshot.health.problems.insert(0, Problem { code: code.to_owned(), severity, text });
+    let title = code.replace('-', " ");
+
+    snapshot
+        .health
+        .problems
+        .insert(0, Problem { code: code.to_owned(), severity, title, text, subject: None });
 }
 
 /// Returns milliseconds as seconds, such as `1.500 s`.

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use ordu_console::Console;
 use ordu_console::convert::ScopeNames;
+use ordu_console::{AccessLevel, Console};
 use ordu_core::Scope;
 
 use crate::page::incident::Incident;
@@ -91,8 +91,10 @@ impl Page {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| failed(&error))?.block_on(async {
             let playback = Arc::new(Playback::new(self.0));
-            let server =
-                Console::with_source(playback.clone()).allow_actions().serve(address).await;
+            let server = Console::with_source(playback.clone())
+                .without_token(AccessLevel::Operator)
+                .serve(address)
+                .await;
             let server = server.map_err(|error| failed(&error))?;
             announce(&server.url()).map_err(|error| failed(&error))?;
             Ok(playback.run().await)

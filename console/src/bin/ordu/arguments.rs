@@ -3,6 +3,7 @@
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, Command, value_parser};
 use clap_complete::Shell;
+use jiff::{SignedDuration, Timestamp};
 
 const ENVIRONMENT: &str = "\
 Environment:
@@ -12,9 +13,9 @@ Environment:
 Exit status:
   0  Success
   1  The node has refused the request, is not healthy, or has not finished in time;
-     or children would stay on the member of `plan --without`
+     a part of a bulk action has failed; or children would stay with `plan --without`
   2  The command line is invalid
-  3  The console cannot be reached, does not accept the token, or lacks the right
+  3  The console cannot be reached, or the token is wrong or lacks the access
   4  The child, entity, member, supervisor or registry does not exist";
 
 pub(crate) fn command() -> Command {
@@ -71,7 +72,7 @@ fn queries() -> [Command; 7] {
     ]
 }
 
-fn actions() -> [Command; 9] {
+fn actions() -> [Command; 10] {
     let node = || Arg::new("node").required(true).help("The id of a member");
     let supervisor = || option("supervisor", "NAME", "The supervisor").default_value("default");
     let timeout = option("timeout", "SECONDS", "How long to wait; the drain continues after that");
@@ -83,6 +84,9 @@ fn actions() -> [Command; 9] {
             .args([node(), timeout.value_parser(value_parser!(u64)).default_value("300")]),
         Command::new("cordon").about("Close a member to further children").arg(node()),
         Command::new("uncordon").about("Remove a cordon, and cancel a drain").arg(node()),
+        Command::new("evict")
+            .about("Forget a member that is down and will not return")
+            .args([node(), yes()]),
         Command::new("pause-moves").about("Pause rebalancing").arg(supervisor()),
         Command::new("resume-moves").about("Resume rebalancing").arg(supervisor()),
         Command::new("accept-lost-writes")
@@ -91,40 +95,45 @@ fn actions() -> [Command; 9] {
     ]
 }
 
-fn entity_queries() -> [Command; 7] {
+fn entity_queries() -> [Command; 8] {
     let number = |name, help| option(name, "N", help).value_parser(value_parser!(u64));
-    let path = || required("path", "The place in the state, such as /history");
+    let path = || required("path", "The path in the state, such as /history");
     [
+        Command::new("stuck")
+            .about("List the stored calls and entities that are failing, old or paused")
+            .args([Arg::new("kind").help("Only this kind"), matching(), keys()]),
         Command::new("kinds")
             .about("List the kinds of entities with their numbers, methods and failing entities")
             .arg(Arg::new("kind").help("Only this kind, with its backlog and notable entities")),
         of_kind("keys", "List the keys of a kind, in the order of their hashes")
             .arg(option("after", "KEY", "Begin after this key"))
-            .arg(number("limit", "List at most N keys")),
+            .arg(number("limit", "List at most N keys"))
+            .arg(changed_since()),
         of_entity("entity", "Show the state and the stored calls of an entity"),
         of_entity("state", "Print only the state of an entity, and its tag on standard error"),
         of_entity("rows", "List the entries of a map or a log")
             .args([path(), number("last", "Only the last N entries")]),
         of_entity("follow", "Print the last entries of a log, and then each new one")
             .args([path(), number("after", "Begin after entry N")]),
-        of_kind("export", "Print all entities of a kind as JSON lines"),
+        of_kind("export", "Print the entities of a kind as JSON lines").arg(changed_since()),
     ]
 }
 
-fn entity_changes() -> [Command; 10] {
-    let id = || required("id", "The id of the stored call, as `entity` shows it");
+fn entity_changes() -> [Command; 12] {
+    let id = || required("id", "The name of a timer or a job, or an id that `entity` shows");
     let scope = || {
         [
             Arg::new("kind").help("Only this kind; default: all kinds"),
             Arg::new("key").help("Only this entity"),
+            keys().requires("kind").conflicts_with("key"),
         ]
     };
-    let yes = || Arg::new("yes").long("yes").action(ArgAction::SetTrue).help("Do not ask first");
+    let old = || flag("include-old", "Also the calls that take long, but have not failed");
     [
         of_entity("call", "Call a public method of an entity").args([
             required("method", "The name of the method"),
             Arg::new("arguments").default_value("{}").help("JSON, such as '{\"units\": 2}'"),
-            option("idempotency-key", "KEY", "A repetition with this key has no further effect"),
+            option("idempotency-key", "KEY", "A retry with this key has no further effect"),
         ]),
         of_entity("edit", "Replace the state of an entity, unless it has changed meanwhile").args(
             [
@@ -136,14 +145,65 @@ fn entity_changes() -> [Command; 10] {
         of_entity("restart-call", "Run a failed, paused or hanging stored call again").arg(id()),
         of_entity("correct-call", "Restart a stored call with other arguments")
             .args([id(), required("arguments", "JSON, such as '{\"units\": 2}'")]),
-        of_entity("discard-call", "Remove a timer, a message or an ask, or cancel a job").arg(id()),
+        of_entity("discard-call", "Remove a timer, a message or an ask, or cancel a job")
+            .args([id(), yes()]),
+        of_kind("restart-calls", "Restart the calls that `stuck` lists").args([
+            matching(),
+            keys(),
+            old(),
+            yes(),
+        ]),
+        of_kind("discard-calls", "Discard the calls that `stuck` lists").args([
+            matching(),
+            keys(),
+            old(),
+            yes(),
+        ]),
         Command::new("pause-calls").about("Pause timers, messages and jobs").args(scope()),
         Command::new("resume-calls").about("Resume timers, messages and jobs").args(scope()),
-        of_entity("delete", "Delete an entity, but not its jobs").arg(yes()),
+        of_kind("delete", "Delete entities, but not their jobs").args([
+            Arg::new("key").required_unless_present("keys").help("The key of the entity"),
+            keys().conflicts_with("key"),
+            yes(),
+        ]),
         of_kind("delete-kind", "Delete all entities of a kind that no member has").arg(yes()),
-        of_kind("import", "Create the missing entities of an export")
+        of_kind("import", "Create the missing entities of an export, or overwrite chosen ones")
+            .args([keys(), yes()])
+            .arg(flag("overwrite", "Replace the data of these paused entities").requires("keys"))
             .arg(Arg::new("file").default_value("-").help("The JSON lines; - is standard input")),
     ]
+}
+
+fn yes() -> Arg {
+    flag("yes", "Do not ask first")
+}
+
+fn keys() -> Arg {
+    option("keys", "FILE", "Only the entities whose keys are in FILE or -, one on each line")
+}
+
+fn matching() -> Arg {
+    option("matching", "TEXT", "Only the calls whose name or error contains TEXT")
+}
+
+fn changed_since() -> Arg {
+    let help =
+        "Only entities that changed since TIME, such as 2027-03-01T14:00Z, or 90m for an age";
+    option("changed-since", "TIME", help).value_parser(parse_time)
+}
+
+/// Returns the milliseconds since 1970, as the parameter of a route.
+fn parse_time(text: &str) -> Result<String, String> {
+    let time = match text.parse::<SignedDuration>() {
+        Ok(age) => Timestamp::now().checked_sub(age.abs()),
+        Err(_) => text.parse::<Timestamp>(),
+    };
+    let advice = "give a time with its offset, such as 2027-03-01T14:00Z, or an age, such as 90m";
+    Ok(time.map_err(|_| advice)?.as_millisecond().max(0).to_string())
+}
+
+fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
 fn of_kind(name: &'static str, about: &'static str) -> Command {

@@ -43,6 +43,12 @@ impl Failure {
             || matches!(self, Self::Api(error) if codes.contains(&error.code))
     }
 
+    /// Returns whether the token is at fault.
+    pub(crate) fn is_denied(&self) -> bool {
+        matches!(self, Self::NoToken | Self::WrongToken)
+            || matches!(self, Self::Api(error) if error.code == ErrorCode::Forbidden)
+    }
+
     pub(crate) fn exit_status(&self) -> u8 {
         match self {
             Self::Api(error) if error.code == ErrorCode::NotFound => 4,
@@ -130,7 +136,8 @@ impl Client {
                 match serde_json::from_slice(&text).map_err(|error| self.unreachable(error))? {
                     Line::Error(error) => return Err(error.into()),
                     line @ Line::End { .. } => return take(&line, &text),
-                    line @ (Line::Export { .. }
+                    line @ (Line::Select(_)
+                    | Line::Export { .. }
                     | Line::Entity(_)
                     | Line::Entry(_)
                     | Line::Failure { .. }
@@ -163,7 +170,7 @@ impl Client {
         let response = request.with_max_status_line_length(HEAD_BYTES_MAX).send_lazy();
         let response = response.map_err(|error| self.unreachable(error))?;
         match response.status_code {
-            // The second is an import that names its failures.
+            // 422 is an import that names its failures.
             200 | 422 => Ok(response),
             401 if self.token.is_some() => Err(Failure::WrongToken),
             401 => Err(Failure::NoToken),

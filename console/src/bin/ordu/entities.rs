@@ -91,24 +91,59 @@ impl Run<'_> {
 
     pub(crate) fn correct_call(&self) -> Result<(), Failure> {
         let arguments = parse(self.value("arguments").as_bytes())?;
-        let query = self.query([("id", self.option("id"))]);
+        let id = self.call_id()?;
+        let query = self.query([("id", Some(&id))]);
         self.report(&self.client.post("correct-call", &query, &arguments)?)
     }
 
     pub(crate) fn pause_or_resume(&self, route: &str) -> Result<(), Failure> {
+        if let Some(keys) = self.chosen_keys()? {
+            return self
+                .post_to_each(route, keys.into_iter().map(|key| (key, serde_json::Map::new())));
+        }
         self.report(&self.client.post(route, &self.query([]), &serde_json::Map::new())?)
     }
 
+    pub(crate) fn discard_call(&self) -> Result<(), Failure> {
+        self.confirm("A discarded call never runs again. Discard it?")?;
+        self.repair(&Repair::DiscardCall(self.call_id()?))
+    }
+
     pub(crate) fn delete(&self) -> Result<(), Failure> {
-        if !self.options.get_flag("yes") {
-            let [kind, key] = ["kind", "key"].map(|name| self.value(name));
-            confirm(&format!("Its jobs stay. Delete {kind} {key} for good?"))?;
-        }
-        self.repair(&Repair::Delete)
+        let kind = self.value("kind");
+        let Some(keys) = self.chosen_keys()? else {
+            self.confirm(&format!("Its jobs stay. Delete {kind} {} for good?", self.value("key")))?;
+            return self.repair(&Repair::Delete);
+        };
+        self.confirm(&format!(
+            "Their jobs stay. Delete {} of the kind {kind} for good?",
+            keys.len()
+        ))?;
+        self.post_to_each("repair", keys.into_iter().map(|key| (key, Repair::Delete)))
     }
 
     pub(crate) fn repair(&self, repair: &Repair) -> Result<(), Failure> {
         self.report(&self.client.post("repair", &self.query([]), repair)?)
+    }
+
+    /// Returns the id of the stored call that the command line names.
+    pub(crate) fn call_id(&self) -> Result<String, Failure> {
+        let wanted = self.value("id");
+        // An id works even if this node cannot read the entity.
+        let calls = match self.client.get::<Entity>("entity", &self.query([])) {
+            Ok(entity) => entity.calls,
+            Err(_) if wanted.bytes().all(|digit| digit.is_ascii_hexdigit()) => return Ok(wanted),
+            Err(failure) => return Err(failure),
+        };
+        let named = calls.into_iter().filter(|call| call.name.as_ref() == Some(&wanted));
+        let mut ids = Vec::from_iter(named.map(|call| call.id));
+        if 1 < ids.len() {
+            return Err(Failure::Usage(format!(
+                "{wanted:?} is ambiguous; use {}",
+                ids.join(" or ")
+            )));
+        }
+        Ok(ids.pop().unwrap_or(wanted))
     }
 
     fn replace(&self, state: &Json, tag: &str) -> Result<(), Failure> {

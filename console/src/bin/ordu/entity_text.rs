@@ -3,7 +3,7 @@
 use std::slice;
 
 use ordu_console::model::{
-    Backlog, Collection, Entity, Entry, Json, Kind, Method, Place, StoredCall,
+    Backlog, Collection, Entity, Entry, Json, Kind, Location, Method, StoredCall, StuckCall,
 };
 
 use crate::client::Failure;
@@ -41,8 +41,57 @@ pub(crate) fn kind(kind: &Kind, backlog: &Result<Backlog, Failure>) -> String {
         + &section(["WITH A JOB"], with_jobs.iter().take(LISTED_MAX).map(|key| [key.clone()]))
 }
 
+/// Returns all that is failing, old or paused. `gaps` say why that may be incomplete.
+pub(crate) fn attention(kinds: &[Kind], gaps: &[String]) -> String {
+    let mut rollbacks = Vec::new();
+    let mut pauses = Vec::new();
+    for kind in kinds {
+        let name = &kind.name;
+        for (key, reason) in &kind.failing {
+            if kind.stuck.iter().all(|call| call.entity.key != *key) {
+                rollbacks.push([format!("{name} {key}"), reason.clone()]);
+            }
+        }
+        if 0 < kind.paused_shards {
+            pauses.push([format!("the whole kind {name}")]);
+        }
+        pauses.extend(kind.paused.iter().map(|key| [format!("{name} {key}")]));
+        if kind.paused.len() < kind.paused_count {
+            pauses.push([format!(
+                "{} more of the kind {name}",
+                kind.paused_count - kind.paused.len()
+            )]);
+        }
+    }
+    let text = stuck_calls(kinds.iter().flat_map(|kind| &kind.stuck))
+        + &section(["FAILED RECENTLY", "WHY"], rollbacks.into_iter())
+        + &section(["PAUSED"], pauses.into_iter())
+        + &section(["INCOMPLETE"], gaps.iter().map(|gap| [gap.clone()]));
+    if text.is_empty() {
+        line("Nothing is failing, old or paused.")
+    } else {
+        text.trim_start().to_owned()
+    }
+}
+
+pub(crate) fn stuck_calls<'a>(calls: impl Iterator<Item = &'a StuckCall>) -> String {
+    let row = |call: &StuckCall| {
+        [
+            call.entity.to_string(),
+            call.what.clone(),
+            call.trouble.clone(),
+            duration(call.age_ms),
+            call.reason.clone(),
+        ]
+    };
+    section(["ENTITY", "STORED CALL", "TROUBLE", "AGE", "WHY"], calls.map(row))
+}
+
 pub(crate) fn entity(entity: &Entity) -> String {
-    let mut text = entity.place.as_ref().map_or_else(|| line("No owner has answered"), place);
+    let mut text = entity.location.as_ref().map_or_else(|| line("No owner has answered"), location);
+    text.extend(
+        entity.changed_ms.map(|at| line(&format!("Last changed {}", moment(at, entity.time_ms)))),
+    );
     text.extend(entity.problem.iter().map(|problem| line(&format!("Problem: {problem}"))));
     text += &match entity.tag.as_ref().zip(entity.version) {
         Some((tag, version)) => {
@@ -51,7 +100,7 @@ pub(crate) fn entity(entity: &Entity) -> String {
         None => line("It has no stored state"),
     };
     let now = entity.time_ms;
-    text += &section(["ROWS", "SORT", "ENTRIES"], entity.collections.iter().map(collection));
+    text += &section(["COLLECTION", "TYPE", "ENTRIES"], entity.collections.iter().map(collection));
     text += &section(
         ["STORED CALL", "NAME/PEER", "RUNS", "STATE", "AGE", "ATTEMPTS", "ID", "LAST ERROR"],
         entity.calls.iter().map(|own| stored_call(own, now)),
@@ -59,7 +108,7 @@ pub(crate) fn entity(entity: &Entity) -> String {
     text + if entity.has_more_calls { "Further stored calls can follow.\n" } else { "" }
 }
 
-fn place(Place { node, shard, awake, turn, waiting, paused, .. }: &Place) -> String {
+fn location(Location { node, shard, awake, turn, waiting, paused, .. }: &Location) -> String {
     let mode = if *awake { "Awake" } else { "Asleep" };
     let mut text = line(&format!("{mode} in shard {shard} on {node}"));
     if let Some(turn) = turn {
@@ -83,8 +132,8 @@ fn stored_call(stored: &StoredCall, now: u64) -> [String; 8] {
     state.extend(stored.next_ms.map(|at| format!("due {}", moment(at, now))));
     state.extend(stored.period_ms.map(|period| format!("every {}", duration(period))));
     state.extend(stored.schedule.clone());
-    let mut name =
-        stored.name.as_deref().or(stored.peer.as_deref()).unwrap_or("outside").to_owned();
+    let peer = stored.peer.as_ref().map(ToString::to_string);
+    let mut name = stored.name.clone().or(peer).unwrap_or_else(|| "outside".to_owned());
     name.extend(stored.job_id.iter().map(|id| format!(" ({id})")));
     [
         stored.role.label().to_owned(),

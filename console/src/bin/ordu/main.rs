@@ -1,9 +1,11 @@
 //! The command line `ordu`, a client of the console's JSON API.
 
 mod arguments;
+mod bulk;
 mod client;
 mod entities;
 mod entity_text;
+mod import;
 mod text;
 mod whole_kinds;
 
@@ -67,6 +69,9 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
             let detail: ChildDetail = run.client.get("child", &[("id", Some(&run.child()?))])?;
             run.print(&detail, || text::detail(&detail))
         }
+        "stuck" => run.stuck(),
+        "restart-calls" => run.repair_stuck("Restart", Repair::RestartCall),
+        "discard-calls" => run.repair_stuck("Permanently discard", Repair::DiscardCall),
         "kinds" => run.kinds(),
         "keys" => run.keys(),
         "entity" => run.entity(),
@@ -75,9 +80,9 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
         "follow" => run.follow(),
         "call" => run.call(),
         "edit" => run.edit(),
-        "restart-call" => run.repair(&Repair::RestartCall(run.value("id"))),
+        "restart-call" => run.repair(&Repair::RestartCall(run.call_id()?)),
         "correct-call" => run.correct_call(),
-        "discard-call" => run.repair(&Repair::DiscardCall(run.value("id"))),
+        "discard-call" => run.discard_call(),
         "pause-calls" | "resume-calls" => run.pause_or_resume(name),
         "delete" => run.delete(),
         "delete-kind" => run.delete_kind(),
@@ -88,6 +93,7 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
         "drain" => run.drain(),
         "restart" => run.act(&Action::Restart { child: run.child()? }),
         "release" => run.act(&Action::Release { child: run.child()? }),
+        "evict" => run.evict(),
         "cordon" => run.act(&Action::Cordon { node: run.value("node") }),
         "uncordon" => run.act(&Action::Uncordon { node: run.value("node") }),
         "pause-moves" => run.act(&Action::PauseMoves { supervisor: run.value("supervisor") }),
@@ -226,6 +232,17 @@ impl Run<'_> {
         // The drain of an empty member fails if that member has lost a state.
         drain()?;
         self.report(&Outcome::new(format!("{node} is drained")))
+    }
+
+    fn evict(&self) -> Result<(), Failure> {
+        let node = self.value("node");
+        self.confirm(&format!("If {node} still runs, its children can run twice. Evict it?"))?;
+        self.act(&Action::Evict { node })
+    }
+
+    /// Fails unless the command has `--yes`, or a person agrees.
+    fn confirm(&self, question: &str) -> Result<(), Failure> {
+        if self.options.get_flag("yes") { Ok(()) } else { entities::confirm(question) }
     }
 
     fn act(&self, action: &Action) -> Result<(), Failure> {

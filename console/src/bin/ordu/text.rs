@@ -92,7 +92,8 @@ pub(crate) fn detail(detail: &ChildDetail) -> String {
             let text = |field: &str| candidate[field].as_str().unwrap_or_default().to_owned();
             [text("node"), candidate["children"].to_string(), text("exclusion")]
         });
-    text += &format!("\n{}\n", table(["CANDIDATE", "OTHER CHILDREN", "OBSTACLE"], candidates));
+    text +=
+        &format!("\n{}\n", table(["CANDIDATE", "OTHER CHILDREN", "EXCLUDED BECAUSE"], candidates));
     if let Some(mailbox) = &detail.mailbox {
         text += &format!("Messages in the mailbox: {}\n", mailbox.length);
     }

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use axum::extract::State;
 use ordu::admin::{Admin, EntityAdmin, EntityAdminError};
 use ordu::{CallError, EntityError, Name, NotRunCause, RequestError};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::convert::text::{key_text, parse_key};
 use crate::http::bad_request;
 use crate::live::Live;
 use crate::live::entities::kind_names;
-use crate::model::{ApiError, ErrorCode, Kind};
-use crate::rights::Rights;
+use crate::model::{ApiError, ErrorCode};
 
 /// How many exports and followed logs run at once.
 const STREAMS_MAX: usize = 16;
@@ -20,13 +19,18 @@ const STREAMS_MAX: usize = 16;
 /// How many changes run at once. Each can hold a large state.
 const CHANGES_MAX: usize = 8;
 
-pub(super) type SharedDesk = State<Arc<Desk>>;
+/// How many calls with `AccessLevel::Call` run at once. They have their own permits, so that a busy web
+/// tier cannot lock an operator out.
+const CALLS_MAX: usize = 256;
 
-pub(super) struct Desk {
+pub(super) type SharedGateway = State<Arc<Gateway>>;
+
+pub(super) struct Gateway {
     live: Option<Arc<Live>>,
-    rights: Rights,
+    allows_private_timers: bool,
     streams: Arc<Semaphore>,
     changes: Arc<Semaphore>,
+    calls: Semaphore,
 }
 
 /// The permit to make one change to a kind, or with an [`Admin`], to all kinds.
@@ -34,28 +38,22 @@ pub(super) struct Change<A = EntityAdmin> {
     live: Arc<Live>,
     admin: A,
     kind: Option<String>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Desk {
-    pub(super) fn new(live: Option<Arc<Live>>, rights: Rights) -> Self {
+impl Gateway {
+    pub(super) fn new(live: Option<Arc<Live>>, allows_private_timers: bool) -> Self {
         Self {
             live,
-            rights,
+            allows_private_timers,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             changes: Arc::new(Semaphore::new(CHANGES_MAX)),
+            calls: Semaphore::new(CALLS_MAX),
         }
     }
 
-    pub(super) fn rights(&self) -> Rights {
-        self.rights
-    }
-
-    pub(super) async fn kinds(&self) -> Result<Vec<Kind>, ApiError> {
-        let kinds = self.live()?.kinds().await.into_iter();
-        Ok(kinds
-            .map(|kind| if self.rights.entity_reads { kind } else { kind.without_keys() })
-            .collect())
+    pub(super) fn allows_private_timers(&self) -> bool {
+        self.allows_private_timers
     }
 
     /// Also serves a kind that no member has, if the store has an entity of it.
@@ -74,18 +72,27 @@ impl Desk {
     }
 
     pub(super) fn change(&self, kind: Option<String>) -> Result<Change, ApiError> {
-        let Change { live, admin, _place, .. } = self.change_all_kinds()?;
+        let Change { live, admin, _permit, .. } = self.change_all_kinds()?;
         let kind = required(kind, "kind")?;
-        Ok(Change { live, admin: admin.entities(&kind), kind: Some(kind), _place })
+        Ok(Change { live, admin: admin.entities(&kind), kind: Some(kind), _permit })
     }
 
     pub(super) fn change_all_kinds(&self) -> Result<Change<Admin>, ApiError> {
         let live = Arc::clone(self.live()?);
         let admin = live.node().admin();
-        let _place = Arc::clone(&self.changes).try_acquire_owned().map_err(|_| {
-            ApiError::new(ErrorCode::Unavailable, format!("{CHANGES_MAX} changes run; try again"))
+        let _permit = Arc::clone(&self.changes).try_acquire_owned().map_err(|_| {
+            ApiError::new(
+                ErrorCode::Unavailable,
+                format!("{CHANGES_MAX} changes are running; retry"),
+            )
         })?;
-        Ok(Change { live, admin, kind: None, _place })
+        Ok(Change { live, admin, kind: None, _permit })
+    }
+
+    pub(super) fn admit_call(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+        self.calls.try_acquire().map_err(|_| {
+            ApiError::new(ErrorCode::Unavailable, format!("{CALLS_MAX} calls are running; retry"))
+        })
     }
 
     pub(super) fn open_stream(&self) -> Result<OwnedSemaphorePermit, ApiError> {
@@ -94,7 +101,7 @@ impl Desk {
         permit.map_err(|_| ApiError::new(ErrorCode::TooManyStreams, message))
     }
 
-    fn live(&self) -> Result<&Arc<Live>, ApiError> {
+    pub(super) fn live(&self) -> Result<&Arc<Live>, ApiError> {
         self.live.as_ref().ok_or_else(|| ApiError::unsupported("show entities"))
     }
 }
@@ -181,9 +188,9 @@ impl<'a> Audit<'a> {
 impl Drop for Audit<'_> {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.log("the change has broken off, and may have had an effect", None);
+            self.log("the change was interrupted, and may have had an effect", None);
             let text =
-                format!("may have changed {}: {} has broken off", self.subject(), self.operation);
+                format!("may have changed {}: {} was interrupted", self.subject(), self.operation);
             self.live.note_action(text);
         }
     }
@@ -206,7 +213,7 @@ fn unknown_kind(admin: &EntityAdmin) -> ApiError {
 }
 
 impl From<EntityAdminError> for ApiError {
-    #[allow(clippy::wildcard_enum_match_arm, reason = "each other error can pass")]
+    #[allow(clippy::wildcard_enum_match_arm, reason = "all other errors are temporary")]
     fn from(error: EntityAdminError) -> Self {
         use EntityAdminError::{Call, Invalid, KindInUse, NoPublicMethod, Stale, UnknownKind};
         let code = match &error {
