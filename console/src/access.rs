@@ -61,7 +61,7 @@ async fn require(
 ) -> HttpResult {
     if !granted.includes(needed) {
         let message = format!(
-            "this needs a token with `AccessLevel::{needed:?}`, but you have `AccessLevel::{granted:?}`"
+            "this needs a token with `AccessLevel::{needed:?}`, but you have `{granted:?}`"
         );
         return Err(ApiError::new(ErrorCode::Forbidden, message));
     }

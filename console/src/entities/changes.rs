@@ -36,8 +36,8 @@ pub(super) async fn replace(State(gateway): SharedGateway, request: Request) -> 
     Ok(json(&Outcome::new(text)))
 }
 
-/// An operator's call is audited like any other change. Calls with `AccessLevel::Call` are the ordinary
-/// traffic of an application, which would flood the log and the timeline.
+/// An operator's call is audited like any other change. Calls with `AccessLevel::Call` are the
+/// ordinary traffic of an application, which would flood the log and the timeline.
 pub(super) async fn call(
     State(gateway): SharedGateway,
     Extension(access): Granted,

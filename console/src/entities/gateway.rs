@@ -19,8 +19,8 @@ const STREAMS_MAX: usize = 16;
 /// How many changes run at once. Each can hold a large state.
 const CHANGES_MAX: usize = 8;
 
-/// How many calls with `AccessLevel::Call` run at once. They have their own permits, so that a busy web
-/// tier cannot lock an operator out.
+/// How many calls with `AccessLevel::Call` run at once. They have their own permits, so that a
+/// busy web tier cannot lock an operator out.
 const CALLS_MAX: usize = 256;
 
 pub(super) type SharedGateway = State<Arc<Gateway>>;

@@ -109,7 +109,7 @@ async fn tour(
     }
     progress.begin(&format!("starting {NODES} processes"));
     let mut cluster = Cluster::start(names, ports, arguments.dumps.clone()).await?;
-    progress.note(&format!("watch the cluster at {}", console(&cluster).await?));
+    progress.note(&format!("watch the cluster at {}#cluster", console(&cluster).await?));
 
     let step = format!("starting {children} children");
     cluster.start_children(progress.count(&step, children)).await?;
@@ -140,7 +140,7 @@ async fn tour(
         acts.push(act);
     }
     if arguments.stay {
-        progress.note(&format!("watch the new cluster at {}", console(&cluster).await?));
+        progress.note(&format!("watch the new cluster at {}#cluster", console(&cluster).await?));
     }
 
     let report = Report::new(children, acts);

@@ -304,7 +304,8 @@ impl EntityAdmin {
     /// **Every change since the backup is lost**, including those of direct calls, which a pause
     /// does not stop. The entity keeps its current timers, messages, jobs and idempotency keys, so
     /// Ordu runs nothing a second time. The [positions](crate::Position) of restored log entries
-    /// stay valid, and those of later entries become [unknown](crate::collections::PositionError::Unknown).
+    /// stay valid, and those of later entries become
+    /// [unknown](crate::collections::PositionError::Unknown).
     pub fn overwrite(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
