@@ -1,6 +1,6 @@
 //! A shop to practise repairs on. Three of its orders are stuck, each for a different reason:
 //!
-//! * The request of order 3 to the bank hangs.
+//! * The request of order 3 to the bank hangs, once on each node that tries it.
 //! * The payment of order 7 has a misspelt currency.
 //! * Order 12 waits for the stock of lamps, which someone has forgotten to unlock.
 //!

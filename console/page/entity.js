@@ -47,7 +47,7 @@ export function entitySheet() {
 }
 
 function status({ location, bytes, changed_ms, time_ms }) {
-  if (!location) return badge("warning", "no owner has answered");
+  if (!location) return badge("warning", "no owner has responded");
   const { awake, node, shard, turn, waiting, paused } = location;
   const running = turn && `runs ${turn.runs} for ${duration(turn.for_ms)}, ${number(waiting)} wait`;
   return html`${badge(awake ? "awake" : "asleep")}

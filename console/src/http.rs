@@ -62,7 +62,7 @@ pub(crate) fn limit_of(
     limit.ok_or_else(|| bad_request(format!("limit must be from 1 to {max}")))
 }
 
-/// A form of another site can send none of the types that the console expects.
+/// This also stops cross-site requests, because an HTML form cannot send these content types.
 pub(crate) fn check_content_type(request: &Request, expected: &str) -> Result<(), ApiError> {
     let content_type = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();

@@ -11,7 +11,7 @@ use crate::model::{
 
 /// A cluster that a [`Console`](crate::Console) shows: a running node, a simulation or a replay.
 ///
-/// The module [`convert`](crate::convert) reads the answers from a state machine, and a
+/// The module [`convert`](crate::convert) reads the model from a state machine, and a
 /// [`Timeline`](crate::Timeline) keeps the events. A source lists what it can do in
 /// [`Snapshot::can`], and refuses all else with [`ApiError::unsupported`].
 ///

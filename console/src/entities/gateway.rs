@@ -157,7 +157,8 @@ impl<'a> Audit<'a> {
         audit
     }
 
-    /// An error leaves a change open if it may have taken effect, or if it has many entities.
+    /// After a timeout, or an error in a change of many entities, the effect is unknown. The
+    /// destructor then logs the change as interrupted.
     fn end(&mut self, result: Result<&str, &ApiError>) {
         match result {
             Ok(done) => {

@@ -31,7 +31,7 @@ use crate::model::{ApiError, Entry, ErrorCode, ExportedEntity, Imported, Line, T
 const CREATIONS_AT_ONCE: usize = 128;
 const OVERWRITES_AT_ONCE: usize = 8;
 
-/// Each turn outlasts a failover.
+/// Long enough for a turn to wait out a failover.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -190,7 +190,7 @@ impl Import {
                     }
                 }
                 Line::Export { .. } | Line::Progress { .. } | Line::Error(_) => {
-                    return Err(lines.error("the export breaks off here"));
+                    return Err(lines.error("the export was interrupted here"));
                 }
                 Line::Select(_) => return Err(lines.error("only the first line can select keys")),
             }

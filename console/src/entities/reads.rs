@@ -26,7 +26,7 @@ use crate::model::{ApiError, Backlog, Entity, ErrorCode, Json, Keys, Kind, Line,
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
 
-/// The store has all that matters, so a missing owner must not hold a page up.
+/// How long to wait for the owner of an entity. The page can do without its part.
 const OWNER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How many past entries a subscriber gets first, and how often it polls for new ones.

@@ -12,7 +12,7 @@ use crate::convert::{ChildTable, Facts, ScopeNames, SeenChildren, seen_children}
 use crate::model::{ApiError, ErrorCode, Severity, Snapshot};
 use crate::timeline::Timeline;
 
-/// How long the state machine may take to answer.
+/// How long the state machine may take to respond.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of events that wait for the names of their children.
 const PENDING_MAX: usize = 1_024;

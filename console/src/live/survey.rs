@@ -16,7 +16,7 @@ use crate::model::{EntityName, Health, Problem, Severity, Subject};
 const AGE: Duration = Duration::from_secs(2);
 const AGE_MAX: Duration = Duration::from_secs(6);
 
-/// How long a member may take to answer.
+/// How long a member may take to respond.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 const NO_REPORT: &str = "A health report is missing";

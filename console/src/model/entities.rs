@@ -38,7 +38,7 @@ pub struct Keys {
 pub struct Backlog {
     /// The messages that wait.
     pub messages: usize,
-    /// The keys with the most of them, each with that number.
+    /// The keys with the most waiting messages, each with their number.
     pub with_messages: Vec<(String, usize)>,
     /// The entities with a job that has no outcome.
     pub jobs: usize,
@@ -56,7 +56,7 @@ pub struct Entity {
     pub time_ms: u64,
     /// When its state, a map or a log last changed; `None` if it does not exist.
     pub changed_ms: Option<u64>,
-    /// `None` if no owner has answered at once.
+    /// `None` if no owner has responded at once.
     pub location: Option<Location>,
     /// Its state; `null` without a `tag`.
     pub state: Json,
@@ -72,7 +72,7 @@ pub struct Entity {
     pub collections: Vec<Collection>,
     /// Its first messages, timers, jobs and open asks, up to 100 of each.
     pub calls: Vec<StoredCall>,
-    /// Whether it can have further ones.
+    /// Whether it may have more stored calls than are listed.
     pub has_more_calls: bool,
 }
 

@@ -16,7 +16,7 @@ pub struct Entities {
     pub batch_size: Option<f64>,
 }
 
-/// One kind on all members that have answered. [`KindStats`](ordu::inspect::KindStats) has the
+/// One kind on all members that have responded. [`KindStats`](ordu::inspect::KindStats) has the
 /// exact meaning of each number. A snapshot has no keys, and neither does `AccessLevel::Monitor`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -31,11 +31,11 @@ pub struct Kind {
     pub awake: usize,
     /// The rate of completed calls.
     pub calls_per_second: f64,
-    /// The calls among them without a reply of their method.
+    /// The rate of calls that have failed without a reply from their method.
     pub failures_per_second: f64,
-    /// Their mean latency on the owner.
+    /// The mean latency of calls, measured on the owner.
     pub mean_ms: f64,
-    /// The longest one.
+    /// The highest such latency.
     pub max_ms: f64,
     /// The calls and the timers that wait for their turns.
     pub waiting: usize,
@@ -61,7 +61,7 @@ pub struct Kind {
     pub paused_count: usize,
     /// The shards that are paused because the whole kind is.
     pub paused_shards: usize,
-    /// The members that have not answered, so that the numbers lack their part.
+    /// The members that have not responded, so that the numbers lack their part.
     pub unreported: Vec<String>,
 }
 

@@ -217,7 +217,7 @@ pub enum ErrorCode {
     Unsupported = 501,
     /// The node is not ready, or has stopped.
     Unavailable = 503,
-    /// The time has passed. An action can still take effect.
+    /// The request has timed out. An action can still take effect.
     TimedOut = 504,
 }
 

@@ -36,7 +36,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// Returns whether the node has not answered, so that a later attempt can succeed.
+    /// Returns whether the node has not responded, so that a later attempt can succeed.
     pub(crate) fn is_temporary(&self) -> bool {
         let codes = [ErrorCode::Unavailable, ErrorCode::TimedOut];
         matches!(self, Self::Unreachable { .. })

@@ -189,7 +189,7 @@ pub(crate) fn unreadable(path: &str, error: &io::Error) -> Failure {
 /// Fails unless a person agrees.
 pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
-        return Err(Failure::Usage(format!("{question} Then add --yes")));
+        return Err(Failure::Usage(format!("{question} To confirm, add --yes")));
     }
     write!(io::stderr(), "{} [y/N] ", text::line(question).trim_end())?;
     let mut answer = String::new();

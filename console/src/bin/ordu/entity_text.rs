@@ -88,7 +88,8 @@ pub(crate) fn stuck_calls<'a>(calls: impl Iterator<Item = &'a StuckCall>) -> Str
 }
 
 pub(crate) fn entity(entity: &Entity) -> String {
-    let mut text = entity.location.as_ref().map_or_else(|| line("No owner has answered"), location);
+    let mut text =
+        entity.location.as_ref().map_or_else(|| line("No owner has responded"), location);
     text.extend(
         entity.changed_ms.map(|at| line(&format!("Last changed {}", moment(at, entity.time_ms)))),
     );
@@ -105,7 +106,7 @@ pub(crate) fn entity(entity: &Entity) -> String {
         ["STORED CALL", "NAME/PEER", "RUNS", "STATE", "AGE", "ATTEMPTS", "ID", "LAST ERROR"],
         entity.calls.iter().map(|own| stored_call(own, now)),
     );
-    text + if entity.has_more_calls { "Further stored calls can follow.\n" } else { "" }
+    text + if entity.has_more_calls { "The entity may have more stored calls.\n" } else { "" }
 }
 
 fn location(Location { node, shard, awake, turn, waiting, paused, .. }: &Location) -> String {

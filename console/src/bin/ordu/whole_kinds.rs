@@ -107,7 +107,7 @@ impl Run<'_> {
     }
 }
 
-/// A line on standard error that replaces itself on a terminal. Elsewhere it is rare.
+/// A progress line on standard error. A terminal updates it in place, and a file gets it rarely.
 pub(crate) struct Progress {
     shown_at: Instant,
     is_terminal: bool,
