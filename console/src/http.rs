@@ -22,7 +22,7 @@ const VALUES_MAX: usize = 3 << 20;
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 
-pub(crate) type Answer = Result<Response, ApiError>;
+pub(crate) type HttpResult = Result<Response, ApiError>;
 
 /// Returns the values of the query parameters `names`. An empty value counts as absent. Other
 /// parameters are an error.
@@ -41,6 +41,17 @@ pub(crate) fn parameters<const N: usize>(
     }
 }
 
+pub(crate) fn has_empty_parameter(uri: &Uri) -> bool {
+    let query = uri.query().unwrap_or_default().as_bytes();
+    form_urlencoded::parse(query).any(|(_, value)| value.is_empty())
+}
+
+/// Reads a parameter that is `false` by default.
+pub(crate) fn flag_of(given: Option<String>, name: &str) -> Result<bool, ApiError> {
+    let flag = given.map_or(Ok(false), |text| text.parse());
+    flag.map_err(|_| bad_request(format!("{name} must be true or false")))
+}
+
 pub(crate) fn limit_of(
     given: Option<String>,
     default: usize,
@@ -51,7 +62,7 @@ pub(crate) fn limit_of(
     limit.ok_or_else(|| bad_request(format!("limit must be from 1 to {max}")))
 }
 
-/// A form of another site can send none of the types that the console expects.
+/// This also stops cross-site requests, because an HTML form cannot send these content types.
 pub(crate) fn check_content_type(request: &Request, expected: &str) -> Result<(), ApiError> {
     let content_type = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();

@@ -88,6 +88,7 @@ pub(crate) struct EntityKind {
     has_start_hook: bool,
     run_job: JobFn,
     list_collections: ListFn,
+    check_lossless: fn(&[u8], &TurnRows) -> Result<(), String>,
     /// The encoding of the default value.
     default: Vec<u8>,
     machine_config: fn(&Self, &Node) -> KindConfig,
@@ -112,6 +113,7 @@ impl EntityKind {
                 let value = commit::read::<E>(state, rows)?;
                 rows.list(|| commit::visit(&value))
             },
+            check_lossless: commit::check_lossless::<E>,
             default: E::STATE.ok_or_else(advice)?.encode(&E::default())?,
             machine_config: Self::machine_config_of::<E>,
         })
@@ -127,6 +129,11 @@ impl EntityKind {
 
     pub(crate) fn public_methods(&self) -> &[PublicMethod] {
         &self.public_methods
+    }
+
+    /// Fails unless this release reads all of the `packed` state.
+    pub(crate) fn check_lossless(&self, packed: &[u8], rows: &TurnRows) -> Result<(), String> {
+        (self.check_lossless)(packed, rows)
     }
 
     /// Fails unless this release can run the timer.
