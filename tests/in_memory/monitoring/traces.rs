@@ -7,7 +7,7 @@ use std::time::Duration;
 use opentelemetry::trace::{SpanId, Status, TracerProvider};
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, SpanData, SpanExporter};
-use ordu::{Job, JobError, JobOutcome, JobResult, Turn};
+use ordu::{Job, JobError, JobOutcome, JobResult, Log, Turn};
 use serde::{Deserialize, Serialize};
 use tracing::subscriber::set_default;
 use tracing::{Dispatch, Instrument, Level, info, info_span};
@@ -20,7 +20,9 @@ use crate::harness::{Rig, pass};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Default, Serialize, Deserialize)]
-struct Order {}
+struct Order {
+    shipments: Log<()>,
+}
 
 #[ordu::entity(kind = "order")]
 impl Order {
@@ -55,7 +57,12 @@ impl Order {
     }
 
     fn ship(&mut self, cx: &mut Turn<Self>) {
+        self.shipments.append(());
         cx.set_timer("again", SECOND, cx.handle().remind());
+    }
+
+    fn shipments(&self) -> &Log<()> {
+        &self.shipments
     }
 
     fn remind(&mut self) {}
@@ -110,8 +117,11 @@ async fn place_order(from: usize, sampler: Sampler) -> (Vec<SpanData>, String) {
         nodes[0].supervisor("default").ensure::<Till>(name, ()).await.unwrap();
     }
     let order = nodes[from].entity::<Order>("7");
-    async { order.place().await }.instrument(info_span!("checkout")).await.unwrap();
-    pass(10).await;
+    let checkout = async {
+        order.place().await.unwrap();
+        order.shipments().wait_for(|()| true).await.unwrap();
+    };
+    tokio::join!(checkout.instrument(info_span!("checkout")), pass(10));
 
     let mut log = String::new();
     file.rewind().unwrap();
@@ -151,10 +161,12 @@ async fn one_trace_follows_a_request_through_nodes_messages_jobs_and_timers() {
             "        turn till.ring",
             "    turn order.charged",
             "     turn order.ship",
+            " call order.shipments",
         ];
         assert_eq!(lines, expected);
-        let reminders = spans.iter().filter(|span| span.name == "turn order.remind");
-        assert_eq!(Vec::from_iter(reminders.map(|span| span.parent_span_id)), [SpanId::INVALID; 2]);
+        let roots = spans.iter().filter(|span| span.parent_span_id == SpanId::INVALID);
+        let others = roots.map(|span| &*span.name).filter(|name| name.contains("order"));
+        assert_eq!(Vec::from_iter(others), ["turn order.remind"; 2]);
     }
 }
 

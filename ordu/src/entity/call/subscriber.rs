@@ -21,8 +21,10 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, Name, NameError, RequestError, Time};
 use ordu_shards::{EntityError, FeedReply, NotRunCause, RollbackCause, UnknownCause};
 use tokio::select;
+use tracing::{Instrument, Span};
 
 use crate::call::options::CallOptions;
+use crate::encoding::message::Message;
 use crate::encoding::{Data, decode_own, encode_onto};
 use crate::entity::call::route::{self, Query};
 use crate::entity::collections::value::decode_followed;
@@ -164,10 +166,14 @@ impl<T: Data> LogSubscriber<T> {
         &mut self,
         mut matches: impl FnMut(&T) -> bool,
     ) -> Result<T, SubscribeError> {
-        while let Some(next) = self.next().await {
+        let span = self.state.span();
+        while let Some(next) = self.next().instrument(span.clone()).await {
             match next {
                 Ok((_, entry)) if matches(&entry) => return Ok(entry),
-                Err(error) if !error.is_transient() => return Err(error),
+                Err(error) if !error.is_transient() => {
+                    spans::fail(&span, &error);
+                    return Err(error);
+                }
                 Err(error) => self.state.log_retry(&error),
                 Ok(_) => (),
             }
@@ -239,11 +245,17 @@ impl SubscribeError {
 type Entry<'a> = Result<(&'a Node, Position, Blob), SubscribeError>;
 
 impl State {
+    fn span(&self) -> Span {
+        let Self::Ready(reader) = self else { return Span::none() };
+        let Source { kind, name: (key, message), .. } = &reader.source;
+        spans::call(kind, key, Message::Encoded(message.clone().into()).method())
+    }
+
     fn log_retry(&self, error: &SubscribeError) {
         let Self::Ready(reader) = self else { return };
         let Source { node, kind, name: (key, _) } = &reader.source;
         let log_limiter = node.reporter().log_limiter();
-        counted!(log_limiter, warn, "cannot read a log; `wait_for` keeps trying", kind, %key, %error);
+        counted!(log_limiter, warn, "cannot read a log; `wait_for` keeps trying", %kind, %key, %error);
     }
 
     fn poll_entry(&mut self, context: &mut Context<'_>) -> Poll<Option<Entry<'_>>> {
@@ -387,11 +399,7 @@ impl Source {
         let mut message = method.to_vec();
         encode_onto(&cursor, &mut message).map_err(RequestError::from)?;
         let now = self.node.runtime().now();
-        let options = CallOptions {
-            delays_leave: false,
-            trace: spans::current_trace(),
-            ..CallOptions::new(now, TIMEOUT)
-        };
+        let options = CallOptions { delays_leave: false, ..CallOptions::new(now, TIMEOUT) };
         let query = Query::Feed(message.into());
         let reply = route::request(&self.node, self.kind.into(), key, query, &options).await?;
         let malformed = |reason| {

@@ -9,7 +9,7 @@ use ordu_core::internal::Map;
 use ordu_core::internal::publications::Author;
 use ordu_core::transport::BoxFuture;
 use ordu_shards::store::Selection;
-use ordu_shards::{Finished, Input, Reply, Rows, Turn, TurnId, TurnOutcome, Work};
+use ordu_shards::{EntityCallId, Finished, Input, Reply, Rows, Turn, TurnId, TurnOutcome, Work};
 use tokio::select;
 use tokio::sync::SetOnce;
 use tracing::Span;
@@ -18,6 +18,7 @@ use crate::encoding::message::Message;
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
 use crate::entity::driver::combiner::submit;
 use crate::entity::driver::{ResolvedOutput, ShardDriver, ShardProcess, turn_facts};
+use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::{
     LaterReply, NodeShell, TurnRun, encode_reply, panicked, seed_of,
 };
@@ -71,9 +72,8 @@ impl TurnTask {
         let seed = seed_of(&self.turn);
         let state = self.turn.state.clone();
         let rows = TurnRows::new(Arc::clone(&self.signals) as _, generation, seed, state);
-        let has_span =
-            spans::are_enabled() && (self.turn.work != Work::Start || kind.has_start_hook());
-        let span = has_span.then(|| span_of(&self.turn));
+        let span =
+            (spans::are_enabled() && has_span(&self.turn.work, kind)).then(|| span_of(&self.turn));
         let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate, Arc::clone(&rows));
         let outcome = if is_late {
             TurnOutcome::TooLate
@@ -139,6 +139,16 @@ impl TurnTask {
             driver.node.reporter().record_drop(Dropped::Task, kind, key, cause, 1);
         }
         driver.handle(Input::Replied { turn: signals.id, reply });
+    }
+}
+
+/// Returns `false` for the turns that would only fill a trace viewer with noise: wakes without a
+/// hook, and the polls that all subscribers of a log share.
+fn has_span(work: &Work, kind: &EntityKind) -> bool {
+    match work {
+        Work::Start => kind.has_start_hook(),
+        Work::Call { id, .. } => *id != EntityCallId::SUBSCRIBER,
+        Work::Stop | Work::Edit(_) | Work::Timer(..) | Work::Message(_) => true,
     }
 }
 
