@@ -77,7 +77,7 @@ async fn accept(mut listener: TcpListener, router: Router, stopped: &mut watch::
         // The newest connection is always accepted, so idle ones cannot keep a probe out.
         if CONNECTIONS_MAX <= open.len() {
             let oldest =
-                open.iter().position(|connection| !connection.is_stream.load(Ordering::Relaxed));
+                open.iter().position(|connection| !connection.is_in_use.load(Ordering::Relaxed));
             open.remove(oldest.unwrap_or(0)).close().await;
         }
         open.push(Connection::start(socket, router.clone()));
@@ -89,21 +89,23 @@ async fn accept(mut listener: TcpListener, router: Router, stopped: &mut watch::
 
 struct Connection {
     task: JoinHandle<()>,
-    /// Whether the last response is a stream, which only a client with access gets.
-    is_stream: Arc<AtomicBool>,
+    /// Whether a request is in progress, or its response is a stream. A client without access is
+    /// refused at once, so it cannot push out an import or a page.
+    is_in_use: Arc<AtomicBool>,
 }
 
 impl Connection {
     fn start(socket: TcpStream, router: Router) -> Self {
-        let is_stream = Arc::<AtomicBool>::default();
+        let is_in_use = Arc::<AtomicBool>::default();
         let router = TowerToHyperService::new(router);
-        let flag = Arc::clone(&is_stream);
+        let flag = Arc::clone(&is_in_use);
         let service = service_fn(move |request| {
             let flag = Arc::clone(&flag);
+            flag.store(true, Ordering::Relaxed);
             router.call(request).inspect_ok(move |response| {
                 let kind = response.headers().get(CONTENT_TYPE);
-                let is_stream = |kind| kind == "text/event-stream" || kind == JSON_LINES;
-                flag.store(kind.is_some_and(is_stream), Ordering::Relaxed);
+                let streams = |kind| kind == "text/event-stream" || kind == JSON_LINES;
+                flag.store(kind.is_some_and(streams), Ordering::Relaxed);
             })
         });
         let connection = http1::Builder::new()
@@ -112,7 +114,7 @@ impl Connection {
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(socket), service);
         // An error concerns only the client.
-        Self { task: tokio::spawn(async { drop(connection.await) }), is_stream }
+        Self { task: tokio::spawn(async { drop(connection.await) }), is_in_use }
     }
 
     /// Returns when the socket is closed.

@@ -45,10 +45,12 @@ pub(crate) fn parse_key(text: &str) -> Result<Name, ApiError> {
     Name::new(bytes).map_err(|error| invalid(error.to_string()))
 }
 
-/// Returns `bytes` as text, unless they are not UTF-8 or contain a control character.
+/// Returns `bytes` as text, unless they are not UTF-8 or contain a control character. That includes
+/// changes of the writing direction, which would let one key pass for another.
 pub(crate) fn printable(bytes: &[u8]) -> Option<String> {
     let text = str::from_utf8(bytes).ok()?;
-    (!text.contains(char::is_control)).then(|| text.to_owned())
+    let sets_direction = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    (!text.contains(|c: char| c.is_control() || sets_direction(c))).then(|| text.to_owned())
 }
 
 /// Returns a name as users have written it. `Display` would escape its quotes.
@@ -114,5 +116,17 @@ impl From<WriteError> for ApiError {
         } else {
             Self::new(ErrorCode::Refused, error)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_that_a_terminal_cannot_show_is_hexadecimal() {
+        let text = key_text("ann\u{202e}lee".as_bytes());
+        assert!(text.is_ascii());
+        assert_eq!(parse_key(&text).unwrap().as_bytes(), "ann\u{202e}lee".as_bytes());
     }
 }

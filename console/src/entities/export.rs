@@ -1,6 +1,5 @@
 //! Writes all entities of a kind as JSON lines, while the cluster serves.
 
-use std::collections::BTreeSet;
 use std::mem;
 
 use axum::extract::State;
@@ -121,12 +120,9 @@ impl Export {
         if !has_map {
             return Ok(true);
         }
-        let maps = |state: &StoredState| {
-            let all = state.collections().into_iter().filter(|found| found.numbers().is_none());
-            BTreeSet::from_iter(all.map(|map| (map.id(), map.entries())))
-        };
-        let later = self.admin.read(entity.key.clone()).await?.state;
-        Ok(later.is_some_and(|later| maps(&later) == maps(state)))
+        // A turn can update an entry without any change to the state.
+        let later = self.admin.read(entity.key.clone()).await?;
+        Ok(later.state == entity.state && later.changed_at == entity.changed_at)
     }
 
     /// Returns `None` if the state has changed between the pages. A timer that has fired meanwhile

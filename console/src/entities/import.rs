@@ -130,6 +130,8 @@ struct Target {
     key: String,
     /// See [`Imported::mid_work`].
     is_mid_work: bool,
+    /// The names of the timers in the export.
+    timers: Vec<String>,
 }
 
 impl Target {
@@ -138,7 +140,21 @@ impl Target {
         Self {
             key: shortened(&entity.key),
             is_mid_work: !entity.calls.is_empty() || entity.timers.iter().any(is_past),
+            timers: entity.timers.iter().map(|timer| timer.name.clone()).collect(),
         }
+    }
+
+    /// Returns whether the entity is known to still have the timers of the export. An overwrite
+    /// does not bring back one that a bad release has cancelled.
+    async fn has_its_timers(&self, admin: &EntityAdmin) -> bool {
+        if self.timers.is_empty() {
+            return true;
+        }
+        let Ok(key) = parse_key(&self.key) else { return false };
+        let Ok(entity) = admin.read(key).await else { return false };
+        let live = entity.calls.iter().filter_map(|call| call.timer.as_ref());
+        let live = BTreeSet::from_iter(live.map(|timer| &timer.name));
+        self.timers.iter().all(|timer| live.contains(timer))
     }
 }
 
@@ -252,8 +268,14 @@ impl Import {
     }
 
     async fn finish_current(&mut self) -> Result<(), ApiError> {
-        if let Current::Open(target, import) = std::mem::replace(&mut self.current, Current::None) {
+        if let Current::Open(mut target, import) =
+            std::mem::replace(&mut self.current, Current::None)
+        {
+            let admin = self.overwrites.then(|| self.admin.clone());
             self.finishing.spawn(async move {
+                if let Some(admin) = admin {
+                    target.is_mid_work |= !target.has_its_timers(&admin).await;
+                }
                 let refusal = refusal_of(&import);
                 (target, import.finish().await.map_err(refusal))
             });
@@ -271,7 +293,7 @@ impl Import {
 
     /// Fails if the cluster is at fault, so that the next entities would fail too.
     fn count(&mut self, target: Target, result: Result<bool, ApiError>) -> Result<(), ApiError> {
-        let Target { key, is_mid_work } = target;
+        let Target { key, is_mid_work, .. } = target;
         match result {
             Ok(true) if self.overwrites => {
                 let kind = self.admin.kind();

@@ -341,7 +341,7 @@ async fn overwrite_names_each_entity_that_it_has_not_simply_restored() {
     let (node, http) = hotel(&MemoryStore::new()).await;
     let cli = Cli { url: http.url, token: "" };
     let room = |key| node.entity::<Room>(key);
-    let old = ["plain", "busy", "unpaused", "unchosen"];
+    let old = ["plain", "busy", "untimed", "unpaused", "unchosen"];
     for key in old {
         room(key).book("x".repeat(600_000)).timeout(TIMEOUT).await.unwrap();
     }
@@ -352,17 +352,26 @@ async fn overwrite_names_each_entity_that_it_has_not_simply_restored() {
         cli.text(&format!("pause-calls room {key}")).await;
     }
     cli.text("resume-calls room unpaused").await;
+    cli.text("discard-call room untimed leave --yes").await;
 
-    let keys = file_with("plain\nbusy\nunpaused\nnew\n");
+    let keys = file_with("plain\nbusy\nuntimed\nunpaused\nnew\n");
     let import = format!("import room {} --overwrite --keys {}", backup.display(), keys.display());
     assert_eq!(cli.run(&import).await.0, 2);
     let (status, output, errors) = cli.run(&format!("{import} --yes --json")).await;
     let result: Imported = serde_json::from_str(&output).expect(&errors);
-    assert_eq!((status, result.overwritten, result.failed), (1, 2, 1));
-    assert_eq!([result.mid_work, result.missing], [["busy"], ["new"]]);
+    assert_eq!((status, result.overwritten, result.failed), (1, 3, 1));
+    let mut mid_work = result.mid_work;
+    mid_work.sort();
+    assert_eq!(mid_work, ["busy", "untimed"]);
+    assert_eq!(result.missing, ["new"]);
     assert!(errors.contains("unpaused: invalid entity: it is not paused"), "{errors}");
     for key in old.into_iter().chain(["new"]) {
         let is_restored = room(key).guest().timeout(TIMEOUT).await.unwrap() != "bad";
-        assert_eq!(is_restored, ["plain", "busy"].contains(&key), "{key}");
+        assert_eq!(is_restored, ["plain", "busy", "untimed"].contains(&key), "{key}");
     }
+
+    cli.text("pause-calls room").await;
+    let (status, _, errors) =
+        cli.run(&format!("resume-calls room --keys {}", keys.display())).await;
+    assert!(status == 1 && errors.contains("the whole kind is paused"), "{errors}");
 }

@@ -315,3 +315,44 @@ async fn overwrite_needs_a_selection() {
     assert_eq!(response.error(), "400 bad_request");
     assert_eq!(export(&http).await, before);
 }
+
+/// Has the same number in its state and in its map.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Meter {
+    reading: u64,
+    copy: ordu::Map<u8, u64>,
+}
+
+#[ordu::entity(kind = "room")]
+impl Meter {
+    async fn tick(&mut self) {
+        self.reading += 1;
+        self.copy.insert(0, self.reading).await;
+    }
+}
+
+#[tokio::test]
+async fn export_never_mixes_a_state_with_later_entries() {
+    let network = ordu::test::Network::new();
+    // With this delay, a turn commits between any two reads of the export.
+    let delay = || Some(ordu::store::Fault::Delay(std::time::Duration::from_millis(5)));
+    let store = MemoryStore::new().with_faults(network.runtime(), delay);
+    let node = network.node("a").store(store).shards(1).entity::<Meter>(()).start().await.unwrap();
+    let meter = node.entity::<Meter>("1");
+    meter.tick().timeout(TIMEOUT).await.unwrap();
+    for meter in vec![meter; 4] {
+        tokio::spawn(async move { while meter.tick().timeout(TIMEOUT).await.is_ok() {} });
+    }
+    let http = crate::rooms::operator_console(node).await;
+    for _ in 0..3 {
+        let text = export(&http).await;
+        let lines: Vec<serde_json::Value> =
+            text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        if lines[1]["failure"].is_null() {
+            assert_eq!(
+                lines[1]["entity"]["state"]["reading"].as_u64().unwrap(),
+                lines[2]["entry"]["value"]
+            );
+        }
+    }
+}

@@ -183,7 +183,8 @@ fn keys() -> Arg {
 }
 
 fn matching() -> Arg {
-    option("matching", "TEXT", "Only the calls whose name or error contains TEXT")
+    option("matching", "TEXT", "Only the calls whose name, sender or error contains TEXT")
+        .value_parser(clap::builder::NonEmptyStringValueParser::new())
 }
 
 fn changed_since() -> Arg {

@@ -55,16 +55,17 @@ impl Run<'_> {
         if calls.is_empty() && gaps.is_empty() {
             return Err(not_found("no failing or paused call matches; see `ordu stuck`".into()));
         }
-        write!(io::stderr(), "{}", entity_text::stuck_calls(calls.iter()))?;
+        write!(io::stderr(), "{}", entity_text::stuck_calls(calls.iter()))
+            .map_err(|error| Failure::Unmet(format!("cannot show the calls: {error}")))?;
         self.confirm(&format!("{verb} these calls ({})?", calls.len()))?;
-        self.post_to_each(
-            "repair",
-            calls.into_iter().map(|call| (call.entity.key, repair(call.id))),
-        )?;
-        if gaps.is_empty() {
-            return Ok(());
+        let repairs = calls.into_iter().map(|call| (call.entity.key, repair(call.id)));
+        match self.post_to_each("repair", repairs) {
+            Ok(()) | Err(Failure::Output(_)) if !gaps.is_empty() => {
+                let advice = "run the command again, or find a particular call with `ordu entity`";
+                Err(Failure::Unmet(format!("{}; {advice}", gaps.join("; "))))
+            }
+            result => result,
         }
-        Err(Failure::Unmet(format!("{}; run the command again", gaps.join("; "))))
     }
 
     /// Sends each body to the entity with its key. Fails unless all requests succeed.
@@ -115,6 +116,11 @@ impl Run<'_> {
             return Err(Failure::Usage(format!("{path} contains no keys")));
         }
         Ok(Some(keys))
+    }
+
+    pub(crate) fn is_kind_paused(&self) -> Result<bool, Failure> {
+        let kinds: Vec<Kind> = self.client.get("kinds", &[("fresh", Some("true"))])?;
+        Ok(kinds.iter().any(|kind| kind.name == self.value("kind") && 0 < kind.paused_shards))
     }
 
     fn attention(&self) -> Result<Attention, Failure> {

@@ -4,7 +4,8 @@ use ordu_core::NameError;
 use ordu_shards::EntityError;
 
 /// Why an [`EntityAdmin`](super::EntityAdmin) operation failed. After [`Call`](Self::Call) or
-/// [`Store`](Self::Store), it may still have taken effect. After any other error, it has not.
+/// [`Store`](Self::Store), it may still have taken effect. [`Unfinished`](Self::Unfinished) is a
+/// partial effect, and the other errors have none.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EntityAdminError {
@@ -23,6 +24,10 @@ pub enum EntityAdminError {
     /// The entity has changed since it was read, or another import has taken it.
     #[error("the entity has changed since you read it; reload it and try again")]
     Stale,
+    /// An overwrite has failed for this reason after it had dropped the old data. The entity
+    /// refuses its calls until another overwrite succeeds.
+    #[error("the overwrite stopped halfway, so the entity refuses calls until you retry it: {0}")]
+    Unfinished(String),
     /// A value of the operator does not fit.
     #[error("invalid {what}: {reason}")]
     Invalid {

@@ -200,7 +200,13 @@ impl EntityImport {
             return Ok(());
         }
         for step in mem::take(&mut self.held) {
-            self.send(step).await?;
+            match self.send(step).await {
+                // `Stale` means that someone else has taken the entity over.
+                Err(error) if overwrites && self.has_begun && error != EntityAdminError::Stale => {
+                    return Err(EntityAdminError::Unfinished(error.to_string()));
+                }
+                result => result?,
+            }
         }
         Ok(())
     }

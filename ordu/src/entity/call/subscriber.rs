@@ -254,8 +254,8 @@ impl State {
     fn log_retry(&self, error: &SubscribeError) {
         let Self::Ready(reader) = self else { return };
         let Source { node, kind, name: (key, _) } = &reader.source;
-        let log_limiter = node.reporter().log_limiter();
-        counted!(log_limiter, warn, "cannot read a log; `wait_for` keeps trying", %kind, %key, %error);
+        let limiter = node.reporter().log_limiter();
+        counted!(limiter, warn, "cannot read a log; `wait_for` keeps trying", %kind, %key, %error);
     }
 
     fn poll_entry(&mut self, context: &mut Context<'_>) -> Poll<Option<Entry<'_>>> {

@@ -178,7 +178,7 @@ async fn overwrite_restores_the_data_but_keeps_stored_calls_and_idempotency_keys
         assert_eq!(bank.account.deposit(7).idempotency_key("payment").await, Ok(17));
         assert_eq!(bank.account.deposit(0).await, Ok(10));
         bank.admin.resume_kind().await.unwrap();
-        sleep(3_600 * SECOND).await;
+        ordu::test::advance(bank.account.as_handle().node(), 3_600 * SECOND).await;
         bank.assert_has_only_entries_of(&backup).await;
         assert_eq!(bank.account.deposit(0).await, Ok(1_110));
     }
@@ -268,4 +268,17 @@ async fn subscriber_continues_from_a_restored_entry_but_not_from_a_lost_one() {
         let (_, entry) = account.statement().after(kept).next().await.unwrap().unwrap();
         assert_eq!(entry.trim(), "new");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overwrite_that_fails_halfway_says_so() {
+    let bank = Bank::open(3 * MANY).await;
+    let backup = bank.backup().await;
+    bank.admin.pause("1").await.unwrap();
+    let crash = async {
+        bank.wait_for_first_turn_of_restore().await;
+        sleep(SECOND / 25).await;
+        bank.account.as_handle().node().abort().await;
+    };
+    assert_fails(tokio::join!(bank.restore(&backup), crash).0, "stopped halfway");
 }
