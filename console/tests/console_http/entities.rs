@@ -346,7 +346,7 @@ async fn export_never_mixes_a_state_with_later_entries() {
     let http = crate::rooms::operator_console(node).await;
     for _ in 0..3 {
         let text = export(&http).await;
-        let lines: Vec<serde_json::Value> =
+        let lines: Vec<Value> =
             text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         if lines[1]["failure"].is_null() {
             assert_eq!(
