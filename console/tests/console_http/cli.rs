@@ -373,5 +373,5 @@ async fn overwrite_names_each_entity_that_it_has_not_simply_restored() {
     cli.text("pause-calls room").await;
     let (status, _, errors) =
         cli.run(&format!("resume-calls room --keys {}", keys.display())).await;
-    assert!(status == 1 && errors.contains("the whole kind is paused"), "{errors}");
+    assert!(status == 1 && errors.contains("whole kind is paused"), "{errors}");
 }

@@ -122,6 +122,10 @@ async fn place_order(from: usize, sampler: Sampler) -> (Vec<SpanData>, String) {
         order.shipments().wait_for(|()| true).await.unwrap();
     };
     tokio::join!(checkout.instrument(info_span!("checkout")), pass(10));
+    // Their timers would otherwise appear among the spans of the next order.
+    for node in nodes {
+        node.abort().await;
+    }
 
     let mut log = String::new();
     file.rewind().unwrap();

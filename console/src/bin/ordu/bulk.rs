@@ -118,11 +118,6 @@ impl Run<'_> {
         Ok(Some(keys))
     }
 
-    pub(crate) fn is_kind_paused(&self) -> Result<bool, Failure> {
-        let kinds: Vec<Kind> = self.client.get("kinds", &[("fresh", Some("true"))])?;
-        Ok(kinds.iter().any(|kind| kind.name == self.value("kind") && 0 < kind.paused_shards))
-    }
-
     fn attention(&self) -> Result<Attention, Failure> {
         let mut kinds: Vec<Kind> = self.client.get("kinds", &[("fresh", Some("true"))])?;
         if let Some(name) = self.option("kind") {

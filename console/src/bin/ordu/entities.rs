@@ -97,20 +97,11 @@ impl Run<'_> {
     }
 
     pub(crate) fn pause_or_resume(&self, route: &str) -> Result<(), Failure> {
-        let Some(keys) = self.chosen_keys()? else {
-            return self.report(&self.client.post(
-                route,
-                &self.query([]),
-                &serde_json::Map::new(),
-            )?);
-        };
-        self.post_to_each(route, keys.into_iter().map(|key| (key, serde_json::Map::new())))?;
-        if route == "resume-calls" && self.is_kind_paused()? {
-            return Err(Failure::Unmet(
-                "their calls still wait, because the whole kind is paused".into(),
-            ));
+        if let Some(keys) = self.chosen_keys()? {
+            return self
+                .post_to_each(route, keys.into_iter().map(|key| (key, serde_json::Map::new())));
         }
-        Ok(())
+        self.report(&self.client.post(route, &self.query([]), &serde_json::Map::new())?)
     }
 
     pub(crate) fn discard_call(&self) -> Result<(), Failure> {

@@ -23,7 +23,7 @@ use crate::process::kind_of;
 /// Messages, timers and jobs are only recorded, so the test needs neither a store nor the other
 /// kinds. Nothing is committed or rolled back, so size limits and duplicate job names are not
 /// checked, and a call that the method awaits fails. To test those things, use a
-/// [node](crate::test::node).
+/// [test node](crate::test::node).
 ///
 /// ```
 /// #[derive(Default, serde::Serialize, serde::Deserialize)]
