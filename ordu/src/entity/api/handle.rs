@@ -81,6 +81,8 @@ impl<E: Entity> EntityHandle<E> {
     /// The messages that other senders have already stored run first, so that they cannot create
     /// the entity again. If one of them fails or is too slow, the deletion is refused with
     /// [`DeletionBlocked`](crate::NotRunCause::DeletionBlocked), which names that message.
+    /// On a store with several servers, such as Citus, the deletion does not wait for a message
+    /// that is still in its sender's outbox.
     ///
     /// A turn cannot await this operation. A job can, but only for its own entity.
     pub fn delete(&self) -> Operation<Result<bool, EntityError>> {
