@@ -70,11 +70,12 @@ impl Bank {
     /// Opens account 1 with a balance of 10, one limit, and a statement of so many `lines`.
     async fn open(lines: usize) -> Self {
         let network = ordu::test::Network::new();
-        // The delay lets a test act between two turns of an import.
-        let store =
-            MemoryStore::new().with_faults(network.runtime(), || Some(Fault::Delay(SECOND / 100)));
+        let store = slow_store(&network);
         let builder = network.node("a").store(store.clone()).shards(1).entity::<Account>(());
-        let node = builder.start().await.unwrap();
+        Self::open_on(builder.start().await.unwrap(), store, lines).await
+    }
+
+    async fn open_on(node: Node, store: MemoryStore, lines: usize) -> Self {
         let account = node.entity::<Account>("1");
         account.deposit(10).await.unwrap();
         account.print("good".into(), lines).await.unwrap();
@@ -126,6 +127,11 @@ impl Bank {
         let stored = rows.iter().filter(|(id, _)| !id.is_record()).count();
         assert_eq!(stored, backup.entries.len() + 1, "the further row has the idempotency key");
     }
+}
+
+/// The delay lets a test act between two turns of an import.
+fn slow_store(network: &ordu::test::Network) -> MemoryStore {
+    MemoryStore::new().with_faults(network.runtime(), || Some(Fault::Delay(SECOND / 100)))
 }
 
 async fn fill(mut import: EntityImport, backup: &Backup) -> Result<bool, EntityAdminError> {
@@ -226,6 +232,35 @@ async fn interrupted_overwrite_serves_no_call_until_a_retry_completes_it() {
     bank.admin.resume("1").await.unwrap();
     bank.assert_has_only_entries_of(&backup).await;
     assert_eq!(bank.account.deposit(0).await, Ok(110));
+}
+
+#[tokio::test(start_paused = true)]
+async fn overwrite_continues_after_a_failover() {
+    // One of the two nodes owns the account.
+    for dead in 0..2 {
+        let network = ordu::test::Network::new();
+        let store = slow_store(&network);
+        let nodes = network
+            .cluster(["a", "b"], |node| node.store(store.clone()).shards(1).entity::<Account>(()))
+            .await;
+        let mut bank = Bank::open_on(nodes[1 - dead].clone(), store, 3 * MANY).await;
+        bank.admin = bank.admin.timeout(30 * SECOND);
+        let backup = bank.backup().await;
+        bank.corrupt().await;
+        bank.admin.pause("1").await.unwrap();
+        bank.account.deposit(100).send().await.unwrap();
+        let crash = async {
+            bank.wait_for_first_turn_of_restore().await;
+            nodes[dead].abort().await;
+        };
+        assert_eq!(tokio::join!(bank.restore(&backup), crash).0, Ok(true));
+
+        assert_eq!(bank.account.deposit(7).idempotency_key("payment").await, Ok(17));
+        assert_eq!(bank.account.deposit(0).await, Ok(10), "the account is still paused");
+        bank.admin.resume("1").await.unwrap();
+        bank.assert_has_only_entries_of(&backup).await;
+        assert_eq!(bank.account.deposit(0).await, Ok(110));
+    }
 }
 
 #[tokio::test(start_paused = true)]
