@@ -70,7 +70,7 @@ async fn shards_outlast_a_cordon_a_split_and_a_crash() {
     host.admin().cordon(host.id()).await.unwrap();
     pass(90).await;
     host.admin().uncordon(host.id()).await.unwrap();
-    rig.network.split(&[&plain], &[&host]);
+    rig.network.partition(&[&plain], &[&host]);
     pass(90).await;
     rig.network.heal();
     pass(20).await;

@@ -270,7 +270,7 @@ async fn nodes_that_recover_together_start_no_new_shard_twice() {
 async fn majority_keeps_the_shards_if_both_sides_reach_the_store() {
     let app = MeterApp::new().await;
     let [a, b, c] = &app.nodes[..] else { panic!() };
-    app.rig.network.split(&[a], &[b, c]);
+    app.rig.network.partition(&[a], &[b, c]);
     pass(5).await;
     let fences = app.fences();
     for expected in 1..=10 {

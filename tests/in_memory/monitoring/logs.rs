@@ -61,7 +61,7 @@ async fn conflicts_are_counted_in_the_log_and_all_reach_subscribers() {
     for number in 0..100 {
         a.supervisor("default").ensure::<Puppet>(format!("child/{number}"), ()).await.unwrap();
     }
-    network.split(&[&a], &[&b]);
+    network.partition(&[&a], &[&b]);
     pass(20).await;
     let subscriptions = [a.events(), b.events()];
     network.heal();

@@ -11,17 +11,17 @@ use crate::builder::NodeBuilder;
 use crate::builder::test::clock::TokioClock;
 use crate::node::Node;
 
-/// A network in memory, which a test can split and heal. Clones refer to the same network.
+/// A network in memory, which a test can partition and heal. Clones refer to the same network.
 ///
 /// The nodes run on the tokio runtime of the test, and end with it. They use its clock, so a wait
 /// takes no real time while that clock is paused.
 ///
 /// ```test_harness
 /// #[tokio::test(start_paused = true)]
-/// async fn cluster_survives_a_split() {
+/// async fn cluster_survives_a_partition() {
 ///     let network = ordu::test::Network::new();
 ///     let [a, b, c] = network.cluster(["a", "b", "c"], |node| node).await;
-///     network.split(&[&a], &[&b, &c]);
+///     network.partition(&[&a], &[&b, &c]);
 ///     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
 ///     assert_eq!(a.health().await.problems[0].code(), "members-down");
 ///     network.heal();
@@ -83,7 +83,7 @@ impl Network {
 
     /// Drops all frames between the nodes of `one` side and those of the `other`, until
     /// [`Network::heal`]. The nodes notice this after their failure timeout.
-    pub fn split(&self, one: &[&Node], other: &[&Node]) {
+    pub fn partition(&self, one: &[&Node], other: &[&Node]) {
         for node in one {
             for peer in other {
                 self.hub.cut(node.id(), peer.id());
@@ -91,7 +91,7 @@ impl Network {
         }
     }
 
-    /// Ends all splits, and all faults of the [hub](Self::hub). The nodes need a few seconds to
+    /// Ends all partitions, and all faults of the [hub](Self::hub). The nodes need a few seconds to
     /// find each other again.
     pub fn heal(&self) {
         self.hub.heal();
