@@ -56,8 +56,8 @@ impl LocalProcess {
         names.chain(groups.map(move |(scope, group)| Key::Group(*scope, group.clone(), number)))
     }
 
-    /// Gives the process a name that is free. A start hook runs again after a move, so the process
-    /// may also register an inherited name, once.
+    /// Registers a free name for the process. Because the start hook runs again after a move, the
+    /// process may also re-register each inherited name once.
     fn add_name(&mut self, claims: &ClaimIndex, name: (Scope, Name)) -> Result<(), Refusal> {
         let is_inherited = self.inherited.as_mut().is_some_and(|names| names.remove(&name));
         if is_inherited && self.names.contains(&name) {

@@ -53,7 +53,8 @@ impl FaultControl {
         self.lock().contains(peer)
     }
 
-    /// Returns the bytes of all frames that the node has tried to send, also of dropped ones.
+    /// Returns the total size of the frames that the node has tried to send, including dropped
+    /// ones.
     pub fn sent_bytes(&self) -> u64 {
         self.sent_bytes.load(Ordering::Relaxed)
     }

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::hub::Hub;
 
-/// The pauses between failed attempts to dial.
+/// The backoff between failed dials.
 const REDIAL: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 
 /// The identity of a node and its address in a [`Hub`].

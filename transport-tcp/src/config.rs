@@ -77,8 +77,9 @@ pub struct Limits {
     pub handshake: Duration,
     /// How long a write may stall before the session ends. Default: 10 s.
     pub write_stall: Duration,
-    /// Maximum number of accepted connections that wait for their first message. As many again can
-    /// be in the rest of their handshake. New connections displace stalled ones. Default: 64.
+    /// Maximum number of accepted connections that are waiting for their first message. The same
+    /// limit applies separately to connections in the rest of the handshake. New connections evict
+    /// stalled ones. Default: 64.
     pub unauthenticated: usize,
     /// Once the transport has sessions with this many peers, it accepts no further peer. A peer
     /// with the secret could otherwise connect under any number of ids. Default: 2,048, which is

@@ -18,21 +18,27 @@ use crate::session::{MessageDuty, Session};
 use crate::shared::{Delivery, Shared};
 use crate::writer_queue::WriterQueue;
 
-/// If the last write was this recent, other tasks run before the next one, because they probably
-/// have more frames to send. One caller that waits for each reply writes less often.
+/// A heuristic for batching writes: a writer that is woken this soon after its last write yields
+/// first, because other tasks probably have more frames to queue.
+///
+/// A single caller that waits for each reply writes less often than this, and so is not delayed.
 const BUSY_PERIOD: Duration = Duration::from_micros(20);
-/// How long the reader of a peer waits for a process that is falling behind, in which a fast
-/// process handles dozens of messages. The messages to other processes wait too, so this is short.
+/// How long a reader pauses when a receiving process is falling behind.
+///
+/// A fast process handles dozens of messages in this time. The pause is short because it also
+/// delays the peer's messages to all other processes.
 const CATCH_UP_PERIOD: Duration = Duration::from_micros(20);
-/// How many frames count as one of the 128 operations after which tokio makes a task yield. One
-/// reader serves all processes, so on a busy runtime it needs a longer turn than each of them.
+/// How many frames consume one unit of tokio's cooperative budget.
+///
+/// Tokio makes a task yield after 128 units. One reader feeds all processes, so on a busy runtime
+/// it needs a longer time slice than each of them.
 const FRAMES_PER_BUDGET: usize = 16;
 /// Maximum size of the frames from each peer that [`next`](ordu_core::transport::Transport::next)
 /// has not returned yet, in bytes. At this limit, the transport stops reading from the peer.
 const INBOUND_BYTES_MAX: usize = 4 << 20;
 
-/// Starts to write to one of the two connections, and returns the future that reads from it.
-/// The session ends with either of its connections.
+/// Spawns the writer for one of a session's two connections, and returns the future that reads from
+/// it. The session ends when either connection does.
 pub(crate) fn carry<N: Net>(
     session: &Arc<Session>,
     shared: &Arc<Shared<N>>,
@@ -78,8 +84,8 @@ impl<N: Net> Connection<N> {
         if self.is_second { &self.session.second.writer_queue } else { &self.session.writer_queue }
     }
 
-    /// Sends `out`, and then the frames of the outbox. Sends one record at a time, so that a
-    /// control frame waits for at most one record of bulk frames. Returns when the outbox is
+    /// Sends `out`, and then the frames of the writer queue. Sends one record at a time, so that a
+    /// control frame waits for at most one record of bulk frames. Returns when the queue is
     /// finished and empty.
     async fn write(
         &self,
@@ -227,8 +233,9 @@ impl<N: Net> Connection<N> {
 
 /// Pauses a reader for [`CATCH_UP_PERIOD`] per frame on average.
 ///
-/// On a busy runtime, the shortest pause takes milliseconds. With such a pause after each frame,
-/// one flooded process would block the whole connection, including consensus.
+/// On a busy runtime, even a single yield takes milliseconds. Yielding after every frame would let
+/// one flooded process stall the whole connection, including consensus traffic. So any excess is
+/// credited against later pauses: a yield that takes 2 ms, for example, covers 100 frames.
 #[derive(Default)]
 struct CatchUp {
     /// How much longer than intended the earlier pauses have taken.
@@ -236,7 +243,8 @@ struct CatchUp {
 }
 
 impl CatchUp {
-    /// One long stall must not switch the pauses off for all later bursts.
+    /// Caps the credit from one yield, so that a long stall does not disable pauses for later
+    /// bursts.
     const EXCESS_MAX: Duration = Duration::from_millis(40);
 
     async fn pause(&mut self, now: impl Fn() -> Time) {
@@ -249,15 +257,15 @@ impl CatchUp {
     }
 }
 
-/// Takes the next frame of `lane`. The outbox that has given the last frame comes second.
+/// Takes the next frame of `lane`, alternating between the two queues (round robin).
 fn pop_in_turns(turns: &mut [&WriterQueue; 2], lane: Lane) -> Option<Blob> {
     let Some(frame) = turns[0].pop(lane) else { return turns[1].pop(lane) };
     turns.reverse();
     Some(frame)
 }
 
-/// Lets the tasks run that are already scheduled. Unlike after `yield_now`, any thread of the
-/// runtime can continue the caller, so the caller does not wait for a task that blocks this thread.
+/// Yields to the tasks that are already scheduled. Unlike with `yield_now`, any worker thread can
+/// resume the caller, so it is not stuck behind a task that blocks this thread.
 async fn give_way() {
     let mut gave_way = false;
     poll_fn(|context| {

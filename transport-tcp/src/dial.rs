@@ -95,8 +95,8 @@ impl<N: Net> Dial<N> {
     }
 }
 
-/// A handshake that waits for the peer's verdict. Dropping this value abandons the handshake,
-/// unless the table has the verdict. The drop locks the state.
+/// A guard for a handshake that is waiting for the peer's verdict. Dropping it locks the
+/// transport's state, and abandons the handshake unless the verdict has been applied.
 struct PendingHandshake<'a, N: Net> {
     shared: &'a Shared<N>,
     peer: &'a Peer,

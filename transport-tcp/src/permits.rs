@@ -52,7 +52,7 @@ impl Permits {
         permit
     }
 
-    /// Closes all connections that have used up their grace, to free their file descriptors.
+    /// Closes all connections whose grace period has ended, to free their file descriptors.
     pub(crate) fn displace_overdue(&self, now: Time) {
         self.holders().overdue(now).for_each(|holder| holder.0.raise());
     }

@@ -24,8 +24,8 @@ use crate::net::Net;
 pub struct TokioNet {
     handle: Handle,
     origin: Duration,
-    /// The timers of callers on other runtimes, once there was one. `None` if the system could not
-    /// start the thread.
+    /// The timer thread for callers on other runtimes, started on first use. `None` if the system
+    /// could not start the thread.
     foreign_timers: Arc<OnceLock<Option<TimerThread>>>,
 }
 
@@ -56,8 +56,8 @@ impl TokioNet {
         Self::new(Handle::current())
     }
 
-    /// Starts a thread called `name`, and returns a runtime with the same clock, the tasks of which
-    /// run on this thread. When `end` completes, the thread drops its tasks and ends.
+    /// Starts a thread called `name`, and returns a runtime that shares this clock but runs its
+    /// tasks on that thread. When `end` completes, the thread drops its tasks and ends.
     ///
     /// # Errors
     ///
@@ -68,8 +68,9 @@ impl TokioNet {
 
     /// Returns a runtime with timers for the current task.
     ///
-    /// A caller panics if the runtime of its timer has ended. So callers on other runtimes use a
-    /// thread that runs as long as there is a clone of this value.
+    /// Polling a tokio timer panics once its runtime has shut down. Callers on other runtimes
+    /// therefore get their timers from a dedicated thread, which lives as long as any clone of this
+    /// value.
     fn timers(&self) -> &Handle {
         if Handle::try_current().is_ok_and(|current| current.id() == self.handle.id()) {
             return &self.handle;
@@ -180,8 +181,8 @@ impl Net for TokioNet {
 /// Starts a thread called `name`, and returns the handle of its runtime. When `end` completes, the
 /// thread drops its tasks and ends.
 fn start_thread(name: &str, end: impl Future + Send + 'static) -> io::Result<Handle> {
-    // If the thread cannot start, no runtime may exist yet, because a runtime cannot be dropped
-    // within another one.
+    // Spawn the thread before building the runtime. Otherwise a failed spawn would drop the runtime
+    // here, and tokio forbids dropping one runtime inside another.
     let (sender, receiver) = mpsc::channel::<tokio::runtime::Runtime>();
     let run = move || {
         if let Ok(runtime) = receiver.recv() {
@@ -195,8 +196,8 @@ fn start_thread(name: &str, end: impl Future + Send + 'static) -> io::Result<Han
     Ok(handle)
 }
 
-/// How long a peer may leave sent data unconfirmed before the connection ends. A peer with a
-/// blocked runtime does not read for a while, so this is long.
+/// How long sent data may stay unacknowledged before the connection is closed. The timeout is long,
+/// because a peer with a blocked runtime stops reading for a while.
 #[cfg(any(target_os = "android", target_os = "fuchsia", target_os = "linux"))]
 const BROKEN_AFTER: Duration = Duration::from_secs(60);
 

@@ -1,13 +1,16 @@
 //! The second connection of a session, which carries the [messages](crate::Tcp::separate_messages).
 //!
-//! It opens when either side queues its first message, and lasts as long as the session. The node
-//! that has dialled the session also dials this connection, and the other node asks for it with a
-//! [`Notice`]. So two dials never compete, and a node that accepts no connections gets messages.
+//! The connection opens when either node queues its first message, and lasts as long as the
+//! session. It is always dialled by the node that dialled the session; the other node requests it
+//! with a [`Notice`]. That way two dials never race, and a node that cannot accept connections
+//! still receives messages.
 //!
-//! If the connection is late, the first one carries the messages meanwhile. They keep their order:
+//! If the second connection is slow to open, messages fall back to the first. The later switch
+//! preserves their order:
 //!
-//! 1. After its handshake, the dialer sends [`Notice::Switched`] behind its last message there.
-//! 2. The acceptor answers with the same notice, behind its own last message.
+//! 1. After the handshake, the dialer sends [`Notice::Switched`] on the first connection, following
+//!    its last message there.
+//! 2. The acceptor answers with the same notice, following its own last message.
 //! 3. Each side uses the second connection once its caller has handled all earlier frames.
 
 use std::sync::Arc;
@@ -25,9 +28,11 @@ use crate::shared::Shared;
 /// How long messages wait for the second connection, before the first one carries them.
 const TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Opens the connection once it is needed. Without `addresses`, asks the peer to dial. The attempts
-/// last as long as the session, because heartbeats and leases must not depend on their success.
-/// Only if the two sides disagree on whether an attempt has succeeded does the session end.
+/// Opens the second connection once it is needed. Without `addresses`, asks the peer to dial.
+///
+/// Failed attempts are retried for as long as the session lasts. They do not end the session,
+/// because heartbeats and leases must not depend on this connection. The exception is when the two
+/// nodes disagree on whether an attempt succeeded.
 pub(crate) async fn open<N: Net>(
     shared: Arc<Shared<N>>,
     session: Arc<Session>,
@@ -77,7 +82,7 @@ async fn attempt<N: Net>(
 ) -> Result<(), ConnectError> {
     let mut stream = shared.net.connect(address.as_str()).await?;
     let mut handshake = Handshake::dialer(shared.identity(), shared.entropy());
-    // The address can belong to a load balancer.
+    // The address may belong to a load balancer, so check that it led to the right node.
     if greet::introduce(&mut stream, &mut handshake).await?.node != session.peer {
         return Err(ConnectError::NoSession);
     }
@@ -95,7 +100,8 @@ pub(crate) fn start<N: Net>(
 ) -> Result<(), ConnectError> {
     let state = shared.open_state()?;
     state.endpoint.check_credentials(&handshake)?;
-    // The dialer has given up a connection that this side has admitted.
+    // This node has already admitted a second connection, but the dialer gave up on it and is
+    // retrying. The two nodes disagree, so end the session.
     if session.second.proof.initialized() && !session.second.is_open.is_raised() {
         session.end.raise();
     }
@@ -109,7 +115,7 @@ pub(crate) fn start<N: Net>(
     drop(state);
     net.spawn(Box::pin(async move {
         let adopted = async {
-            // The verdict must not wait for the other runtime, which processes can block.
+            // Send the verdict before moving to the other runtime, which processes can block.
             greet::send(&mut stream, &handshake.take_output()).await?;
             session.second.has_switched.raised().await;
             session.second.is_expected.raised().await;

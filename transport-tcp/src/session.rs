@@ -15,7 +15,7 @@ pub(crate) struct Session {
     pub(crate) id: SessionId,
     incarnation: u64,
     proof: Proof,
-    /// An embedded peer has only one connection.
+    /// False for an embedded peer, which supports only one connection.
     pub(crate) allows_second: bool,
     pub(crate) writer_queue: WriterQueue,
     pub(crate) second: MessageConnection,
@@ -41,12 +41,12 @@ impl Session {
         Peer { node: self.peer.clone(), incarnation: self.incarnation, session: self.id }
     }
 
-    /// Returns what has authenticated the peer, for each connection.
+    /// Returns the credential that authenticated the peer on each connection.
     pub(crate) fn proofs(&self) -> impl Iterator<Item = &Proof> {
         [&self.proof].into_iter().chain(self.second.proof.get())
     }
 
-    /// Moves the messages of this side to the second connection, which both sides must have.
+    /// Switches this node's messages to the second connection, which must be open at both ends.
     pub(crate) fn switch(&self) {
         self.second.is_open.raise();
         self.writer_queue.wake();
@@ -62,11 +62,11 @@ impl Session {
 /// What the first connection does with the queued messages.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum MessageDuty {
-    /// It leaves them to the second connection.
+    /// Leave them for the second connection.
     Leave,
-    /// It sends them.
+    /// Send them, because the second connection is late.
     Carry,
-    /// It completes the frames that it has begun, and then sends `Notice::Switched`.
+    /// Finish any partly sent frames, and then send `Notice::Switched`.
     Switch,
 }
 
@@ -74,7 +74,7 @@ pub(crate) enum MessageDuty {
 pub(crate) struct MessageConnection {
     /// Accepts frames before the connection opens.
     pub(crate) writer_queue: WriterQueue,
-    /// What has authenticated the peer, once the connection is admitted.
+    /// The credential that authenticated the peer. Set when the connection is admitted.
     pub(crate) proof: SetOnce<Proof>,
     /// Raised once the caller has handled all frames before the peer's `Notice::Switched`.
     pub(crate) is_expected: Signal,
@@ -84,7 +84,7 @@ pub(crate) struct MessageConnection {
     pub(crate) is_open: Signal,
     /// Raised with the first message of either side.
     is_needed: Signal,
-    /// Raised if the connection is not open soon after that.
+    /// Raised if the connection has not opened soon after `is_needed` was raised.
     is_late: Signal,
     /// Why the connection has not opened so far.
     failure: watch::Sender<Option<String>>,
@@ -93,9 +93,9 @@ pub(crate) struct MessageConnection {
 }
 
 impl MessageConnection {
-    /// Lets the connection open, unless it has.
+    /// Requests the second connection. Does nothing if it was already requested.
     pub(crate) fn request(&self) {
-        // To raise the signal takes a lock.
+        // Check first, because raising the signal takes a lock.
         if !self.is_needed.is_raised() {
             self.is_needed.raise();
         }
@@ -127,7 +127,7 @@ impl MessageConnection {
         self.failure.borrow().clone().filter(|_| !self.is_open.is_raised())
     }
 
-    /// Keeps the end of the session from being reported.
+    /// Locks frame delivery. The end of the session is not reported while the guard is held.
     pub(crate) async fn turn(&self) -> MutexGuard<'_, ()> {
         self.delivery.lock().await
     }

@@ -20,7 +20,7 @@ pub(crate) const EVENTS_MAX: usize = 1_024;
 /// The maximum number of running tasks, which [`Shared::running`] counts.
 const RUNNING_MAX: u32 = 1 << 20;
 
-/// The maximum number of ended connections that still occupy a socket while new ones start.
+/// How many ended connections may still hold a socket before new second connections are refused.
 const ENDED_MAX: usize = 64;
 
 pub(crate) struct Shared<N: Net> {
@@ -214,7 +214,7 @@ impl<N: Net> Shared<N> {
         session.end.raise();
     }
 
-    /// Reports an incoming connection that has failed, if the endpoint finds it worth an event.
+    /// Reports a failed incoming connection, unless the endpoint filters or rate-limits the event.
     pub(crate) fn report_rejection(&self, from: IpAddr, error: &ConnectError) {
         tracing::debug!(%from, %error, "an incoming connection failed");
         let event = self.state().endpoint.accept_event(self.net.now(), Some(from), error);

@@ -96,7 +96,8 @@ impl<N: Net> Tcp<N> {
     /// certificate that the peer has shown has expired. A renewal under the same authority ends no
     /// session. With certificates, the call verifies the chain of each session.
     pub fn end_outdated_sessions(&self) -> BTreeSet<NodeId> {
-        // A handshake checks its credentials under the lock of the state, so none starts later.
+        // Handshakes check their credentials under the state lock, so no session with outdated
+        // credentials can start after this point.
         let identity = self.shared.identity();
         let mut sessions: Vec<_> = self.shared.state().endpoint.sessions().cloned().collect();
         sessions.retain(|session| !session.proofs().all(|proof| identity.keyring.accepts(proof)));
@@ -108,16 +109,18 @@ impl<N: Net> Tcp<N> {
     /// so that they delay no other frames. That connection runs on `net`, which can be another
     /// runtime. Call this method before [`Transport::next`].
     ///
-    /// The connection opens when either side sends its first such frame. If that takes more than
-    /// 250 ms, the first connection carries the frames meanwhile, and `next` returns them. The
-    /// session ends if either connection breaks. [`Transport::close`] does not wait for the second.
-    /// A session with an embedded node has no second connection.
+    /// The connection opens when either node sends its first data frame. If opening takes more than
+    /// 250 ms, the frames use the first connection until then, and `next` returns them. The session
+    /// ends if either connection breaks. [`Transport::close`] does not wait for the second. A
+    /// session with an embedded node has no second connection.
     ///
-    /// The task that reads the second connection passes each frame to `receive`, so a frame waits
-    /// for no other task. That begins with a call of `next` after all earlier such frames, so the
-    /// order holds. It ends before `Disconnected`, or when `receive` calls
-    /// [`Transport::disconnect`]. If `receive` returns `true`, the next frame of this peer waits
-    /// 20 µs. The frames of different peers can arrive at the same time.
+    /// The task that reads the second connection calls `receive` directly for each frame, which
+    /// avoids a task switch. To preserve order, these calls start only once `next` has returned all
+    /// earlier data frames and is called again. They stop before `Disconnected`, or when `receive`
+    /// calls [`Transport::disconnect`].
+    ///
+    /// Return `true` from `receive` to apply backpressure: the peer's next frame then waits 20 µs
+    /// on average. `receive` can run concurrently for different peers.
     ///
     /// # Panics
     ///
@@ -131,9 +134,11 @@ impl<N: Net> Tcp<N> {
         assert!(self.shared.messages.set(messages).is_ok(), "the messages are already separate");
     }
 
-    /// Returns each peer with which the [second connection](Tcp::separate_messages) does not open,
-    /// and the reason. The node that has dialled the session lists its peer after the first failed
-    /// attempt, and the other node after the timeout of a handshake.
+    /// Returns each peer whose [second connection](Tcp::separate_messages) fails to open, with the
+    /// reason.
+    ///
+    /// The node that dialled the session lists its peer after the first failed attempt. The other
+    /// node does so after the handshake timeout.
     pub fn shared_connections(&self) -> Vec<(NodeId, String)> {
         let state = self.shared.state();
         let failure = |session: &Arc<Session>| {

@@ -8,7 +8,7 @@ use ordu_core::internal::connection::{Acks, Notice, SendQueue};
 use ordu_core::transport::Lane;
 use tokio::sync::Notify;
 
-/// What other tasks have for the writer of a connection.
+/// The frames, acknowledgements and notices that other tasks queue for a connection's writer.
 #[derive(Default)]
 pub(crate) struct WriterQueue {
     lanes: Mutex<Lanes>,
@@ -56,7 +56,7 @@ impl WriterQueue {
         self.wake.notify_one();
     }
 
-    /// Queues `notice`, unless the outbox is finished.
+    /// Queues `notice`, unless `Notice::Finished` is already queued.
     pub(crate) fn post(&self, notice: Notice) {
         let mut lanes = self.lock();
         lanes.notice = lanes.notice.filter(|posted| *posted == Notice::Finished).or(Some(notice));

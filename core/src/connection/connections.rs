@@ -29,11 +29,11 @@ use crate::types::{Address, Blob, Map, NodeId, Set, Time};
 use crate::wire::Greeting;
 use crate::wire::message::Lane;
 
-/// How long a connection stays open after its last bytes. These tell the peer why it ends, and a
-/// close could discard them.
+/// How long a connection stays open after its last write. That write tells the peer why the
+/// connection is ending, and closing at once could discard it.
 const LINGER: Duration = Duration::from_millis(250);
 
-/// How a connection has come about.
+/// How a connection was established.
 #[derive(Debug)]
 pub enum Origin {
     /// A peer has connected, from this IP address if the network has any.
@@ -54,7 +54,7 @@ pub enum ConnectionOutput {
     Write(u64, Vec<u8>),
     Close(u64),
     Event(TransportEvent),
-    /// A session has lost, repeated, reordered or altered bytes.
+    /// Bytes of a session were lost, duplicated, reordered or altered in transit.
     Damaged {
         connection: u64,
         peer: NodeId,
@@ -88,8 +88,8 @@ struct Opening {
     origin: Origin,
     /// `None` until the peer has introduced itself.
     peer: Option<Peer>,
-    /// Why a dialer has failed, while it lingers. The report waits, because it stops a joining
-    /// node, which would discard the alert that tells the peer why.
+    /// The error of a failed dial, held back while the connection lingers. Reporting it at once
+    /// would stop a joining node, and so discard the alert that tells the peer what went wrong.
     error: Option<ConnectError>,
 }
 
@@ -120,7 +120,7 @@ impl Session {
     }
 }
 
-/// The node's side.
+/// Requests from the node.
 impl Connections {
     /// `queue_bytes_max` limits the bulk frames that wait for each peer.
     pub fn new(
@@ -215,7 +215,7 @@ impl Connections {
     }
 }
 
-/// The side of the byte streams.
+/// I/O and timers for the byte streams.
 impl Connections {
     pub fn poll_output(&mut self) -> Option<ConnectionOutput> {
         self.outputs.pop_front()
@@ -257,12 +257,12 @@ impl Connections {
     pub fn handle_connected(&mut self, now: Time, id: u64, origin: Origin) {
         assert!(!self.contains(id), "the number of a new connection is free");
         if let Origin::Accepted(ip) = origin {
-            // Unlike a listener, the caller has no backlog in which the new connection could wait
-            // for the grace period of the oldest one.
+            // Evict without waiting for the grace period to end: unlike a TCP listener, the caller
+            // has no backlog in which the new connection could wait.
             if let Some((_, &oldest)) = self.permits.next_to_displace() {
                 self.close(now, oldest, &ConnectError::TimedOut);
             }
-            // Only the total limit applies to loopback, which also suits unknown addresses.
+            // Treat an unknown address as loopback, to which only the total limit applies.
             self.permits.acquire(now, id, ip.unwrap_or(Ipv4Addr::LOCALHOST.into()));
             if let Err(error) = self.permits.advance(now, &id, false) {
                 return self.close(now, id, &error);
@@ -316,7 +316,8 @@ impl Connections {
         for frame in record.frames {
             self.report(TransportEvent::Frame { peer: peer.clone(), frame });
         }
-        // A peer that switches would send its messages to a connection that does not exist.
+        // `Switched` also ends the session, because the peer would send its messages over a second
+        // connection, which `Connections` does not support.
         if matches!(record.notice, Some(Notice::Finished | Notice::Switched)) {
             self.close(now, id, &ConnectError::Closing);
         }
@@ -331,7 +332,8 @@ impl Connections {
         let step = self.permits.advance(now, &id, false).and_then(|_| {
             let step = opening.handshake.handle(bytes);
             output = opening.handshake.take_output();
-            // An answer needs its permit even if the bytes after the first message are invalid.
+            // Once this node has answered, the connection counts against the second stage's
+            // permits, even if the bytes after its first message were invalid.
             let is_answered = opening.handshake.has_answered();
             if let Some(displaced) = self.permits.advance(now, &id, is_answered)? {
                 self.close(now, displaced, &ConnectError::TimedOut);

@@ -1,9 +1,10 @@
 //! Decides whether a connection that has passed its handshake becomes a session.
 //!
-//! The endpoint also notices a node that has restarted with the random numbers of its previous run,
-//! such as a device without a clock and with a fixed seed. Both runs would write the same journal,
-//! and corrupt it. So each side tells the other whether it has had frames from that incarnation. A
-//! node that hears this from a peer that it has never met refuses the session.
+//! The endpoint also detects a node that has restarted with the same random numbers as before, such
+//! as a device with a fixed seed and no clock. Both runs would write to the same journal and
+//! corrupt it. To prevent that, each node says in the handshake whether it has already received
+//! frames from the other's incarnation. If a peer that this node has never met says so, it must
+//! have talked to an earlier run, and this node refuses the session.
 
 use alloc::string::{String, ToString as _};
 use alloc::sync::Arc;
@@ -28,7 +29,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default limit of sessions. A peer with the secret could connect under any number of names.
 pub const SESSIONS_MAX: usize = 2 * MEMBERS_MAX;
 
-/// The most peers of which a node remembers the last incarnation.
+/// The maximum number of peers whose last incarnation a node remembers.
 const MET_MAX: usize = 16 * MEMBERS_MAX;
 
 /// The state that all connections of a node share. `S` is the caller's handle of a session.
@@ -39,13 +40,14 @@ pub struct Endpoint<S> {
     /// The peers that have ever had a session, each with its last incarnation that sent a record.
     met: Map<NodeId, Option<u64>>,
     rejection_limiter: RejectionLimiter,
-    /// Port scanners and health checks must not hide a member with the wrong credentials.
+    /// A separate rate limit for failures such as port scans and health checks, so that they cannot
+    /// crowd out the report of a member with the wrong credentials.
     noise_limiter: RejectionLimiter,
 }
 
-/// What has become of a connection.
+/// The outcome of a successful handshake.
 pub enum Admission<S> {
-    /// It is the session with its peer. The caller must end the session that it has replaced.
+    /// The connection is now the session with its peer. The caller must end the `replaced` session.
     New { replaced: Option<S> },
     /// The peer has this session already. A dialer closes its connection. An acceptor gets this
     /// result only for the second connection of the session.
@@ -83,8 +85,8 @@ impl<S: Clone> Endpoint<S> {
         if handshake.is_outdated(&self.identity) { Err(ConnectError::Closing) } else { Ok(()) }
     }
 
-    /// Returns the statement of a dialer. [`Self::apply_verdict`] must succeed later, or else
-    /// [`Self::abandon`] must follow.
+    /// Returns the statement that a dialer sends to `peer`. Unless [`Self::apply_verdict`] succeeds
+    /// later, the caller must call [`Self::abandon`].
     pub fn state(&mut self, peer: &Peer) -> Statement {
         Statement { knows_incarnation: self.knows(peer), ..self.table.state(peer) }
     }
@@ -143,7 +145,7 @@ impl<S: Clone> Endpoint<S> {
         self.table.abandon(peer);
     }
 
-    /// Records that a session has brought its first record, so `peer` has completed the handshake.
+    /// Notes that a record has arrived from `peer`, which proves that it completed the handshake.
     pub fn confirm(&mut self, peer: &Peer) {
         if let Some(incarnation) = self.met.get_mut(&peer.node) {
             *incarnation = Some(peer.incarnation);
@@ -164,8 +166,8 @@ impl<S: Clone> Endpoint<S> {
         self.table.sessions()
     }
 
-    /// Returns what the node should learn about an accepted connection that has failed. Strangers
-    /// can cause these events, so their rate is limited.
+    /// Returns the event to report for a failed incoming connection, if any. The events are
+    /// rate-limited, because unauthenticated clients can trigger them.
     pub fn accept_event(
         &mut self,
         now: Time,

@@ -1,8 +1,12 @@
-//! Limits the connections that have not authenticated yet, so that strangers keep no member out.
+//! Limits unauthenticated connections, so that a flood of them cannot lock members out.
 //!
-//! An accepted connection first *waits* for its first message, and is then *answered*. Each stage
-//! has its own permits. A member sends that message at once, so it needs the first permit only for
-//! a moment, and connections without a valid first message cannot take the second one from it.
+//! An incoming handshake has two stages, each with its own pool of permits. A connection is
+//! *waiting* until its first message arrives, and *answered* once this node has replied. When a
+//! pool is full, a new connection can evict an older one, usually only after a grace period.
+//!
+//! A member sends its first message at once, so it holds a waiting permit only briefly. A client
+//! that opens many sockets and stays silent, for example, never reaches the second stage, and so
+//! cannot evict a member from there.
 
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -15,19 +19,22 @@ use crate::types::{Map, Time};
 /// The default number of permits in each stage.
 pub const UNAUTHENTICATED_MAX: usize = 64;
 
-/// The permits of one IP address in each stage. An address with more waiting connections loses
-/// these first. Only loopback can have more answered ones.
+/// One IP address's share of the permits in each stage.
+///
+/// An address may exceed its share of waiting connections, but these are evicted first. For
+/// answered connections the share is a hard limit, except on loopback.
 pub const PERMITS_PER_ADDRESS: usize = 8;
 
-/// How long a waiting connection is safe from newer ones. The time is short, because newer ones
-/// cannot begin meanwhile.
+/// How long a waiting connection is protected from eviction. This is short, because new connections
+/// cannot start their handshake while they wait for a permit.
 const WAITING_GRACE: Duration = Duration::from_millis(10);
 
 /// How long an answered connection may take before any newer one can displace it.
 const ANSWERED_GRACE: Duration = Duration::from_secs(1);
 
-/// How long a failed TLS handshake keeps its permit, from its answer. TLS signs for any stranger,
-/// so this limits the rate of signatures.
+/// How long a failed TLS handshake keeps its permit, counted from this node's answer. A TLS server
+/// computes a signature before it authenticates the client, so holding the permit limits the rate
+/// of signatures that an attacker can cause.
 const FAILED_TLS_HOLD: Duration = Duration::from_millis(250);
 
 /// The connections of each stage, oldest first. `K` identifies a connection.
@@ -51,8 +58,8 @@ impl<K: PartialEq> HandshakePermits<K> {
         Self { max, waiting: Vec::new(), answered: Vec::new() }
     }
 
-    /// Returns the waiting connection that must make room for a new one, and from when on. Returns
-    /// `None` if a permit is free.
+    /// Returns the waiting connection to evict for a new one, and the time when its grace period
+    /// ends. Returns `None` if a permit is free.
     pub fn next_to_displace(&self) -> Option<(Time, &K)> {
         if self.waiting.len() < self.max {
             return None;
@@ -80,7 +87,8 @@ impl<K: PartialEq> HandshakePermits<K> {
     ///
     /// # Errors
     ///
-    /// Fails if that stage has no room, even before the answer, which is expensive.
+    /// Fails if the second stage has no room. This is also checked while `is_answered` is false, so
+    /// that the caller can avoid computing an expensive answer.
     pub fn advance(
         &mut self,
         now: Time,
@@ -101,7 +109,7 @@ impl<K: PartialEq> HandshakePermits<K> {
 
     /// Records a failed handshake, before its [release](Self::release).
     pub fn record_failure(&mut self, connection: &K, identity: &Identity, error: &ConnectError) {
-        // Honest peers that dial each other at the same time supersede a connection.
+        // A superseded connection is normal when two peers dial each other at the same time.
         let is_honest = error.ends_dial() || matches!(error, ConnectError::Superseded { .. });
         if let Some(index) = position(&self.answered, connection)
             && identity.keyring.has_certificate()
@@ -127,7 +135,8 @@ impl<K: PartialEq> HandshakePermits<K> {
         } else if answered.len() < self.max {
             return Ok(None);
         } else if own_permits == 0 {
-            // No address gains a second permit this way, so this at most doubles the answers.
+            // An address without a permit may also take one from an address that has several. No
+            // address gains a second permit this way, so the number of answers at most doubles.
             answered.iter().position(is_overdue).or_else(|| oldest_of_crowd(answered, 1))
         } else {
             answered.iter().position(is_overdue)

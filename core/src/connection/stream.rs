@@ -16,14 +16,14 @@ use crate::connection::records::{Notice, PLAIN_BYTES_MAX, Packer, RecordError, U
 use crate::types::Blob;
 use crate::wire::message::Lane;
 
-/// Control frames may exceed the window by this much, so that heartbeats still leave while a busy
-/// node has not read its acknowledgements. The last bulk record can use half of it.
+/// How far control frames may exceed the window, so that a busy node still sends heartbeats before
+/// it has read its acknowledgements. The last bulk record can overshoot into half of this reserve.
 const CONTROL_RESERVE_BYTES: usize = 2 * PLAIN_BYTES_MAX;
 
 /// The minimum space for one read, and the size of each buffer of an idle connection.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// What a node asks of a connection in its handshake. The stricter side prevails.
+/// The connection parameters that a node proposes in the handshake. The stricter proposal wins.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Terms {
     window_bytes: u32,
@@ -32,8 +32,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// For a node that reads and writes its sockets itself. TCP already limits the bytes on their
-    /// way, so the window is too large to matter.
+    /// For a node that reads and writes its sockets itself. TCP already limits the bytes in flight,
+    /// so the window is chosen large enough to have no effect.
     pub const SOCKET: Self = Self { window_bytes: 1 << 30, allows_second: true };
 
     /// For a connection that passes through unbounded buffers.
@@ -52,7 +52,7 @@ impl Terms {
     }
 }
 
-/// What the [`Reader`] of a connection has to tell its [`Writer`].
+/// The acknowledgements received and owed, which a [`Reader`] passes to its [`Writer`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Acks {
     received: usize,

@@ -35,9 +35,9 @@ pub fn check_merge(writes: &[HeldWrite]) -> Result<(), LawViolation> {
 
 /// Checks the next write of `writer` to a [`SharedEntry`] that has merged `writes`.
 ///
-/// * `causal`: the new value or delete prevails, even if the clock of `writer` is behind.
-/// * `add-wins`: a delete that has seen none of the writes leaves the value, even if it is later.
-///   This law applies only if `writer` has made none of them.
+/// * `causal`: the new value or delete wins, even if the clock of `writer` is behind.
+/// * `add-wins`: a delete that is concurrent with all `writes` does not remove the value, even if
+///   it has a later stamp. This law applies only if none of `writes` is by `writer`.
 ///
 /// # Errors
 ///
@@ -65,9 +65,11 @@ pub fn check_write(writes: &[HeldWrite], writer: &MemberId) -> Result<(), LawVio
     )
 }
 
-/// Checks a new [`JournalCopy`] that receives `deltas`. They can have gaps and duplicates, and any
-/// order. `history` has the states of their journal, oldest first: at least each state from which a
-/// delta was taken.
+/// Checks a new [`JournalCopy`] that receives `deltas`, which may have gaps and duplicates, and may
+/// be out of order.
+///
+/// `history` lists states of the original journal, oldest first. It must include every state from
+/// which a delta was taken.
 ///
 /// * `valid`: the copy refuses no delta.
 /// * `monotone`: the version of the copy never decreases.
@@ -118,7 +120,7 @@ fn check_delivery(
     )
 }
 
-/// Compares what readers see. Replicas drop their tombstones at different times.
+/// Compares what readers see. Ignores tombstones, because replicas drop them at different times.
 fn look_alike(copy: &Journal, original: &Journal) -> bool {
     copy.head() == original.head() && copy.iter().eq(original.iter())
 }

@@ -1,9 +1,10 @@
-//! CRDT merge: replicas that converge, although updates arrive late, twice or out of order.
+//! CRDTs: replicated data that converges even if updates arrive late, twice or out of order.
 //!
 //! # A value with many writers
 //!
-//! A [`SharedEntry`] is a register. A write supersedes the writes that its replica has merged. Of
-//! concurrent writes, a value beats a delete, and the later value beats the earlier one.
+//! A [`SharedEntry`] is a register. A new write supersedes all writes that its replica has already
+//! merged. Among concurrent writes, a value wins over a delete, and the value with the later
+//! timestamp wins over other values.
 //!
 //! ```
 //! use ordu_core::crdt::SharedEntry;
@@ -51,10 +52,10 @@
 //!
 //! # Laws
 //!
-//! * The merge of writes is commutative and idempotent: [`laws::check_merge`].
+//! * Merging writes is commutative and idempotent: [`laws::check_merge`].
 //! * A write supersedes exactly the writes that it has seen: [`laws::check_write`].
-//! * A copy shows only states of its journal, never goes back, and can always catch up:
-//!   [`laws::check_copy`].
+//! * A copy shows only states that the original journal has had, never returns to an older version,
+//!   and can always catch up: [`laws::check_copy`].
 //!
 //! # Source
 //!

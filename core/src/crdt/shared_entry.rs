@@ -122,11 +122,15 @@ impl SharedEntry {
         values.max_by_key(|(dot, _)| *dot).map(|(_, value)| value)
     }
 
-    /// Returns a write of `member` that supersedes all writes of this replica. If `value` is
-    /// `None`, the write is a delete. It takes effect where it is [merged](Self::merge).
+    /// Creates a write by `member` that supersedes all writes in this replica. If `value` is
+    /// `None`, the write is a delete.
     ///
-    /// `stamp` must be higher than the stamps of all earlier writes of `member`. The clocks of
-    /// different members need not agree. One write supersedes those of at most 16,384 writers.
+    /// The write has no effect on any replica, including this one, until it is
+    /// [merged](Self::merge) there.
+    ///
+    /// `stamp` must be higher than the stamps of all earlier writes by `member`. The clocks of
+    /// different members need not agree. One write can supersede writes from at most 16,384
+    /// writers.
     #[must_use]
     pub fn prepare(&self, member: &MemberId, stamp: Stamp, value: Option<Blob>) -> HeldWrite {
         let writer = member.key();

@@ -1,5 +1,5 @@
-//! `proptest` strategies for shared entries and journals. They draw from few writers and keys, so
-//! that writes often meet.
+//! `proptest` strategies for shared entries and journals. They use only a few writers and keys, so
+//! that writes often conflict.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -65,8 +65,8 @@ pub fn histories() -> impl Strategy<Value = Vec<Journal>> {
     })
 }
 
-/// Generates a [history](histories), and small deltas of its states as a bad network delivers them:
-/// with gaps, with overlaps, and out of order.
+/// Generates a [history](histories), and small deltas of its states as an unreliable network would
+/// deliver them: with gaps, with overlaps, and out of order.
 pub fn transfers() -> impl Strategy<Value = (Vec<Journal>, Vec<Delta>)> {
     let from = prop_oneof![1 => Just(0), 3 => 0..12_u64];
     let requests = vec((any::<Index>(), from, 1..5_usize), 1..40);

@@ -38,7 +38,7 @@ fn history(random: &mut Random) -> Vec<Journal> {
 }
 
 /// Each delta comes from a sender with its own head and floor. The copy must only ever show a state
-/// of the original, report exactly the way there, and be a correct source for others.
+/// of the original, report exactly the changes that led to it, and be a correct source for others.
 #[test]
 fn copy_follows_senders_with_any_heads_and_floors() {
     for seed in 0..300 {

@@ -58,7 +58,7 @@ impl Access {
     ) -> Result<Keyring, ConfigError> {
         #[cfg(feature = "secret")]
         if let Some(credentials) = &self.credentials {
-            // The keys of all sessions follow from the seed, so it must be as good as a secret.
+            // All session keys are derived from the seed, so it must be as random as a secret.
             if Secret::from_bytes(seed).is_err() {
                 let reason = "the seed repeats a few bytes; fill it from a secure random source";
                 return Err(ConfigError::Access { reason: reason.into() });

@@ -1,8 +1,10 @@
 //! Credit-based flow control for the one-way messages to the processes of peers.
 //!
-//! A mailbox accepts only [`CREDITS`] such messages beyond its capacity, and would drop further
-//! ones. So the driver asks for capacity after each batch, and refuses new messages while too many
-//! are unconfirmed. A slow process then holds up only its own senders.
+//! A full mailbox accepts only [`CREDITS`] more such messages, and drops the rest. To avoid that,
+//! each message spends a credit, and after each batch the driver asks the receiving node whether
+//! the mailbox has capacity (a *question*). The answer refunds the credits. With no credits left,
+//! new sends fail. Credits are counted per process, so a slow process only holds up its own
+//! senders.
 
 use alloc::vec::Vec;
 
@@ -18,9 +20,9 @@ pub(super) struct Credits {
 
 #[derive(Debug, Default)]
 struct Spent {
-    /// The messages before the open question; zero if there is none.
+    /// The number of messages that the open question covers; zero if no question is open.
     asked: usize,
-    /// The later messages.
+    /// The number of messages that no question covers yet.
     unasked: usize,
 }
 
@@ -51,7 +53,8 @@ impl Credits {
         self.spent.get_or_default(process.clone()).unasked += 1;
     }
 
-    /// Ends the open question. Unless it `refunds` its messages, a later one covers them again.
+    /// Closes the open question. If `refunds` is false, the credits stay spent, and the next
+    /// question covers these messages again.
     pub(super) fn handle_answer(&mut self, process: &ProcessId, refunds: bool) {
         let spent = self.spent.remove(process).expect("a question follows messages");
         let unasked = spent.unasked + if refunds { 0 } else { spent.asked };

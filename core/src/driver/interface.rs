@@ -46,8 +46,8 @@ impl Now {
 pub enum Direction {
     /// This node, for the [`Output::Dial`] with this address.
     Dialled(Address),
-    /// The peer, from this IP address if your network has any. The driver shares its handshakes
-    /// fairly between addresses, and names the address if one fails.
+    /// The peer, with its IP address if your network has such addresses. The driver uses it to
+    /// share handshake permits fairly, and to report failed handshakes.
     Accepted(Option<IpAddr>),
 }
 
@@ -55,8 +55,8 @@ pub enum Direction {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "a box would burden each request")]
 pub enum Input<T> {
-    /// The timeout has expired, and no other input waits. The driver concludes from a missing tick
-    /// that it is overloaded, and then waits longer for its peers.
+    /// The timeout has expired, and no other input is waiting. If ticks stop arriving, the driver
+    /// assumes that it is overloaded, and extends its timeouts for peers.
     Tick,
     /// A connection is open. The driver performs the handshake, which authenticates the peer.
     Connected {
@@ -87,7 +87,8 @@ pub enum Input<T> {
     },
     /// A process has started or ended. Answers [`Output::Start`] and [`Output::Stop`].
     ///
-    /// A driver accepts any end in any phase, and ignores all reports after the first end.
+    /// A process may report any kind of end in any phase. The driver ignores all later reports
+    /// about that process.
     Process {
         /// The local id of the process.
         number: u64,
@@ -146,7 +147,8 @@ pub enum Output<T> {
     },
     /// Write bytes. They must all arrive, once and in order, unless the connection ends.
     ///
-    /// At most 500 kB are on their way in each direction, so a queue needs no bound of its own.
+    /// Flow control keeps at most 500 kB in flight in each direction, so your write queue can be
+    /// unbounded.
     Send {
         /// The connection.
         connection: u64,
@@ -174,8 +176,8 @@ pub enum Output<T> {
         is_published: bool,
     },
     /// A peer asks whether it may send more one-way messages. Answer with an empty
-    /// [`Input::Answer`] once the process has handled the messages that it has now. So at most 768
-    /// of each peer wait.
+    /// [`Input::Answer`] once the process has handled the messages now in its mailbox. This limits
+    /// the backlog to 768 messages from each peer.
     AwaitCapacity {
         /// The local id of the process.
         number: u64,
@@ -197,25 +199,26 @@ pub enum Output<T> {
         /// The new end of the lease, on the monotonic clock.
         until: Time,
     },
-    /// Stop a process, after the messages and merges that it already has. No further ones follow.
+    /// Stop a process once it has handled its queued messages and merges; it receives no new ones.
     /// Answer with [`ProcessEvent::Stopped`] and the final state. If its lease has expired, the
     /// process ends at once instead, and its state is lost.
     ///
-    /// Further `Stop`s can follow before the answer. They can only set or shorten the grace.
+    /// Further `Stop`s can follow before the answer. They can only set or shorten the grace period.
     Stop {
         /// The local id of the process.
         number: u64,
         /// Why it stops.
         reason: StopReason,
-        /// How long it may take. Then end it by force, and report its state as lost.
-        /// `None` in a planned move: let the process finish its work, however long that takes. If
-        /// a transient or temporary child runs to its end meanwhile, answer with
-        /// [`ProcessEvent::Exited`], so that the next node does not repeat it.
+        /// How long the process may take to stop. After that, kill it and report its state as lost.
+        ///
+        /// `None` in a planned move: let the process finish its work, however long that takes. If a
+        /// transient or temporary child runs to completion in that time, answer with
+        /// [`ProcessEvent::Exited`], so that the next node does not run it again.
         grace: Option<Duration>,
     },
     /// Store a record in place of the previous one. Answer with [`Input::Persisted`]. Only a node
-    /// with a [`Config::voter_store`](crate::Config::voter_store) has this output, and its next
-    /// start needs the record there.
+    /// with a [`Config::voter_store`](crate::Config::voter_store) emits this output. Pass the
+    /// stored record in that setting when the node restarts.
     Persist {
         /// The id of this output.
         number: u64,
@@ -235,7 +238,8 @@ pub enum Output<T> {
     /// keep a [copy](crate::messages::ReadView::handle) of it.
     View(ViewChange),
     /// The node has stopped, and has answered its requests. Earlier outputs have closed its
-    /// connections, and told its processes to stop. Give them their grace before the program ends.
+    /// connections, and told its processes to stop. Allow the processes their grace period before
+    /// the program exits.
     Exit(ExitReason),
 }
 
@@ -262,8 +266,8 @@ pub enum Request {
     },
     /// Sends a message that arrives at most once. Gets [`Response::Sent`] at once.
     ///
-    /// It fails with [`CallFailure::Overloaded`] while 768 earlier messages are on their way to a
-    /// process of another node, or wait for capacity in its mailbox. Send it again later.
+    /// It fails with [`CallFailure::Overloaded`] while 768 earlier messages to the same remote
+    /// process are in flight or waiting for mailbox capacity. Retry later.
     Send {
         /// The receiver.
         to: Target,
@@ -290,7 +294,7 @@ pub enum Response {
     Command(Reply),
     /// The reply of a called process.
     Call(Result<Payload, CallError>),
-    /// To how many processes a message has left.
+    /// How many processes a message was sent to.
     Sent(Result<Published, CallError>),
     /// Why a monitored process has ended.
     Ended(EndReason),

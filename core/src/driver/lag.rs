@@ -1,15 +1,17 @@
 //! Estimates how long inputs wait in the shell, without any help from the shell.
 //!
-//! An overloaded node must not take its own delay for the silence of its peers, so it extends its
-//! timeouts by its [lag](crate::Input::Lag). A driver cannot see the queue of its shell, but two
-//! things prove that it has handled all inputs that arrived before some moment:
+//! An overloaded node reads heartbeats late, and must not mistake that for silent peers, so it
+//! extends its timeouts by its [lag](crate::Input::Lag). A driver cannot see its shell's input
+//! queue, but two events prove that it has caught up with all inputs that arrived before some
+//! moment:
 //!
 //! * A `Tick`, because the shell passes one only if nothing else waits. Soon after any other input,
-//!   the driver asks for one by an expired timeout.
-//! * The answer to a ping, which has queued behind all that arrived before the ping left. This
+//!   the driver sets its timeout to expire, which requests a tick.
+//! * The answer to a ping, which queues behind all inputs from before the ping was sent. This
 //!   covers a node that is never idle, but keeps up.
 //!
-//! The lag is the time since the latest such moment.
+//! The lag is the time since the latest such moment. For example, if there has been no `Tick` for a
+//! second, and the last answered ping was sent 300 ms ago, the lag is 300 ms.
 
 use core::mem;
 use core::time::Duration;
@@ -28,8 +30,8 @@ pub(super) struct LagMeter {
 }
 
 impl LagMeter {
-    /// Records an input, and returns the lag if it has changed. `echoed` is when the latest
-    /// answered ping has left.
+    /// Records an input, and returns the lag if it has changed. `echoed` is the send time of the
+    /// latest answered ping.
     pub(super) fn measure(&mut self, now: Time, is_tick: bool, echoed: Time) -> Option<Duration> {
         self.busy_since = if is_tick { None } else { self.busy_since.or(Some(now)) };
         if !is_tick && now < self.next_measurement {
@@ -45,7 +47,8 @@ impl LagMeter {
         self.reported
     }
 
-    /// Returns when a `Tick` is due. A punctual one comes before the wait would count as a lag.
+    /// Returns when a `Tick` is due. This is early enough that a timely tick arrives before the
+    /// wait counts as lag.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.busy_since.map(|since| since + RESOLUTION / 2)
     }

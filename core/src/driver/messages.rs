@@ -1,7 +1,8 @@
-//! The way of requests and messages between the shell and the router.
+//! Passes requests and messages between the shell and the router.
 //!
-//! Here the driver also keeps the conventions of the crate `ordu`, so that a shell need not know
-//! them: credits for one-way messages, stamps on publications, and the calls that a node answers.
+//! This module also implements the conventions of the crate `ordu`, so that a shell need not know
+//! them: credits for one-way messages, stamps on publications, and the calls that a node answers
+//! itself.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -66,7 +67,8 @@ impl<T> Driver<T> {
         self.route(routed, CONGESTED_BYTES);
     }
 
-    /// Passes `input` to the router. A peer has capacity while less than `bytes_max` wait for it.
+    /// Passes `input` to the router. A peer has capacity while fewer than `bytes_max` bytes are
+    /// queued for it.
     pub(super) fn route(&mut self, input: RouterInput<u64>, bytes_max: usize) {
         let has_capacity = |peer: &NodeId| {
             self.connections.queued_bytes(peer) + self.relay.queued_bytes(peer) < bytes_max
@@ -118,8 +120,10 @@ impl<T> Driver<T> {
         }
     }
 
-    /// Tells each member that this node is about to leave. The leave waits for these calls, because
-    /// the news of it could overtake messages in either direction, and end their session.
+    /// Sends each member a `GoAway` call, which says that this node is about to leave.
+    ///
+    /// The node waits for the answers before it announces its departure. Otherwise the announcement
+    /// could end a session while messages are still in flight in either direction.
     pub(super) fn send_go_aways(&mut self, until: Time) {
         let view = self.view();
         let members = view
@@ -148,8 +152,8 @@ impl<T> Driver<T> {
     }
 
     fn handle_capacity(&mut self, process: ProcessId, answer: &Result<Payload, CallError>) {
-        // After any other error, the messages may still be in the mailbox. The next scan asks
-        // again.
+        // Refund the credits only on success, or if the process is gone. After other errors the
+        // messages may still be in the mailbox, so the next scan asks again.
         let is_gone =
             matches!(answer, Err(CallError::Failed { failure: CallFailure::NoProcess, .. }))
                 || !self.view().standing(process.node()).hosts(&process);
@@ -182,14 +186,15 @@ impl<T> Driver<T> {
     fn deliver_publication(&mut self, number: u64, stamped: Payload) {
         self.outputs.push_back(match stamped.skip(PUBLICATION_HEADER_BYTES) {
             Some(payload) => Output::Deliver { number, payload, call: None, is_published: true },
-            // The publisher sends an empty message in place of those for which it had no capacity.
+            // An empty message marks publications that were dropped because the publisher's send
+            // queue was full.
             None => {
                 Output::Event(Event::MessageDropped { number, failure: CallFailure::Overloaded })
             }
         });
     }
 
-    /// Returns `value` behind the header by which subscribers detect a lost publication.
+    /// Prefixes `value` with the header that lets subscribers detect lost publications.
     fn stamp(&mut self, group: &(Scope, Name), value: &[u8]) -> Blob {
         let mut message = vec![0; PUBLICATION_HEADER_BYTES];
         message.extend_from_slice(value);

@@ -92,9 +92,10 @@ pub use crate::driver::interface::{Direction, Input, Now, Output, Request, Respo
 const CONGESTED_BYTES: usize = 4 << 20;
 /// Once this many bytes are queued, further replies are replaced by errors.
 const REPLY_BYTES_MAX: usize = 32 << 20;
-/// Other frames cannot be refused like that, so at this many queued bytes the session ends.
+/// Once this many bytes are queued, the session ends. This bounds the frames that, unlike messages
+/// and replies, cannot be rejected individually.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// The least change of the wall clock that the node learns, in milliseconds.
+/// The smallest change of the wall clock that triggers an update of the node, in milliseconds.
 const WALL_STEP_MS: u64 = 50;
 /// How long a process may take to stop when its node has stopped.
 const EXIT_GRACE: Duration = Duration::from_secs(1);
@@ -107,9 +108,9 @@ const EXIT_GRACE: Duration = Duration::from_secs(1);
 /// 2. Wait for an input, at most until [`poll_timeout`](Self::poll_timeout).
 /// 3. Pass that input, or else [`Input::Tick`], to [`handle`](Self::handle).
 ///
-/// The driver retries dials, authenticates peers, encrypts, limits the bytes on their way, and
-/// routes around a broken link. Its peers can be other drivers, or nodes of the crate `ordu`. If an
-/// output gets no answer, the driver reports [`Event::DutyMissed`].
+/// The driver retries dials, authenticates peers, encrypts, applies flow control, and routes around
+/// a broken link. Its peers can be other drivers, or nodes of the crate `ordu`. If an output gets
+/// no answer, the driver reports [`Event::DutyMissed`].
 ///
 /// The same configuration, seed, times and inputs always give the same outputs. TLS is the
 /// exception, because it uses the clock and the random numbers of the system.
@@ -136,7 +137,7 @@ pub struct Driver<T> {
     phase: Phase,
     /// The members that have not answered the `GoAway` of a leave, by the id of that call.
     go_aways: Map<u64, NodeId>,
-    /// The outputs for the network. They overtake the others, so that heartbeats leave while the
+    /// The outputs for the network. They take priority, so that heartbeats are still sent while the
     /// shell works through many messages.
     network_outputs: VecDeque<Output<T>>,
     outputs: VecDeque<Output<T>>,
@@ -145,8 +146,8 @@ pub struct Driver<T> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Phase {
     Running,
-    /// The node has handed over its children, and refuses new messages. Until this time, it waits
-    /// for its open calls, for those of its peers, and for its queues.
+    /// The node has handed over its children, and rejects new messages. It waits, at most until
+    /// this deadline, for open calls in both directions to end and for its send queues to empty.
     Draining(Time),
     /// The node announces that it has left.
     Drained,
@@ -156,10 +157,10 @@ enum Phase {
 impl<T> Driver<T> {
     /// Creates a node, which begins to join its cluster.
     ///
-    /// Fill `seed` from a secure random source at each start, because the keys of the sessions and
-    /// the identity of this start follow from it and from the wall time. If both repeat, an
-    /// eavesdropper can replay and read sessions, and the first peer that knows the earlier start
-    /// makes the node stop with [`ExitReason::Refused`].
+    /// Fill `seed` from a secure random source at each start, because the session keys and the
+    /// identity of this run are derived from the seed and the wall time. If both repeat, an
+    /// eavesdropper can replay and read sessions, and the node stops with [`ExitReason::Refused`]
+    /// as soon as it meets a peer that knew the earlier run.
     ///
     /// # Errors
     ///
@@ -212,8 +213,8 @@ impl<T> Driver<T> {
     /// Handles the timers that have expired, and one input. Never blocks, and panics only if a
     /// conflict rule or a placement strategy does.
     ///
-    /// Read the clocks just before the call. A monotonic one that goes back stops the node with
-    /// [`ExitReason::BrokenClock`].
+    /// Read the clocks just before the call. If the monotonic clock goes backwards, the node stops
+    /// with [`ExitReason::BrokenClock`].
     pub fn handle(&mut self, now: Now, input: Input<T>) {
         // The node must know of a lag before its timers expire.
         let is_tick = matches!(input, Input::Tick);
@@ -235,8 +236,8 @@ impl<T> Driver<T> {
         }
     }
 
-    /// Returns the next output. The bytes of all inputs since the last `None` leave together, so a
-    /// busy shell can save writes by passing several inputs in a row.
+    /// Returns the next output. Outgoing bytes are batched across all inputs since this method last
+    /// returned `None`, so a busy shell can save writes by passing several inputs before it polls.
     pub fn poll_output(&mut self) -> Option<Output<T>> {
         if self.outputs.is_empty() && self.is_unflushed {
             self.flush();
@@ -245,8 +246,9 @@ impl<T> Driver<T> {
     }
 
     /// Returns the monotonic time by which the driver needs its next input, or `None` once the node
-    /// has stopped. The time can already have passed. Inputs that wait then still come first, and
-    /// [`Input::Tick`] after them.
+    /// has stopped.
+    ///
+    /// The time may be in the past. Even then, pass all waiting inputs before [`Input::Tick`].
     pub fn poll_timeout(&self) -> Option<Time> {
         let scan = Some(self.unanswered.next_scan());
         let drain = if let Phase::Draining(until) = self.phase { Some(until) } else { None };
@@ -335,7 +337,8 @@ impl<T> Driver<T> {
         }
     }
 
-    /// Lets a leaving node announce its departure, once that cuts off no message.
+    /// Holds back a leaving node's announcement of its departure until no messages are in flight,
+    /// or the deadline has passed.
     fn drain(&mut self) {
         if self.phase == Phase::Running
             && let Some(until) = self.planes.node().held_leave()
@@ -355,7 +358,7 @@ impl<T> Driver<T> {
         }
     }
 
-    /// Handles an input that comes too late for this node.
+    /// Rejects an input that arrives while the node is draining or has stopped.
     fn refuse(&mut self, input: Input<T>) {
         if let Input::Connected { connection, .. } = input {
             self.network_outputs.push_back(Output::Disconnect { connection });
@@ -430,7 +433,8 @@ impl<T> Driver<T> {
 impl<T> Driver<T> {
     /// Carries out the outputs of the parts, until none remains.
     ///
-    /// Those of the node come first. A frame for an old session thus never enters the next one.
+    /// The node's outputs come before network events, so that a frame meant for an old session is
+    /// never sent on the next one.
     fn settle(&mut self) {
         loop {
             match self.planes.poll_output() {

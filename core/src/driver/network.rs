@@ -1,4 +1,4 @@
-//! The way of frames between the node, its relay, its connections and the shell.
+//! Passes frames between the node, its relay, its connections and the shell.
 
 #[cfg(feature = "secret")]
 use alloc::collections::BTreeSet;
@@ -76,7 +76,8 @@ impl<T> Driver<T> {
     pub(super) fn send(&mut self, peer: NodeId, lane: Lane, frame: Blob) {
         let mut transmit = |to: &NodeId, lane, frame| self.connections.send(to, lane, frame);
         let sent = self.relay.send(&peer, lane, frame, &mut transmit);
-        // The node repeats a lost control frame, but the messages of a session must have no gap.
+        // The node resends lost control frames, but messages must not go missing within a session.
+        // So a full bulk queue ends the session.
         if lane == Lane::Bulk && matches!(sent, Err(SendError::QueueFull { .. })) {
             self.relay.disconnect(self.now, &peer);
             self.connections.disconnect(self.now, &peer);
@@ -131,7 +132,8 @@ impl<T> Driver<T> {
                     (None, None) => "an incoming connection".into(),
                 };
                 self.report(Event::HandshakeFailed { peer, kind, reason: reason.clone() });
-                // A slow peer has refused nothing, and a refusal would end a joining node.
+                // A timeout does not mean that the peer rejected this node, and reporting it as a
+                // rejection would stop a joining node.
                 if let Some(address) = address.filter(|_| kind != RejectionKind::TimedOut) {
                     self.tell_node(NodeInput::Rejected { address, kind, reason });
                 }

@@ -164,7 +164,7 @@ impl<T: Clone + Ord> Planes<T> {
             }
             Output::View(change) => {
                 let mut change = change.clone();
-                // The view would keep the loss of each name forever.
+                // Drop the reason why a name was lost, or the view would keep it forever.
                 if let ViewChange::Name { loss, .. } = &mut change {
                     *loss = None;
                 }
@@ -174,7 +174,7 @@ impl<T: Clone + Ord> Planes<T> {
             Output::Reply { reply: Reply::Spawn(Ok(process)), .. } => {
                 RouterInput::Started { number: process.number }
             }
-            // A message behind the stop would never be read. Its sender now learns that.
+            // A message queued after the stop would never be read, so reject new ones.
             Output::Stop { number, .. } => RouterInput::Stopping { number: *number },
             Output::Exit(_) => {
                 self.router.close();

@@ -1,5 +1,7 @@
-//! Follows the processes of a shell, and gives each of its reports a meaning that loses nothing
-//! silently.
+//! Tracks the life cycle of the shell's processes.
+//!
+//! A report that does not fit a process's phase is translated, so that no child or state is lost
+//! silently. For example, a process that reports `Stopped` without being asked counts as failed.
 
 use alloc::vec::Vec;
 
@@ -120,7 +122,8 @@ impl Processes {
             (Phase::TimedOut, _) => {
                 ProcessEvent::StartFailed { reason: "the start has timed out".into() }
             }
-            // Another process may wait for the state, and an exit brings none.
+            // Another process may be waiting for the state. `Exited` carries none, so report the
+            // state as lost.
             (Phase::Stopping, ProcessEvent::Exited { .. }) if !can_finish => {
                 ProcessEvent::Stopped { state: None, is_state_lost: true }
             }

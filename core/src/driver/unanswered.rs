@@ -1,4 +1,4 @@
-//! Finds the outputs that a shell does not answer.
+//! Detects outputs that the shell fails to answer in time.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -7,10 +7,11 @@ use core::time::Duration;
 use crate::api::{Duty, Event};
 use crate::types::{Address, Map, Time};
 
-/// This many consecutive late scans can no longer be explained by a pause of the machine.
+/// After this many consecutive late scans, the driver reports that the shell's loop is too slow.
+/// Fewer could be explained by a pause of the whole machine.
 const LATE_SCANS_MAX: usize = 4;
 
-/// An output that needs an answer. A number is that of its connection, process or record.
+/// An output that needs an answer. The `u64` identifies its connection, process or record.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Awaited {
     Dial(Address),
@@ -45,8 +46,9 @@ impl Awaited {
 
 /// The outputs that wait for an answer.
 ///
-/// Their time runs only by one interval in each scan. So a pause of the whole machine, in which
-/// the shell cannot answer, does not count.
+/// If the whole machine pauses, the shell cannot answer, and should not be blamed. So each scan
+/// subtracts exactly one interval from an output's remaining time, however much time has really
+/// passed. A pause of a minute, for example, counts as a single interval.
 #[derive(Debug)]
 pub(super) struct Unanswered {
     time_left: Map<Awaited, Duration>,
@@ -61,7 +63,8 @@ impl Unanswered {
         Self { time_left: Map::new(), interval, next_scan: now + interval, late_scans: 0 }
     }
 
-    /// Expects an answer `within` this time. An earlier output of the same name keeps its time.
+    /// Expects an answer `within` this time. If the same output is already awaited, its remaining
+    /// time is unchanged.
     pub(super) fn expect(&mut self, output: Awaited, within: Duration) {
         self.time_left.get_or_insert_with(output, || within);
     }

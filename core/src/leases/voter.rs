@@ -10,8 +10,9 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{ChildKey, Map, MemberId, Set, Time, millis};
 use crate::wire::message::{LeaseReply, LeaseRequest, UngrantedClaim};
 
-/// How long a voter remembers the highest ballot for a child that is no longer claimed. The next
-/// generation of an ended child then gets a higher token. The voter never forgets an active child.
+/// How long a voter remembers the highest ballot for a child that is no longer claimed. If an ended
+/// child is created again within this time, it gets a higher fencing token. The voter never forgets
+/// an active child.
 const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// The promises that this node has made as a voter. A promise reserves the lease on a key (a child)
@@ -97,7 +98,8 @@ impl Voter {
         let before = key_state.claims.insert(session.clone(), claim);
         let ballot = |claim: Option<ClaimSummary>| claim.map(|claim| claim.ballot);
         let is_same = before.is_some_and(|before| ballot(before) == ballot(claim));
-        // Only `promise` may close an open key, because it checks and records the ballot.
+        // Never remove a key from `open` here. Granting it is left to `promise`, which checks and
+        // records the ballot.
         if !is_same {
             own.open.insert(key);
         }

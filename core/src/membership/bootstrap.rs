@@ -113,20 +113,20 @@ impl Bootstrap {
         self.reports.get(member).is_some_and(|report| report.missing.is_empty())
     }
 
-    /// Iterates over the members from which this node [has all](Self::has_all_from), each with the
-    /// version of its own journal at the time of its digest.
+    /// Iterates over the members for which [`has_all_from`](Self::has_all_from) is true, each with
+    /// the version that its digest gave for its own journal.
     pub(crate) fn complete(&self) -> impl Iterator<Item = (&MemberId, Version)> {
         let complete = self.reports.iter().filter(|(_, report)| report.missing.is_empty());
         complete.map(|(member, report)| (member, report.own_head))
     }
 
-    /// Iterates over the members that have listed more than this node has.
+    /// Iterates over the members whose digests list journal versions that this node still lacks.
     pub(crate) fn incomplete(&self) -> impl Iterator<Item = &MemberId> {
         let incomplete = self.reports.iter().filter(|(_, report)| !report.missing.is_empty());
         incomplete.map(|(member, _)| member)
     }
 
-    /// Returns whether a digest lists more of `journal` than this node has.
+    /// Returns whether any digest lists a version of `journal` that this node has not reached.
     pub(crate) fn lacks(&self, journal: &MemberId) -> bool {
         self.reports.values().any(|report| report.missing.contains_key(journal))
     }

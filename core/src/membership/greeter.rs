@@ -1,4 +1,5 @@
-//! Writes greetings ([`Hello`]), and compares those of peers with this node's settings and clock.
+//! Builds this node's [`Hello`] messages, and checks the settings and clocks that peers send in
+//! theirs.
 
 use alloc::format;
 use alloc::string::String;
@@ -42,7 +43,8 @@ impl Greeter {
         self.shared_settings.voter_set = Some(voter_set);
     }
 
-    /// Returns `None` until there is a reading of the wall clock, because a greeting contains one.
+    /// Builds a `Hello`. Returns `None` before the first wall-clock reading, which the message
+    /// needs.
     pub(super) fn hello(
         &self,
         now: Time,
@@ -57,7 +59,7 @@ impl Greeter {
         Some(Hello { sent: now, wall, rule, echo, ring, shared_settings, superseded, protocols })
     }
 
-    /// Returns the reason if `peer` cannot be in one cluster with this node.
+    /// Checks that `peer` is compatible with this node. The error describes the mismatch.
     pub(super) fn check(&self, peer: &NodeId, hello: &Hello) -> Result<(), String> {
         ProtocolRange::OURS.agree(peer, hello.protocols).map_err(|error| format!("{error}"))?;
         let difference = if hello.rule != self.rule {
@@ -94,7 +96,7 @@ impl Greeter {
         Some((late, most < ahead || most < behind))
     }
 
-    /// Converts the monotonic `time`, based on the last reading of the wall clock.
+    /// Converts the monotonic `time` to wall time, based on the last reading of the wall clock.
     fn wall_at(&self, time: Time) -> Option<WallTime> {
         let (read, wall) = self.wall?;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);

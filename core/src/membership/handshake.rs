@@ -1,4 +1,5 @@
-//! Leads a session from the connection over the greeting ([`Message::Hello`]) to the join.
+//! The membership handshake. After connecting, two nodes exchange greetings ([`Message::Hello`]),
+//! and a node that is not yet a member then asks to join.
 
 use alloc::format;
 use alloc::string::String;
@@ -17,7 +18,8 @@ use crate::wire::message::{Excluded, Hello, Message, Welcome};
 /// Minimum time between two heartbeats. A node sends its next heartbeat early when a session opens
 /// or a connection is refused. This minimum limits the rate of those early heartbeats.
 const HEARTBEAT_GAP_MIN: Duration = Duration::from_millis(10);
-/// The same for each peer, because a heartbeat goes to all of them.
+/// Scales the minimum time between heartbeats with the number of peers, because each heartbeat goes
+/// to all of them. With 100 peers, for example, heartbeats are at least 50 ms apart.
 const HEARTBEAT_GAP_PER_PEER: Duration = Duration::from_micros(500);
 
 /// The time between two greetings ([`Message::Hello`]) on an open session, in heartbeat intervals.
@@ -44,7 +46,8 @@ impl Membership {
             joining.handle_connected(now);
         }
         if !self.policy.permits(peer) {
-            // Before the greeting, a running peer can still end the session without a merge.
+            // Send the refusal before the `Hello`, so that a peer that is already running can end
+            // the session before the two nodes merge their state.
             self.send(peer, Message::Excluded(Excluded::NotListed));
         }
         self.greet(peer);
@@ -52,7 +55,9 @@ impl Membership {
     }
 
     pub(crate) fn handle_disconnected(&mut self, peer: &NodeId) {
-        // No refusal may cross the broken link, but the others need this report if the peer died.
+        // If a relayed peer has died, this node may never see a refused connection, because the
+        // direct link is broken. Report the closed session early, because the other members need
+        // that report to detect the failure quickly.
         if self.peers.session_mut(peer).is_some_and(|session| session.is_relayed()) {
             self.hasten_heartbeat();
         }
@@ -101,7 +106,7 @@ impl Membership {
         }
     }
 
-    /// Sets the address that this node tells joining nodes.
+    /// Sets the address that this node advertises to joining nodes.
     pub(crate) fn handle_address(&mut self, address: Address) {
         self.settings.address = address;
     }
@@ -148,7 +153,7 @@ impl Membership {
         }
     }
 
-    /// Returns the reason if the sender of `hello` cannot be in one cluster with this node.
+    /// Checks that the sender of `hello` is compatible with this node. The error is safe to log.
     pub(crate) fn check_hello(&self, peer: &NodeId, hello: &Hello) -> Result<(), String> {
         self.greeter.check(peer, hello).map_err(|reason| printable(&reason))
     }
@@ -176,8 +181,9 @@ impl Membership {
     }
 
     pub(crate) fn handle_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
-        // To join through a peer that is joining too would start a cluster. To a member, a welcome
-        // is a refusal of its incarnation, and lists no members.
+        // Joining through a peer that is itself still joining would create a new cluster, so ignore
+        // its `Welcome` unless this node may create one. The check is skipped once this node has
+        // joined: a `Welcome` then refuses its incarnation, and lists no members.
         let has_joined = welcome.members.iter().any(|(node, _)| node == from);
         if !self.is_joined() && !self.settings.may_create_cluster && !has_joined {
             return;

@@ -1,7 +1,8 @@
 //! Sends and handles heartbeats, and determines the current incarnation of each node.
 //!
-//! Above 11 nodes, the peers take turns to get the whole table of counters. A node that misses a
-//! member, or an acknowledgement, asks its peers for that row.
+//! In clusters of more than 11 nodes, the full table of counters goes to the peers in round-robin
+//! order. A node that is missing a member's heartbeats, or an acknowledgement, requests the
+//! corresponding row from its peers.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -18,7 +19,7 @@ use crate::types::{Incarnation, MemberId, MemberKey, NodeId, PeerTimeout, Set};
 use crate::wire::entry::{MemberEntry, MemberPhase};
 use crate::wire::message::{Heartbeat, HeartbeatRow, Message, Welcome};
 
-/// How many peers a node asks about a missed member with each heartbeat, at least.
+/// The minimum number of peers that a node asks, per heartbeat, about a member that is silent.
 const WITNESSES_MIN: usize = 3;
 
 impl Membership {
@@ -206,9 +207,11 @@ impl Membership {
         self.members.table_heartbeat(self.now, self.heartbeat, &self.peers)
     }
 
-    /// Asks peers about the members that this node does not hear, and about its rival.
+    /// Asks peers for their rows about the members that this node has not heard from recently, and
+    /// about any rival (a higher incarnation of this node).
     fn ask_for_missed(&mut self, mut peers: Vec<NodeId>) {
-        // A heartbeat can be a little late. Even so, the answer arrives within three intervals.
+        // Allow a heartbeat to be a quarter of an interval late. The peers' answer still arrives
+        // within three intervals.
         let timeout = self.settings.heartbeat_interval.saturating_mul(5) / 4;
         let timeout = self.peer_clock().length(PeerTimeout::Message(timeout));
         let is_heard = |node: &NodeId| {
@@ -226,7 +229,9 @@ impl Membership {
             return;
         }
         peers.retain(is_heard);
-        // All peers are asked about a few members that are up. Otherwise they take turns.
+        // Asking every peer about every silent member would be too much traffic. If only a few
+        // members are silent but still up, ask all peers about them. If there are many, and for
+        // members that are already down, ask a rotating subset of the peers.
         let longest = peers.len() / WITNESSES_MIN;
         let period = (peers.len() * urgent.len()).div_ceil(self.settings.heartbeat_rows);
         for (index, peer) in peers.iter().enumerate() {
@@ -238,8 +243,8 @@ impl Membership {
         }
     }
 
-    /// Returns whether it is the turn of the peer at `index`, if each peer has a turn at one in
-    /// `period` heartbeats. Each node begins at another peer.
+    /// Returns whether the round-robin selects the peer at `index` for the current heartbeat. Each
+    /// peer is selected once every `period` heartbeats, with an offset that varies between nodes.
     fn has_turn(&self, index: usize, period: usize) -> bool {
         let first = self.members.own().map_or(0, |own| own.key().0);
         let turn = first.wrapping_add(self.heartbeat).wrapping_add(index as u64);

@@ -20,10 +20,10 @@ pub(super) struct Joining {
     /// [`Message::Join`]: crate::wire::message::Message::Join
     since: Time,
     had_session: bool,
-    /// Whether a member of a cluster has sent a frame. The node then starts no cluster alone.
+    /// Whether a frame has arrived from a cluster member. If so, this node never starts alone.
     has_met_member: bool,
     first_welcome: Option<Time>,
-    /// Whether a member has sent a `Welcome`. Other joining nodes send one too.
+    /// Whether a `Welcome` has come from a member, rather than only from other joining nodes.
     is_invited: bool,
     /// The first reason for which a peer refused this node. If no peer accepts the node, the node
     /// exits with this reason.
@@ -62,7 +62,7 @@ impl Joining {
         self.has_met_member |= 0 < incarnation.counter;
     }
 
-    /// `has_joined` tells whether the sender of `welcome` is a member.
+    /// Records an answer to the join request. `has_joined` tells whether the sender is a member.
     pub(super) fn handle_welcome(
         &mut self,
         now: Time,
@@ -89,7 +89,7 @@ impl Joining {
         self.refusal.get_or_insert(reason);
     }
 
-    /// Keeps a pause of this node from counting as time in which peers could answer.
+    /// Extends the wait for answers by `gap`, the time for which this node was paused.
     pub(super) fn resume(&mut self, gap: Duration) {
         self.since = self.since + gap;
     }
@@ -108,7 +108,8 @@ impl Joining {
         members: &Members,
     ) -> Option<Time> {
         if self.awaits_member(peers) {
-            // The bootstrap cannot wait for a member that has only greeted this node.
+            // A member that has only sent a `Hello` is not in the member table yet, so the
+            // bootstrap would not wait for its state. Keep waiting here in that case.
             let may_give_up = !self.has_met_member || !members.is_empty();
             return may_give_up.then(|| self.since + settings.failure_timeout);
         }
@@ -158,7 +159,8 @@ impl Joining {
 
     /// Returns whether only joining nodes have welcomed this node, and a seed is still silent.
     fn awaits_member(&self, peers: &Peers) -> bool {
-        // Joining nodes do not tell their addresses, so only the numbers can be compared.
+        // Joining nodes do not advertise their addresses, so answers cannot be matched to seeds.
+        // Compare the number of answers with the number of seeds instead.
         let answered = peers.sessions().filter(|session| session.has_answered());
         self.first_welcome.is_some() && !self.is_invited && answered.count() < peers.open_seeds()
     }

@@ -9,9 +9,11 @@
 //! was replaced by a later incarnation. A member that is down can come back, but a retired
 //! incarnation cannot.
 //!
-//! Every peer gets every heartbeat, but a whole table of counters in each would make a node's
-//! traffic grow with the square of the members. So the peers take turns to get the table, and the
-//! other heartbeats list only broken links. A node that misses a member asks its peers about it.
+//! A heartbeat has one *row* for each member that it reports on, and a *table* is a heartbeat with
+//! all rows. Every peer gets every heartbeat, so always sending the table would make a node's
+//! traffic quadratic in the cluster size. In large clusters, the table therefore goes to the peers
+//! in round-robin order, and the other heartbeats list only broken links. A node that stops hearing
+//! from a member asks its peers for that member's row.
 //!
 //! Sources: the heartbeats follow van Renesse et al., "A Gossip-Style Failure Detection Service",
 //! Middleware '98. Unlike in that paper, nodes send each counter with the time since its last
@@ -179,7 +181,7 @@ impl MembershipSettings {
     }
 }
 
-/// How well this node knows another. A full table of nodes forgets the lowest standing first.
+/// How well this node knows another. A full node table forgets the least familiar node first.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Familiarity {
     NoMember,
@@ -288,7 +290,7 @@ impl Membership {
         if let Some(rival) = self.rivals.take_stopped(now, &self.settings, &mut self.random) {
             self.take_new_incarnation(rival.counter);
         }
-        // The lateness comes first, because it scales the timeouts of failure detection.
+        // Update this node's lateness score first, because it scales the failure timeouts.
         if self.next_heartbeat <= now {
             let period = self.settings.heartbeat_interval.saturating_mul(2);
             self.timeouts
@@ -430,8 +432,8 @@ impl Membership {
     /// Returns whether this node knows enough about the members to choose nodes for children.
     ///
     /// Without the journal of a member, this node cannot tell which children run on that member.
-    /// Placement therefore waits up to the failure timeout for each missing journal, and longer
-    /// with a lag. A journal is missing in these cases:
+    /// Placement therefore waits up to the failure timeout for each missing journal, or longer
+    /// while this node is lagging. A journal is missing in these cases:
     ///
     /// * The member is up, but its `MemberEntry` has not arrived.
     /// * The member was down, and is now coming back up. The wait restarts with each part of its
@@ -448,8 +450,8 @@ impl Membership {
             })
     }
 
-    /// Iterates over the other nodes that may have the state of a cluster, whether they are up or
-    /// not. Omits only those that are gone for good, or are known to bootstrap.
+    /// Iterates over the other nodes that may hold cluster state, whether or not they are up. Omits
+    /// nodes that are retired, or are known to be still bootstrapping.
     pub(crate) fn state_holders(&self) -> impl Iterator<Item = &NodeId> {
         self.peers.iter().filter_map(|(node, known)| {
             self.members.may_hold_state(node).unwrap_or(known.address().is_some()).then_some(node)
@@ -596,7 +598,7 @@ impl Membership {
     }
 }
 
-/// Makes a reason that quotes a peer safe for a log.
+/// Strips control characters from `reason` and truncates it, so that a peer's text is safe to log.
 fn printable(reason: &str) -> String {
     reason.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect()
 }

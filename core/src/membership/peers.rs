@@ -1,5 +1,5 @@
-//! The nodes that this node knows, whether they are members or not: their addresses and sessions,
-//! and the seeds. A session is *open* once the peer has answered this node's greeting.
+//! The seeds, and the addresses and sessions of all known nodes, whether or not they are members. A
+//! session is *open* once the peer has answered this node's `Hello`.
 
 use core::mem;
 use core::time::Duration;
@@ -35,7 +35,8 @@ pub(super) struct NodeRecord {
     address: Option<Address>,
     session: Option<PeerSession>,
     redial_at: Option<Time>,
-    /// How many redials there were since the last session that lasted.
+    /// The attempt number for the redial backoff. A session that lasts at least one heartbeat
+    /// interval resets it.
     redials: u32,
     round_trip: Option<Duration>,
     /// The time at which the last frame from the node arrived on a direct session.
@@ -87,7 +88,7 @@ impl Peers {
         self.nodes.contains_key(node) || self.nodes.len() < MEMBERS_MAX
     }
 
-    /// Records news of `node`, and adds the node if it is unknown.
+    /// Records that this node has just heard of `node`, and adds `node` if it is unknown.
     pub(super) fn touch(&mut self, now: Time, node: &NodeId) -> &mut NodeRecord {
         let known = self.nodes.get_or_default(node.clone());
         known.since = now;
@@ -197,8 +198,8 @@ impl Peers {
         is_first_within(&mut known.denied, now, period)
     }
 
-    /// Keeps a pause of this node, which has lasted for `gap`, from counting as silence of the
-    /// peers. After a long pause, the silence of a session counts from zero.
+    /// Discounts a pause of this node that lasted for `gap`, so that peers do not appear silent
+    /// because of it. After a long pause, the idle timeout of each session restarts.
     pub(super) fn resume(&mut self, now: Time, gap: Duration, is_long: bool) {
         for known in self.nodes.values_mut() {
             known.heard = known.heard.map(|heard| (heard + gap).min(now));
@@ -334,7 +335,7 @@ impl NodeRecord {
         self.session.as_ref().is_some_and(|session| session.verified && !session.ending)
     }
 
-    /// Returns whether the peer has answered the join request, in a session that goes on.
+    /// Returns whether the peer has answered the join request, and its session is not closing.
     pub(super) fn has_answered(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.has_answered && !session.ending)
     }

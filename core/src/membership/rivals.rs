@@ -2,7 +2,8 @@
 //!
 //! If the rival is alive, this node stops. If the rival has stopped, this node takes an even higher
 //! incarnation. Each new incarnation restarts this node's processes, and a faulty peer can report
-//! false rivals. To limit such restarts, this node keeps each incarnation for a growing pause.
+//! false rivals. Exponential backoff limits such restarts: each time, this node keeps its new
+//! incarnation for longer before it takes another.
 
 use core::time::Duration;
 
@@ -67,8 +68,9 @@ impl Rivals {
         Some(rival.member_id.incarnation())
     }
 
-    /// Watches `member_id`, unless a higher rival is known. Without a heartbeat, it counts as
-    /// stopped after the time `left`. `began` is the start of this node's incarnation.
+    /// Watches `member_id`, unless a higher rival is known. The rival counts as stopped if it sends
+    /// no heartbeat within `left`. The backoff, which runs from the start of this node's
+    /// incarnation (`began`), can extend that deadline.
     pub(super) fn watch(&mut self, now: Time, member_id: &MemberId, left: Duration, began: Time) {
         let theirs = member_id.incarnation();
         if self.rival.as_ref().is_none_or(|rival| rival.member_id.incarnation() < theirs) {

@@ -1,4 +1,5 @@
-//! The timeouts of failure detection. A node that runs slowly itself extends them.
+//! The timeouts of failure detection. An overloaded node extends them, so that it does not mistake
+//! its own delays for failures of its peers.
 
 use core::time::Duration;
 
@@ -9,8 +10,8 @@ use crate::types::{PeerClock, PeerTimeout, Time, quotient};
 /// incarnation as down.
 const UNREACHABLE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
-/// The longest lag that counts, in failure timeouts. Even a node that stays behind must notice a
-/// dead member.
+/// Caps the lag that can extend the timeouts, as a multiple of the failure timeout. Without a cap,
+/// a node that stays overloaded might never detect a dead member.
 const LAG_TIMEOUTS_MAX: u32 = 10;
 
 #[derive(Clone, Debug)]
@@ -29,7 +30,7 @@ pub(super) struct Timeouts {
 
 impl Timeouts {
     pub(super) fn new(config: &Config, now: Time) -> Self {
-        // A member must be down on this node before other nodes forget it.
+        // Also cap the lag so that this node marks a member as down before other nodes forget it.
         let room = config.forget_after.saturating_sub(config.failure_timeout.saturating_mul(4));
         Self {
             heartbeat_interval: config.heartbeat_interval,
@@ -42,7 +43,8 @@ impl Timeouts {
         }
     }
 
-    /// Returns whether this node has recently sent a heartbeat late, or is behind by a heartbeat.
+    /// Returns whether this node is overloaded: it has recently sent a heartbeat late, or it lags
+    /// by a heartbeat interval.
     pub(super) fn is_starved(&self) -> bool {
         self.clock.is_late() || self.clock.lags_by(self.heartbeat_interval)
     }
@@ -112,12 +114,14 @@ impl Timeouts {
         self.takeover_after = self.takeover_after.max(until);
     }
 
-    /// Updates the lateness for a heartbeat of this node that was `due`. `hears` tells whether
-    /// a peer was heard recently.
+    /// Updates the lateness score, which scales the timeouts, when this node sends the heartbeat
+    /// that was scheduled for `due`. `hears` tells whether a frame has recently arrived from a
+    /// peer.
     ///
     /// The score rises by one for each half interval that the heartbeat is late. A punctual
     /// heartbeat lowers the score only if a peer was heard recently, like a successful probe in
-    /// Lifeguard. Whatever has starved this node can also starve its peers, in other turns.
+    /// Lifeguard. Being punctual is not enough, because whatever starved this node may now be
+    /// starving its peers.
     pub(super) fn update_lateness(&mut self, now: Time, due: Time, hears: impl Fn() -> bool) {
         let interval = self.heartbeat_interval;
         let halves = quotient(now.since(due).saturating_mul(2), interval);
@@ -130,11 +134,12 @@ impl Timeouts {
         }
     }
 
-    /// Handles a pause of this node that has lasted for `gap`. No member is marked as down during
-    /// the next heartbeat interval, because the messages of the pause are still unread.
+    /// Handles a pause of this node that lasted for `gap`. No member is marked as down during the
+    /// next heartbeat interval, because the messages that arrived during the pause are still
+    /// unread.
     pub(super) fn resume(&mut self, now: Time, gap: Duration) {
         self.grace_until = now + self.heartbeat_interval;
-        // The pause does not shorten a delay of takeovers that was running.
+        // If takeovers were delayed when the pause began, the rest of that delay still applies.
         let rest = self.takeover_after.since(now.saturating_sub(gap));
         self.takeover_after = self.grace_until.max(now + rest);
     }

@@ -5,10 +5,10 @@ use alloc::vec::Vec;
 use crate::codec::WireError;
 use crate::types::{MemberKey, ProcessId};
 
-/// The limit of a bundle. It also limits the work of a receiver for one frame.
+/// The maximum size of a bundle, which also bounds the receiver's work for one frame.
 const BYTES_MAX: usize = 16 << 10;
 
-/// Each message follows the number of its process and its length, in 8 and 2 bytes.
+/// Each message is prefixed with its process's local id (8 bytes) and its length (2 bytes).
 const PREFIX_BYTES: usize = 10;
 
 /// Small one-way messages to the processes of one incarnation, which share the cost of a frame.
@@ -46,7 +46,8 @@ impl Bundle {
     }
 }
 
-/// Returns the result of `each` for the messages in `bytes`, with the numbers of their processes.
+/// Splits a bundle into its messages. Maps each one with `each`, and pairs it with the local id of
+/// its recipient.
 pub(super) fn split<T>(
     mut bytes: &[u8],
     each: impl Fn(&[u8]) -> T,

@@ -6,12 +6,14 @@ use crate::codec::{decode_first_text, encode};
 use crate::types::Blob;
 use crate::wire::message::CallFailure;
 
-/// A message as the processes of the crate `ordu` send and expect it. An embedded node needs this
-/// format only to talk to those, and can use any bytes among its own processes.
+/// A message in the format that processes of the crate `ordu` use.
 ///
-/// The message consists of the kind, the method and the arguments. Each of the two names is UTF-8
-/// after its length, which takes one byte up to 250. The reply has no header: it is the return
-/// value of the method, in [MessagePack](https://msgpack.org).
+/// An embedded node needs this format only to talk to such processes. Its own processes can
+/// exchange arbitrary bytes.
+///
+/// The message consists of the kind, the method and the arguments. The kind and the method are
+/// length-prefixed UTF-8, and a length of up to 250 takes one byte. The reply has no header: it is
+/// the return value of the method, in [MessagePack](https://msgpack.org).
 ///
 /// ```
 /// use ordu_core::messages::MethodCall;

@@ -102,7 +102,7 @@ pub enum Arrival<T> {
     Bundle {
         /// The messages in their order, each with the local id of its process.
         messages: Vec<(u64, Payload)>,
-        /// Whether they are for another incarnation. Count them as dropped then.
+        /// Whether the messages are for another incarnation. If so, count them as dropped.
         is_misaddressed: bool,
     },
     /// A message for a group's processes on this node.
@@ -339,7 +339,7 @@ impl<T> Peer<T> {
             Header::Send { number, .. } => Arrival::Message { number, payload, call: None },
             Header::Publish { scope, group, .. } => Arrival::Group { scope, group, payload },
             Header::Bundle { to } => Arrival::Bundle {
-                // A message that waits must not keep the whole frame in memory.
+                // Copy each message, so that a queued one does not keep the whole frame in memory.
                 messages: bundle::split(&payload, |message| Blob::from(message).into())?,
                 is_misaddressed: to != me,
             },

@@ -1,4 +1,4 @@
-//! Numbers the publications of a node, so that subscribers detect a loss.
+//! Numbers the messages that a node publishes to groups, so that subscribers can detect lost ones.
 
 #![allow(missing_docs, reason = "exported only through `internal`")]
 
@@ -10,26 +10,26 @@ use crate::types::{Map, Name, Scope, Time};
 /// The bytes of a publication before its value: an empty kind and method, and six numbers.
 pub const PUBLICATION_HEADER_BYTES: usize = 2 + 6 * 8;
 
-/// How many groups without members the node remembers at least.
+/// The node tracks at least this many groups before it prunes those without members.
 const GROUPS_MIN: usize = 16_384;
 
 pub struct PublicationStamp {
-    /// The key of the incarnation.
+    /// The key of the publishing node's incarnation.
     pub publisher: u64,
     pub number: u64,
     /// The number of the node's previous publication to the group; 0 if it is unknown.
     pub previous: u64,
-    /// The previous publication is at least so much older.
+    /// A lower bound on the time since the previous publication.
     pub pause: Duration,
     pub author: Author,
 }
 
-/// The child that publishes, or zeros.
+/// The child that published a message. All zeros if the publisher is not a child.
 #[derive(Clone, Copy, Default)]
 pub struct Author {
     /// Identifies the generation of the child. A collision can only add a gap.
     pub generation: u64,
-    /// Rises when the child moves.
+    /// The stamp of the child's claim, which increases when the child moves.
     pub claimed: u64,
 }
 
@@ -66,7 +66,7 @@ pub struct Publications {
     count: u64,
     /// The number and the time of the last publication to each group.
     last: Map<(Scope, Name), (u64, Time)>,
-    /// When the node has last forgotten the groups without members, and how many groups it kept.
+    /// When the groups without members were last pruned, and how many groups remained.
     pruned: Option<(Time, usize)>,
 }
 

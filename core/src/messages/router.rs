@@ -77,9 +77,10 @@ pub struct Router<T> {
     /// that the caller chose to identify the call or monitor.
     waits: Map<T, OpenCall>,
     deadlines: Deadlines<T>,
-    /// The leaving peers, which get no new calls or sends. Each has its `GoAway` until the answer.
+    /// The peers that are leaving the cluster, and so get no new calls or messages. The value is
+    /// the peer's `GoAway` call, until this node has answered it.
     leaving: Map<NodeId, Option<RemoteCall>>,
-    /// The subscribers that have missed a publication, and do not know yet.
+    /// The members that have missed a publication to a group, and have not been told yet.
     gaps: Set<(MemberId, (Scope, Name))>,
     outputs: VecDeque<RouterOutput<T>>,
 }
@@ -163,7 +164,7 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Like [`Router::handle`], but a message or a reply to a peer without room fails.
+    /// Like [`Router::handle`], but fails a message or reply if the peer's send queue is full.
     pub(crate) fn handle_with_capacity(
         &mut self,
         now: Time,
@@ -182,7 +183,8 @@ impl<T: Clone + Ord> Router<T> {
                 self.me = Some(member_id);
             }
             RouterInput::View(change) => self.handle_view(change),
-            // Local messages use the session of the own node, which no transport may touch.
+            // Local messages use this node's session with itself. Transport events must not affect
+            // that session.
             RouterInput::Connected { peer }
             | RouterInput::Disconnected { peer }
             | RouterInput::Frame { from: peer, .. }
@@ -236,12 +238,13 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Lets each leaving peer go once this node waits for none of its replies. Frames keep their
-    /// order, so the answer also proves that no message is in flight.
+    /// Answers the `GoAway` of each leaving peer once this node has no open calls to that peer.
+    /// Frames arrive in order, so the answer also proves that no earlier message is still in
+    /// flight.
     fn answer_go_aways(&mut self) {
         let mut answers = Vec::new();
         for (peer, go_away) in self.leaving.iter_mut() {
-            // Two leaving nodes must not wait for each other.
+            // Ignore this node's own `GoAway`, or two leaving nodes would wait for each other.
             let is_open = |OpenCall { process, deadline, .. }: &OpenCall| {
                 deadline.is_some() && process.node() == peer && process.number != GO_AWAY_NUMBER
             };
@@ -316,7 +319,8 @@ impl<T: Clone + Ord> Router<T> {
         Ok(published)
     }
 
-    /// Tells subscribers by one empty publication that others have not fitted into their queue.
+    /// Sends an empty publication to the subscribers that missed some because the send queue was
+    /// full, so that they learn of the gap.
     pub(crate) fn report_gaps(&mut self) {
         while let Some((member_id, group)) = self.gaps.pop_first() {
             let peer = connected(&mut self.peers, member_id.node());

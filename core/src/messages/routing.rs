@@ -1,5 +1,5 @@
-//! The decisions about a message: where its process is, whether it can leave, what becomes of it
-//! on arrival, and whether to try again.
+//! Routing decisions: where a message's recipient runs, whether the message can be sent, how it is
+//! dispatched on arrival, and whether to retry.
 //!
 //! This code has no state. [`Router`](crate::messages::Router) calls it with its own maps, and the
 //! node on tokio with the maps and the mailboxes that its threads share.
@@ -14,7 +14,8 @@ use crate::messages::{AnswerWhen, CallInfo, EndReason, Payload};
 use crate::types::{Blob, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
 use crate::wire::message::CallFailure;
 
-/// The pause between two attempts is an eighth of the time waited so far, within these limits.
+/// The retry backoff is an eighth of the time since the first attempt, clamped to these limits. For
+/// example, a sender that has been trying for 80 ms waits 10 ms.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(50);
 
@@ -39,12 +40,12 @@ pub fn is_local(node: &NodeId, me: MemberKey, process: &ProcessId) -> Result<boo
 pub struct PeerStatus(Option<(Incarnation, bool)>);
 
 impl PeerStatus {
-    /// Returns the standing of a member, or with `None` of another node.
+    /// Returns the status of a peer from its `view`, which is `None` if the peer is not a member.
     pub fn of(view: Option<&MemberView>) -> Self {
         Self(view.map(|view| (view.incarnation, view.status != MemberStatus::Down)))
     }
 
-    /// Returns the current incarnation of a member, also if it is down.
+    /// Returns the current incarnation of a member, even if it is down.
     pub fn incarnation(self) -> Option<Incarnation> {
         Some(self.0?.0)
     }
@@ -59,18 +60,18 @@ impl PeerStatus {
         self.up().map(|incarnation| MemberId::new(node.clone(), incarnation).key())
     }
 
-    /// Returns whether the incarnation of `process` is up. A monitor needs that, because otherwise
-    /// no later change of the view would end it.
+    /// Returns whether the incarnation that runs `process` is up. Check this before opening a
+    /// monitor, because otherwise no later view change would end the monitor.
     pub fn hosts(self, process: &ProcessId) -> bool {
         self.up() == Some(process.member_id.incarnation())
     }
 
-    /// Checks that a message to `process` can leave. It can also go to a peer that is down or no
-    /// member, because the view may be late.
+    /// Checks that a message can be sent to `process`. The peer may be down or not a member
+    /// according to the view, because the view can be out of date.
     ///
     /// # Errors
     ///
-    /// Fails if a later incarnation has replaced that of the process, or if no session is open.
+    /// Fails if the process's node has a newer incarnation, or if no session is open.
     #[inline]
     pub fn admit(self, process: &ProcessId, has_session: bool) -> Result<(), CallError> {
         if self.0.is_some_and(|(current, _)| process.member_id.incarnation() < current) {
@@ -94,8 +95,9 @@ impl PeerStatus {
 /// The processes of a group, each with its metadata.
 pub type GroupMembers = BTreeMap<ProcessId, Blob>;
 
-/// Returns the local ids of the processes in a group by their incarnations, each of which gets one
-/// frame of a publication. Takes O(n) time for n processes.
+/// Returns the local ids of a group's processes, keyed by the incarnation that runs them.
+///
+/// A publication sends one frame to each incarnation. Takes O(n) time for n processes.
 #[inline]
 pub fn group_by_node(group: Option<&GroupMembers>) -> BTreeMap<MemberId, Vec<u64>> {
     let mut nodes = BTreeMap::<MemberId, Vec<u64>>::new();
@@ -113,7 +115,7 @@ pub fn group_on(group: Option<&GroupMembers>, member_id: &MemberId) -> Vec<u64> 
     here.map(|(process, _)| process.number).collect()
 }
 
-/// How a message has come from a peer.
+/// How a peer sent a message, which determines the answer that it expects.
 #[derive(Debug)]
 pub enum ArrivalMode {
     /// The process must answer the call.
@@ -126,13 +128,14 @@ pub enum ArrivalMode {
     Published,
 }
 
-/// The processes of a node, and the way back to the peer that has sent a frame.
+/// Access to a node's processes, and a way to reply to the peer that sent the current frame.
 pub trait Mailboxes {
     /// Puts a message into the mailbox of a process.
     ///
     /// # Errors
     ///
-    /// Returns why the process does not get the message. A call must stay unanswered then.
+    /// Returns why the message was not delivered. In that case, do not answer the call: `dispatch`
+    /// does so.
     fn deliver(
         &mut self,
         number: u64,
@@ -155,15 +158,15 @@ pub trait Mailboxes {
     /// Ends a monitor of the peer.
     fn report_end(&mut self, monitor: RemoteCall, reason: &EndReason);
 
-    /// Counts a lost message, of which the sender learns nothing.
+    /// Counts a message that was dropped without its sender being told.
     fn count_dropped(&mut self, number: u64, failure: CallFailure);
 
     /// Reports a frame that has arrived twice, or after a later one.
     fn report_out_of_order(&mut self);
 }
 
-/// Carries out an arrival that is for the processes of a node. Returns the other arrivals, which
-/// are results for its callers, and refusals.
+/// Handles an arrival that is addressed to local processes. Refusals, and the results of this
+/// node's own calls and monitors, are returned for the caller to handle.
 pub fn dispatch<T>(arrival: Arrival<T>, to: &mut impl Mailboxes) -> Option<Arrival<T>> {
     match arrival {
         Arrival::Message { number, payload, call: Some((call, info, AnswerWhen::Handled)) } => {
@@ -212,12 +215,12 @@ fn deliver_or_count(to: &mut impl Mailboxes, number: u64, payload: Payload, by: 
     }
 }
 
-/// Why a sender may repeat a message without the risk that a process handles it twice.
+/// Why a message is safe to retry, with no risk that a process handles it twice.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Resend<'a> {
-    /// The mailbox of this process is full. A call does not wait for capacity.
+    /// The mailbox of this process is full. Calls are not retried for this reason.
     Full(&'a ProcessId),
-    /// No process has received the message. A child may get another process.
+    /// No process received the message. A retry may reach the child's next process.
     Undelivered,
 }
 

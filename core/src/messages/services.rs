@@ -1,13 +1,14 @@
 //! The calls that a node answers itself. Ordinary and embedded nodes must agree on them.
 //!
-//! A *service* has the number of a process that never exists, so a node without that service
-//! refuses the call with `NoProcess`. A *question* concerns a real process, which does not see it.
-//! It begins with the byte 255, with which no [`MethodCall`](super::MethodCall) begins.
+//! There are two kinds of such calls. A *service* is addressed by a reserved process number, so a
+//! node without that service refuses the call with `NoProcess`. A *question* is addressed to a real
+//! process, but the node intercepts it. Its payload starts with the byte 255, which never starts a
+//! [`MethodCall`](super::MethodCall).
 
 use core::time::Duration;
 
-/// The service that a leaving node calls last. The peer then begins no more calls or sends to it,
-/// and answers once its open calls have ended.
+/// The service that a leaving node calls on each peer just before it leaves. The peer stops sending
+/// it new calls and messages, and answers once its open calls to that node have ended.
 pub const GO_AWAY_NUMBER: u64 = u64::MAX;
 
 /// The service of the store that runs inside the node.
@@ -25,15 +26,20 @@ pub const ASK_MAILBOX: &[u8] = b"\xffordu/mailbox";
 /// Asks for the state of the process, as text.
 pub const ASK_STATE: &[u8] = b"\xffordu/state";
 
-/// Asks for an answer once the mailbox has capacity again, which returns the [`CREDITS`] of all
-/// earlier messages. A process that stops refuses the question.
+/// Asks the node to answer once the process's mailbox has capacity again.
+///
+/// The answer returns the [`CREDITS`] spent on all earlier messages. The question fails if the
+/// process is stopping.
 pub const ASK_CAPACITY: &[u8] = b"\xffordu/room";
 
-/// When a question for capacity is repeated, because it or its answer may be lost.
+/// How long a sender waits before it asks for capacity again, in case the question or its answer
+/// was lost.
 pub const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many one-way messages a node may send to one process of a peer before it must know that the
-/// mailbox has capacity. A mailbox accepts this many from each peer beyond its capacity.
+/// How many unconfirmed one-way messages a node may send to one remote process.
+///
+/// Before it sends more, the node must learn that the mailbox has capacity. A mailbox accepts this
+/// many messages from each peer beyond its capacity.
 pub const CREDITS: usize = 768;
 
 /// After this many one-way messages, the sender asks for capacity.

@@ -1,15 +1,15 @@
-//! Decides when a waiting call is too late to begin.
+//! Load shedding: decides when a queued call has too little time left to be worth starting.
 //!
-//! Under overload, a queue grows until each call reaches its method just as its caller gives up.
-//! The process then works at full speed, and answers nobody. So a call that has had to wait begins
-//! only while enough of its time is left. Otherwise it is refused, and is safe to repeat.
+//! Under overload, a queue grows until each call starts just as its caller times out. The process
+//! then works at full speed, but every reply arrives too late. To prevent this, a queued call
+//! starts only if enough of its timeout remains. Otherwise it is rejected, and is safe to retry.
 
 use core::time::Duration;
 
 use crate::types::Time;
 
-/// How long one method has taken lately: the median of its last three runs. So a single slow run
-/// changes nothing.
+/// An estimate of how long a method takes. It is the median of the last three runs, so that a
+/// single slow run does not skew it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ServiceTime {
     /// In microseconds, the oldest first.
@@ -17,7 +17,7 @@ pub struct ServiceTime {
 }
 
 impl ServiceTime {
-    /// Adds a run. One of more than 71 minutes counts as that long.
+    /// Records the duration of a run, capped at about 71 minutes.
     pub fn record(&mut self, duration: Duration) {
         let micros = u32::try_from(duration.as_micros()).unwrap_or(u32::MAX);
         self.runs = [self.runs[1], self.runs[2], micros];
@@ -31,12 +31,15 @@ impl ServiceTime {
     }
 }
 
-/// Returns the moment from which a call must not begin any more, if it has waited since `arrival`
-/// and its method takes the `typical` time.
+/// Returns the cutoff for starting a call that was queued at `arrival`, and whose method usually
+/// takes the `typical` time.
 ///
-/// The last eighth of the call's time is kept for the way of the reply or of the refusal. The
-/// method gets four times its typical time, because runs vary. If that is more than half of the
-/// call's time, it gets that half, but at least its typical time.
+/// The call's budget runs from `arrival` to `deadline`. The last eighth is reserved for sending the
+/// reply or the rejection. Because run times vary, four times the typical time is reserved for the
+/// method, capped at half of the budget but never less than the typical time itself.
+///
+/// For example, with a budget of 800 ms and a typical time of 50 ms, the reply gets 100 ms and the
+/// method 200 ms, so the call must start within 500 ms.
 pub fn latest_start(arrival: Time, deadline: Time, typical: Duration) -> Time {
     let total = deadline.since(arrival);
     let for_reply = total / 8;

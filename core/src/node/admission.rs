@@ -1,4 +1,4 @@
-//! Checks the requests of users, and turns each into an [`RequestAction`] for the node.
+//! Validates user requests, and turns each into a [`RequestAction`] for the node.
 //!
 //! Only the node that hosts a process can restart the process, or change its names and groups.
 //! Other nodes forward these operations to the hosting node.
@@ -55,8 +55,8 @@ pub(super) enum RequestAction {
 
 type WriteOrder = Result<RequestAction, WriteError>;
 
-/// Returns `order`, or else the order to reply with its error. A node that is in no state for the
-/// request (`is_possible`) replies that it is not ready.
+/// Returns the action in `order`, or an action that replies with its error. If the node cannot
+/// serve the request in its current phase (`is_possible` is `false`), the reply is `NotReady`.
 fn admit<T, E: From<RequestError>>(
     is_possible: bool,
     order: Result<RequestAction, E>,
@@ -379,7 +379,8 @@ impl RequestValidator<'_> {
     }
 
     fn set_cordon(&self, node: NodeId, cordon: Option<Cordon>) -> WriteOrder {
-        // A cordon outlasts its member, and a removal can be repeated.
+        // Allow a cordon to be removed even if the node is no longer a member: cordons outlive
+        // their members, and the removal may be a retry.
         let is_removal =
             cordon.is_none() && self.0.shared_entries.is_known(&SharedKey::Cordon(node.clone()));
         if !is_removal && !self.0.is_member(&node) {

@@ -6,9 +6,9 @@
 //! copies the entry. Once the copied entries have replicated to every member, the members delete
 //! the journal of the stopped writer.
 //!
-//! Timers only decide who copies an entry. Whether a journal can go is decided by acknowledgements:
-//! each of its entries is obsolete or in the journal of a member that is up, and all members, even
-//! those that are down, hold these journals up to that point.
+//! Timers only decide who copies an entry. Acknowledgements decide when the stopped writer's
+//! journal can be deleted: each of its entries must be obsolete or adopted by a member that is up,
+//! and all members, even those that are down, must have acknowledged the adopted copies.
 //!
 //! A node also adopts entries in newer formats that it cannot decode. The node cannot tell when
 //! such an entry is obsolete, and so never deletes its copy.
@@ -32,7 +32,7 @@ use crate::wire::entry::{Entry as _, Key, SharedKey};
 /// appears within this time, another member tries.
 const ADOPTION_DELAY: PeerTimeout = PeerTimeout::Answer(Duration::from_secs(2));
 
-/// How many members try after the first one.
+/// The maximum number of members that step in if the top-ranked one fails to copy an entry.
 const STAND_INS_MAX: usize = 8;
 
 /// The maximum total size of undecodable entries that a node copies into its journal from stopped
@@ -55,7 +55,7 @@ pub(super) struct Adoption {
 struct InactiveWriter {
     /// How many members after the top-ranked one may copy an entry by now.
     stand_ins: usize,
-    /// When the writer became inactive, or `stand_ins` has last grown.
+    /// When the writer became inactive, or when `stand_ins` was last incremented.
     since: Time,
     /// Whether the member's journal has ever had an entry that must outlive the member, such as a
     /// child specification.
@@ -245,7 +245,7 @@ impl InactiveWriter {
 
     fn may_adopt(&self, ring: &Ring, node: &NodeId, key: &[u8]) -> bool {
         match self.stand_ins {
-            // This lookup is much faster, and most adoptions need no other.
+            // Fast path: most entries are adopted by the top-ranked member, which is cheap to find.
             0 => ring.owner(key) == Some(node),
             stand_ins => ring.candidates(key).take(stand_ins + 1).any(|other| other == node),
         }
@@ -303,7 +303,8 @@ fn is_held(
     } else if let Key::SharedEntry(SharedKey::GivenUp(..), _) = key
         && value.and_then(|value| Write::decode(value)).is_some_and(|write| write.value.is_some())
     {
-        // The record ends with its writer. Only a release must outlive its writer.
+        // A `GivenUp` record is valid only while its writer is up, so it needs no adoption. Only
+        // the tombstone that releases the child must outlive its writer.
         true
     } else if let Key::SharedEntry(shared_key, dot) = key {
         let orphans = || cluster.shared_entries.orphans(&shared_key, is_up);

@@ -67,7 +67,7 @@ impl Announcement {
 
     pub(super) fn entry(&self, config: &Config) -> MemberEntry {
         let runs_children = config.role.runs_children();
-        // Only the own kinds count, so that no input can enlarge the entry without a bound.
+        // Announce only the kinds configured on this node, which bounds the size of the entry.
         let fitness = config.kinds.iter().filter_map(|kind| {
             let fitness = Fitness::find(&self.fitness, kind);
             (fitness != Fitness::Fit).then(|| (kind.clone(), fitness))

@@ -1,4 +1,4 @@
-//! Decides whether what a request waits for has happened, and builds the reply.
+//! Decides whether a waiting request is complete, and builds its reply.
 
 use alloc::vec::Vec;
 
@@ -128,7 +128,8 @@ impl Answers<'_> {
         if self.0.config.declared_mode(key.0).is_some_and(|mode| mode != current.mode()) {
             return Some(Err(StartChildError::OtherMode { child: key.1, mode: current.mode() }));
         }
-        // A process that has exited may be older than a request that has only found the child.
+        // A request that found an existing child must not report a process that has exited, because
+        // that process may predate the request.
         let rule = &self.0.config.rule;
         let started = if own.is_some() { child.last_start(rule) } else { child.run(rule) };
         let Some((process, generation)) = started else {
@@ -192,7 +193,7 @@ impl Answers<'_> {
         let (process, _) = child.last_start(&self.0.config.rule)?;
         let claimed = || self.0.version_of(&process.member_id, &Key::Claim(key.0, key.1));
         let is_elsewhere = at != Some(&process.member_id);
-        // During a backlog, `process` can come from an older claim than that in the journal.
+        // While the claim is in the backlog, `process` may still come from the previous claim.
         let is_applied = || {
             let claim = Key::Claim(key.0, key.1).encode();
             self.0.view.backlog().keys(&process.member_id).all(|waiting| *waiting != claim)
@@ -201,7 +202,7 @@ impl Answers<'_> {
         (is_elsewhere || is_new() && is_applied()).then_some(Ok(process))
     }
 
-    /// Returns the process that has ended the child `key` by its exit.
+    /// Returns the process whose exit ended the child `key`.
     fn final_process(&self, key: ChildKey) -> Option<ProcessId> {
         let ends = self.0.children.child(&key)?.generations.ends();
         let last = ends.iter().map(|end| end.entry()).max_by_key(|entry| entry.stamp)?;

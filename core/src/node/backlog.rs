@@ -1,11 +1,11 @@
 //! The changes of other members' journals that this node has received, but not applied yet.
 //!
-//! A transfer of a journal becomes readable at once, and can change hundreds of thousands of
-//! entries. The node applies them over many inputs, so that it can send heartbeats and renew leases
-//! in between.
+//! A journal transfer is committed atomically, and can change hundreds of thousands of entries. The
+//! node spreads the work of applying them over many inputs, so that it can send heartbeats and
+//! renew leases in between.
 //!
-//! The acknowledgements wait with the changes. Meanwhile the copy of a journal is ahead of the
-//! view, so replies and leases use `Cluster::applied_head`.
+//! Acknowledgements are queued behind the changes. Until the backlog is drained, the local copy of
+//! a journal is ahead of the view, so replies and leases use `Cluster::applied_head`.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -20,7 +20,8 @@ use crate::wire::message::Message;
 #[derive(Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Backlog {
-    /// The changes in each [`ReplicationOutput::Changed`] are reversed, and not empty.
+    /// Each [`ReplicationOutput::Changed`] holds at least one change. The changes are stored in
+    /// reverse order, so that the next one can be popped from the end.
     outputs: VecDeque<ReplicationOutput>,
 }
 
@@ -31,8 +32,9 @@ impl Backlog {
 
     /// Queues `output` if it must wait, and returns it otherwise. `me` is this node.
     ///
-    /// Acknowledgements, digests and requests for more entries wait too. So a peer learns only of
-    /// versions that lookups show, and sends no faster than this node applies.
+    /// Acknowledgements, digests and requests for more entries are queued too. This ensures that
+    /// peers only learn of versions that lookups already reflect. It also provides backpressure: a
+    /// peer sends entries no faster than this node applies them.
     pub(super) fn defer(
         &mut self,
         mut output: ReplicationOutput,

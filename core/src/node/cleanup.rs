@@ -61,7 +61,7 @@ use crate::types::{Backoff, Blob, ChildKey, Map, MemberId, MemberKey, NodeId, Ra
 use crate::wire::entry::{Entry as _, EvictionEntry, GivenUpEntry, Key, MemberPhase, SharedKey};
 use crate::wire::message::{Digest, DigestRow, Survey};
 
-/// The pause before members are asked again. It keeps a blocked cleanup from causing much traffic.
+/// The backoff between survey attempts, which limits the traffic of a blocked cleanup.
 const RETRY: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(8) };
 
 /// The cleanup counts as stuck once down members have blocked it for this long.
@@ -76,7 +76,7 @@ pub(super) struct Cleanup {
     survey_id: u64,
     /// The members that are still to be asked in the current attempt.
     unasked: Vec<NodeId>,
-    /// How often the members were asked since the last deletion.
+    /// The number of survey attempts since tombstones were last deleted.
     attempts: u32,
     retry_at: Time,
     /// When all members were last up, or one of them was forgotten to unblock the cleanup.
@@ -277,7 +277,8 @@ impl Snapshot {
         })
     }
 
-    /// Returns whether `rows` list the same journals, and nothing more of any stopped writer.
+    /// Returns whether `rows` list the same journals as the snapshot, with no later version of any
+    /// stopped writer's journal.
     fn covers(&self, rows: &[DigestRow]) -> bool {
         let is_covered = |row: &DigestRow| {
             let Some(&head) = self.heads.get(&row.member_id) else { return false };
@@ -296,7 +297,8 @@ fn members(cluster: &Cluster<'_>) -> Set<MemberId> {
 }
 
 /// Iterates over the tombstones in the journal of `me` that cancel nothing in any journal on this
-/// node, each with its version. Those of shared entries are retained above the version `expired`.
+/// node, each with its version. Skips tombstones of shared entries that are newer than the version
+/// `expired`, because they are still within their retention period.
 fn unused_tombstones<'a>(
     cluster: &'a Cluster<'a>,
     me: &'a MemberId,

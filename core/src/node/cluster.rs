@@ -1,4 +1,4 @@
-//! What the parts of a node may read of each other.
+//! A read-only view through which the parts of a node query each other's state.
 
 use alloc::vec::Vec;
 
@@ -17,7 +17,8 @@ use crate::types::limits::ENTRY_OVERHEAD_BYTES;
 use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, NodeId, ProcessId, Time};
 use crate::wire::entry::{Key, MemberPhase, SharedKey};
 
-/// A read-only view of a node. Each part gets one with an input, and returns what must happen.
+/// A read-only view of a node. Each part receives one with its input, and returns the actions for
+/// the node to carry out.
 #[derive(Clone, Copy)]
 pub(super) struct Cluster<'a> {
     pub(super) now: Time,
@@ -37,8 +38,8 @@ pub(super) struct Cluster<'a> {
     pub(super) registry: &'a Registry,
 }
 
-/// Returns the [`Cluster`] of a node. Unlike a method, it borrows only the fields that it reads, so
-/// a part of the node can change meanwhile.
+/// Returns the [`Cluster`] of a node. This is a macro because a method would borrow the whole node,
+/// and callers need to mutate other fields while they hold the view.
 macro_rules! cluster {
     ($node:expr) => {
         $crate::node::cluster::Cluster {
@@ -125,13 +126,13 @@ impl<'a> Cluster<'a> {
         self.me == Some(&process.member_id)
     }
 
-    /// Returns whether this node is drained, or leaves.
+    /// Returns whether this node is being drained, is leaving, or has left.
     pub(super) fn is_emptying(self) -> bool {
         self.candidates.restrictions.cordons.get(&self.config.id) == Some(&Cordon::Drained)
             || matches!(self.presence, MemberPhase::Leaving | MemberPhase::Left)
     }
 
-    /// Returns how many states `member_id` has lost in its drain or leave.
+    /// Returns how many child states `member_id` has lost while draining or leaving.
     pub(super) fn lost_states(self, member_id: &MemberId) -> usize {
         decode(self.replication.value(member_id, &Key::LostStates.encode())).unwrap_or(0)
     }
@@ -217,8 +218,8 @@ impl<'a> Cluster<'a> {
             || members.all(|member| self.holds(member, journal, version))
     }
 
-    /// Returns each peer with those `awaited` journals that it has not acknowledged up to their
-    /// version. Omits the peers that acknowledge all journals in each heartbeat.
+    /// Returns, for each peer, the `awaited` journals that it has not yet acknowledged up to the
+    /// awaited version. Omits the peers that acknowledge all journals in each heartbeat.
     pub(super) fn missing_acks(
         self,
         awaited: impl Iterator<Item = (&'a MemberId, Version)>,
@@ -255,15 +256,15 @@ impl<'a> Cluster<'a> {
         self.children.child(&key).filter(|child| child.settings().is_some())
     }
 
-    /// Iterates over the journal keys of the ends of the child `key`.
+    /// Iterates over the journal keys of the end records of the child `key`.
     pub(super) fn end_keys(self, key: ChildKey) -> impl Iterator<Item = Key> {
         let ends = self.children.child(&key).into_iter().flat_map(|child| child.generations.ends());
         ends.map(move |end| Key::Ended(key.0, key.1, end.generation()))
     }
 
-    /// Returns the records of repeated failures of the child `key`. Without them, the nodes on
-    /// which the child has failed may run it again. The records of down members count too, because
-    /// they would return with these members.
+    /// Returns the records of repeated failures of the child `key`. Deleting them allows the nodes
+    /// on which the child failed to run it again. Includes the records of members that are down,
+    /// because these records would take effect again when the members come back up.
     pub(super) fn given_up_records(self, key: ChildKey) -> Vec<SharedKey> {
         let record = |(node, _): (&NodeId, _)| SharedKey::GivenUp(key.0, key.1, node.clone());
         let records = self.membership.table().members().map(record);
@@ -271,7 +272,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// The room in the journal of this node, which must stay small enough that its peers accept it.
+/// The capacity of this node's journal, which must stay small enough for peers to accept it.
 ///
 /// | size, in multiples of `max_journal_bytes` | effect |
 /// |---|---|

@@ -56,7 +56,7 @@ impl ConvergenceCheck {
         WaitError::NotConverged { reason: self.reason.clone() }
     }
 
-    /// Returns what a new request waits for.
+    /// Starts the check unless it is already running, and returns the new request's wait condition.
     pub(super) fn handle_request(&mut self, now: Time, requests: &Requests) -> Wait {
         if converging(requests, |_| true).is_empty() {
             self.start_again(now, "no member has answered yet".into());

@@ -23,7 +23,7 @@ pub(super) struct NewGeneration {
     pub(super) key: ChildKey,
     pub(super) generation: Generation,
     pub(super) entry: SpecEntry,
-    /// The ends of earlier generations that must precede the entry.
+    /// The end records of earlier generations, which must be written before `entry`.
     pub(super) ends: Vec<(Key, EndedEntry)>,
 }
 
@@ -59,9 +59,11 @@ impl Creator {
     }
 }
 
-/// Returns the ends of a child that some member may lack. With them in this node's journal, a
-/// member that receives the next generation knows that the earlier ones have ended. Otherwise it
-/// could merge their states.
+/// Returns the end records of a child that some member may not have received yet.
+///
+/// This node copies them into its journal ahead of the new generation, so that every member that
+/// receives the new generation knows that the earlier ones have ended. Otherwise, a member could
+/// merge the state of an ended generation into the new one.
 fn ends_to_repeat(cluster: &Cluster<'_>, me: &MemberId, key: ChildKey) -> Vec<(Key, EndedEntry)> {
     let mut ends = Vec::new();
     let Some(child) = cluster.children.child(&key) else { return ends };
@@ -78,8 +80,8 @@ fn ends_to_repeat(cluster: &Cluster<'_>, me: &MemberId, key: ChildKey) -> Vec<(K
     ends
 }
 
-/// Returns the generation of `parent` that a new nested child belongs to: that of its process on
-/// this node, of its running process, or of its next one.
+/// Returns the generation of `parent` that a new nested child belongs to. In order of preference,
+/// this is the generation claimed by this node, the one running elsewhere, or the next to start.
 fn parent_generation(cluster: &Cluster<'_>, parent: ChildKey) -> Option<Generation> {
     let child = cluster.children.child(&parent)?;
     let here = cluster.me.and_then(|me| child.generations.get(child.claim_of(me)?.generation()));

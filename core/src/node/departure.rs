@@ -72,7 +72,8 @@ impl Departure {
 
     fn has_handed_over(&self, cluster: &Cluster<'_>, leasing: &Leasing) -> bool {
         let timer = cluster.supervisor.runs().leave_timer();
-        // The others of one or two voters are never a majority.
+        // With only one or two voters, the remaining ones can never form a majority, so there is no
+        // point in waiting for them.
         let may_be_relieved = || 2 < leasing.voters_up(cluster).1 && !timer.is_overdue(cluster.now);
         cluster.presence == MemberPhase::Leaving
             && self.remaining_children(cluster) == 0

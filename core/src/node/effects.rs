@@ -1,20 +1,21 @@
-//! Carries out what the parts of a node ask for, and passes each change of a journal to the parts
-//! that derive something from it.
+//! Executes the effects that the parts of a node request, and dispatches each journal change to the
+//! parts that derive state from it.
 //!
 //! `complete_input` carries out the effects of each input. Other code calls `carry_out_effects`
-//! only if it must read the result of its own effects, such as the version of a write. No effect
-//! calls it: work that must follow other effects waits in a queue.
+//! only if it must read the result of its own effects, such as the version of a write. The effect
+//! loop is not reentrant, so work that must run after other effects is queued instead.
 //!
 //! # Order
 //!
-//! The supervisor, the registry, the conflicts, the adoption and the shared entries append to one
-//! sink, `Node::effects`. Membership, replication and the holder of leases are protocols below
-//! the node, with their own `poll_output`. Each round does the first work of this list that exists:
+//! The supervisor, the registry, conflict resolution, adoption and the shared entries append to one
+//! queue, `Node::effects`. Membership, replication and the lease holder are lower-level protocols,
+//! each with its own `poll_output`. Each iteration of the loop picks the pending work with the
+//! highest priority:
 //!
-//! 1. An output of membership. All else depends on which members are up.
-//! 2. An output of replication. So the parts see each own write before the next effect runs.
-//! 3. The oldest effect of the sink. So the journal has the writes in the order of their decisions.
-//! 4. An output of the holder of leases.
+//! 1. A membership output, because everything else depends on which members are up.
+//! 2. A replication output, so that the parts see each local write before the next effect runs.
+//! 3. The oldest queued effect, so that writes reach the journal in the order they were decided.
+//! 4. An output of the lease holder.
 //! 5. The start of the next incarnation, now that no effect of the previous one is left.
 //! 6. A changed shared entry, and then the report of a child that this node has given up.
 //! 7. A step of bulk work: the backlog, the view, conflict notices, moves, and placement. One
@@ -81,16 +82,17 @@ const FOLLOW_UPS: [FollowUp; 4] = [
     ),
 ];
 
-/// Effects.
+/// The effect loop.
 impl Node {
-    /// Carries out all effects of an input, and those of all that follows from it.
+    /// Carries out all effects of an input, including those that they trigger in turn.
     pub(super) fn complete_input(&mut self) {
         let mut follow_ups = FOLLOW_UPS.into_iter();
         let mut checked = 0;
         loop {
             self.carry_out_effects();
             if self.add_configured_value() {
-                // The next value must see this one, which counts towards the limit of its registry.
+                // Apply this value before adding the next, since it counts towards the metadata
+                // limit of its registry.
             } else if let Some((_, follow_up)) = follow_ups.find(|(is_due, _)| is_due(self)) {
                 follow_up(self);
             } else if !self.has_stopped
@@ -133,7 +135,8 @@ impl Node {
             } else if self.steps == steps_max {
                 return true;
             } else if self.view.backlog().is_at_shared_write() {
-                // `handle_shared_change` reads all writes of a key, so it must not follow each one.
+                // Apply shared writes in a batch. `handle_shared_change` reads all writes of a key,
+                // so running it after every single write would be too expensive.
                 while self.steps < steps_max && self.view.backlog().is_at_shared_write() {
                     self.carry_out_backlog();
                     self.steps += 1;
@@ -296,7 +299,7 @@ impl Node {
         };
         let mut writes = VecDeque::new();
         self.registry.inherit((me, number), key, is_active, &self.replication, &mut writes);
-        // The next start reads the journal, and may already be queued.
+        // Write immediately: another start, which reads the journal, may already be queued.
         for write in writes {
             self.carry_out(write);
         }
@@ -328,8 +331,8 @@ impl Node {
         self.outputs.push_back(output);
     }
 
-    /// Counts a lost state for the member that waits for the drain or the eviction of this node.
-    /// The count precedes the release of the child in the journal, so it never arrives later.
+    /// Publishes the loss of a state, for any member that waits for this node's drain or eviction.
+    /// The counter is written before the child is released, so peers always see the loss first.
     fn announce_lost_state(&mut self) {
         // An empty journal belongs to the next incarnation.
         if let Some(me) = &self.me
@@ -386,8 +389,9 @@ impl Node {
     fn carry_out_replication(&mut self, output: ReplicationOutput) {
         match output {
             ReplicationOutput::Send { to, message } => {
-                // A later incarnation does not know which journals the cluster has deleted. A late
-                // delta that fills an empty copy would bring their ended children back.
+                // Address the first delta of a journal to one specific incarnation. A later
+                // incarnation does not know which journals the cluster has deleted, so a delayed
+                // delta could fill its empty copy and resurrect children that have ended.
                 let is_first = matches!(&message, Message::Delta(delta) if delta.from == 0);
                 let receiver = is_first.then(|| self.replication.incarnation_of(&to)).flatten();
                 self.post(&to, receiver, message);
@@ -450,8 +454,8 @@ impl Node {
             }
             MembershipOutput::Down { member_id } => {
                 self.placement_view.handle_member_down();
-                // A joining node keeps what it has received. With a member that is often silent,
-                // its copy would otherwise begin again and again.
+                // A joining node keeps partial transfers. Otherwise, the transfer from a flapping
+                // member would restart from the beginning each time the member goes down.
                 if self.is_ready() {
                     self.replication.drop_staged(&member_id);
                 }
@@ -585,7 +589,8 @@ impl Node {
         self.replication.put(Key::Member.encode(), self.announcement.entry(&self.config).encode());
     }
 
-    /// A leaving node stays silent, because it waits for the acknowledgement of its last entry.
+    /// Rewrites this node's member entry. A leaving node skips this, because it is waiting for
+    /// peers to acknowledge its last entry.
     pub(super) fn announce_change(&mut self) {
         let presence = self.announcement.presence();
         if self.me.is_some() && matches!(presence, MemberPhase::Bootstrapping | MemberPhase::Active)
@@ -702,7 +707,7 @@ impl Node {
         let is_written = entry.is_some();
         let is_own = me == member_id;
         if let Some(entry) = &entry {
-            // The next generation of the child gets a later stamp.
+            // Advance the clock, so that the child's next generation gets a later timestamp.
             self.clock.handle_stamp(entry.stamp.max(generation.stamp()));
         }
         let rule = &self.config.rule;
@@ -824,7 +829,8 @@ impl Node {
         let is_own = self.me.as_ref() == Some(name.0);
         self.registry.handle_offer(key, name, entry);
         if let Some(entry) = entry.filter(|_| !is_own) {
-            // If the child moves on from here, this node's offer must be the later one.
+            // Advance the clock, so that this node's offer wins if the child later moves on from
+            // here.
             self.clock.handle_stamp(entry.stamp);
             self.release_kept_names(key);
         }
@@ -907,8 +913,9 @@ impl Node {
         }
     }
 
-    /// Applies the record that `node` has given up the child `key`. Like a claim, the record counts
-    /// only while the incarnation that wrote it is up: the next one may have other code.
+    /// Applies the record that `node` has given up the child `key`. Like a claim, the record is
+    /// valid only while the incarnation that wrote it is up, because the next incarnation may run
+    /// different code.
     fn update_given_up(&mut self, key: ChildKey, node: NodeId) {
         let value = self.shared_entries.value(&SharedKey::GivenUp(key.0, key.1, node.clone()));
         let entry = value.and_then(|value| GivenUpEntry::decode(value)).filter(|entry| {
@@ -1031,7 +1038,8 @@ impl Node {
         self.check_journal_requests(member_id);
     }
 
-    /// Also compares what changes without an event: `may_take_over` follows from a delay.
+    /// Returns whether the placement view must be recomputed. Also polls the conditions that change
+    /// without an event, such as `may_take_over`, which depends on elapsed time.
     fn is_placement_view_outdated(&self) -> bool {
         let health = self.placement_view.candidates().cluster_health();
         self.placement_view.has_changed()
@@ -1103,7 +1111,8 @@ impl Node {
         }
     }
 
-    /// Makes `member_id` the incarnation of this node. If the node was leaving, it leaves too.
+    /// Makes `member_id` the incarnation of this node. A leave that was in progress continues under
+    /// the new incarnation.
     fn begin(&mut self, member_id: MemberId) {
         let before = self.me.clone();
         if let Some(before) = &before {
@@ -1275,7 +1284,7 @@ impl Node {
             self.requests.reply(request_id, reply);
         }
         self.with_runs(Runs::discard_states);
-        // The node carries out no further effects, but its losses must reach the user.
+        // Drop the remaining effects, except for events: the user must learn of lost states.
         for effect in mem::take(&mut self.effects) {
             if let Effect::Emit(event @ Output::Event(_)) = effect {
                 self.outputs.push_back(event);

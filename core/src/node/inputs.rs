@@ -33,7 +33,7 @@ use crate::wire::message::{
     Message, Operation, Refusal, StateChunk, StateId,
 };
 
-/// The chores repeat requests, so they pause while the answers can still be queued.
+/// Maintenance retries requests, so it is postponed while their replies may still be queued.
 const MAINTENANCE_INTERVAL: PeerTimeout = PeerTimeout::Answer(Duration::ZERO);
 
 /// Inputs and timers.
@@ -147,10 +147,10 @@ impl Node {
         self.with_supervisor(|own, context| own.handle_heartbeat(context, may_rebalance));
     }
 
-    /// Does the part of the upkeep that can wait: repeats requests, and scans the journals.
+    /// Does the part of the upkeep that is not urgent: retries requests, and scans the journals.
     ///
-    /// A node with a lag does this less often. If the scans took a whole heartbeat interval, they
-    /// would otherwise run again with each input.
+    /// An overloaded node does this less often. Otherwise, scans that take a whole heartbeat
+    /// interval would run again on every input.
     fn run_maintenance(&mut self) {
         for peer in self.readiness.missing_digests(&cluster!(self)) {
             self.replication.send_digest(&peer, true);
@@ -161,7 +161,7 @@ impl Node {
         self.with_conflicts(|conflicts, own| {
             conflicts.handle_heartbeat(own, interval, expects_claims)
         });
-        // Both compare the journals with the view, which lags behind them during a backlog.
+        // Adoption and cleanup compare the journals with the view, which is stale during a backlog.
         if self.view.backlog().is_empty() {
             let refusals = self.adoption.adopt(
                 &cluster!(self),
@@ -173,7 +173,8 @@ impl Node {
         }
     }
 
-    /// Asks for the acknowledgements that a small cluster sends often enough by itself.
+    /// Explicitly requests missing acknowledgements. Only large clusters need this, because in a
+    /// small cluster every heartbeat acknowledges all journals.
     fn ask_large_cluster(&mut self) {
         let own = self.me.iter().map(|me| (me, self.replication.head()));
         let awaited = own.chain(self.requests.awaited()).chain(self.adoption.awaited());
@@ -295,8 +296,9 @@ impl Node {
         }
     }
 
-    /// Keeps a request from merging with a cluster that would stop this node. The list of a member
-    /// is that of this node's own cluster, so it must take effect.
+    /// Handles a peer whose member list omits this node. A join request must not merge with such a
+    /// cluster, because the merge would stop this node. If the peer is already a member, however,
+    /// the list belongs to this node's own cluster and must take effect.
     fn handle_unlisted(&mut self, peer: &NodeId) {
         if !self.joins.is_empty() && !self.cluster().is_member(peer) {
             let failure = JoinFailure::NotListedThere;
@@ -306,7 +308,8 @@ impl Node {
     }
 
     fn handle_hello(&mut self, from: &NodeId, hello: Hello) {
-        // A wrong address in a request must not merge with a cluster that the list would stop.
+        // A join request with a wrong address could reach an unrelated cluster. Reject unlisted
+        // nodes, because this cluster's member list would stop them after a merge.
         if !self.joins.is_empty()
             && !self.membership.permits(from)
             && !self.cluster().is_member(from)
@@ -492,7 +495,8 @@ impl Node {
     fn handle_delta(&mut self, from: &MemberId, delta: Delta) {
         let now = self.now;
         let journal = delta.member_id.clone();
-        // One step for each new entry keeps the backlog bounded, even if a peer ignores its window.
+        // Apply one queued change for each new entry. This bounds the backlog even if a peer
+        // ignores its flow-control window.
         for _ in &delta.entries {
             if !self.carry_out_backlog() {
                 break;
@@ -503,8 +507,9 @@ impl Node {
             self.membership.handle_progress(&journal);
             self.readiness.update(|bootstrap| bootstrap.handle_progress(now, &journal));
         }
-        // The chores may run next. They must not find a journal that is ahead of the view without
-        // a backlog, or they could delete it before its new entries are adopted.
+        // Apply or queue the changes now, because maintenance may run next. It takes an empty
+        // backlog to mean that the view is current, and could otherwise delete a journal before the
+        // new entries are adopted.
         while self.carry_out_next() {}
     }
 
@@ -673,7 +678,7 @@ impl Node {
         Reply::Join(result)
     }
 
-    /// Creates a child, unless it has a name and exists.
+    /// Creates a child, unless a child with the same name already exists.
     fn start(&mut self, scope: Scope, spec: ChildSpec) -> Result<Wait, StartChildError> {
         if let Some(name) = &spec.name {
             let key = (scope, ChildId::of_name(name));

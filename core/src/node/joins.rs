@@ -1,7 +1,8 @@
-//! Requests that join running nodes.
+//! Handles requests to connect nodes that are already running into one cluster.
 //!
-//! Two clusters merge as soon as they have one session, like the sides of a healed split. So a
-//! request only dials, records why a dial has failed, and waits until the nodes know each other.
+//! Two clusters merge as soon as one session connects them, just as when a network partition heals.
+//! A join request therefore only has to dial the nodes, record any failures, and wait until the
+//! nodes know each other.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -15,7 +16,7 @@ use crate::wire::entry::Key;
 #[derive(Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Joins {
-    /// The nodes of all open requests. Those of one request are ordered by name.
+    /// The target nodes of all open requests, ordered by name within each request.
     targets: Vec<JoinTarget>,
 }
 
@@ -36,7 +37,7 @@ impl Joins {
         self.targets.is_empty()
     }
 
-    /// `nodes` omits this node, and is not empty.
+    /// Registers a join request. `nodes` must not be empty or contain this node.
     pub(super) fn begin(&mut self, request_id: u64, nodes: Map<NodeId, Address>) {
         assert!(!nodes.is_empty(), "a join without other nodes has its reply at once");
         for (node, address) in nodes {
@@ -45,7 +46,8 @@ impl Joins {
         }
     }
 
-    /// Returns the dials that are due. An unlisted node gets none, because a merge would stop it.
+    /// Returns the dials that are due. Skips nodes that are not on the member list, because merging
+    /// would stop them.
     pub(super) fn dials(&mut self, cluster: &Cluster<'_>) -> Vec<Output> {
         let mut dials = Vec::new();
         for target in &mut self.targets {
@@ -99,7 +101,7 @@ impl Joins {
         if failures.is_empty() { Ok(()) } else { Err(JoinError::Incomplete { failures }) }
     }
 
-    /// Forgets a request, and returns those of its addresses that no other request has.
+    /// Removes a request, and returns the addresses that no other request still needs.
     pub(super) fn end(&mut self, request_id: u64) -> Vec<Address> {
         let ended = self.targets.extract_if(.., |target| target.request_id == request_id);
         let mut addresses = Vec::from_iter(ended.map(|target| target.address));

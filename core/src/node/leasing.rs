@@ -1,4 +1,5 @@
-//! This node as a voter, as a holder of leases, and in changes of the voter set.
+//! This node's roles in the lease protocol: voter, lease holder, and participant in changes of the
+//! voter set.
 
 use alloc::vec::Vec;
 
@@ -16,7 +17,7 @@ use crate::wire::message::{LeaseReply, LeaseRequest, Message, Proposal};
 #[derive(Debug)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Leasing {
-    /// The current voters. Those of the configuration are only the first ones.
+    /// The current voters. The configuration only provides the initial set.
     voters: Option<Voters>,
     /// The leases that this node has granted as a voter; `None` if the node is not a voter.
     voter: Option<Voter>,
@@ -50,8 +51,9 @@ fn leased_claim(value: &Blob) -> Option<ClaimSummary> {
 /// Returns the child that the entry `key` claims, unless the claim certainly needs no lease.
 /// `value` is `None` for a claim that is gone.
 ///
-/// The claim itself decides, because a voter from an older release may not know the supervisor.
-/// Its reply grants every claim that it does not refuse, so it must not overlook one.
+/// The claim's ballot is checked as well as the configuration, because a voter from an older
+/// release may not know the supervisor. A voter's reply implicitly grants every claim that it does
+/// not refuse, so the voter must not overlook any claim.
 fn lease_key(cluster: &Cluster<'_>, key: &Key, value: Option<&Blob>) -> Option<ChildKey> {
     let Key::Claim(scope, child) = *key else { return None };
     cluster.config.voters.as_ref()?;
@@ -93,7 +95,7 @@ impl Leasing {
         &mut self.holder
     }
 
-    /// Ends the expired leases. Returns whether outputs wait.
+    /// Ends the expired leases. Returns whether the lease holder has pending outputs.
     pub(super) fn expire(&mut self, now: Time) -> bool {
         self.holder.expire_leases(now);
         self.holder.has_output()
@@ -156,8 +158,9 @@ impl Leasing {
 
     /// Returns whether the leases of members that stay would expire without this leaving voter.
     ///
-    /// Another voter counts once it has been up for longer than it abstains, and knows of this
-    /// leave. Of two voters that know of each other's leave, the lower id goes first.
+    /// Another voter counts towards the remaining majority only if it is past its abstention period
+    /// after startup, and knows that this node is leaving. If two voters know that both are
+    /// leaving, the one with the lower id goes first.
     pub(super) fn is_needed_as_voter(&self, cluster: &Cluster<'_>, unaware: &[NodeId]) -> bool {
         let Some(voters) = &self.voters else { return false };
         let Some(voter) = &self.voter else { return false };
@@ -266,7 +269,7 @@ impl Leasing {
         self.acceptor.as_ref().map(Acceptor::voter_set)
     }
 
-    /// Refuses to remove an unknown name. The voters would agree to that, and change nothing.
+    /// Rejects the removal of an unknown node, which would otherwise succeed without any effect.
     pub(super) fn check_change(
         &self,
         cluster: &Cluster<'_>,

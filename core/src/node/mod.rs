@@ -10,8 +10,8 @@
 //! ```
 //!
 //! A node consists of parts that own their state, such as membership and replication. A part reads
-//! the others through a `Cluster`, and returns what must happen. `inputs.rs` passes each input to
-//! the parts that need it, and `effects.rs` carries out what they return.
+//! the others through a `Cluster`, and returns effects for the node to carry out. `inputs.rs`
+//! dispatches each input to the parts that need it, and `effects.rs` executes their effects.
 //!
 //! # Parts
 //!
@@ -35,11 +35,11 @@
 //!
 //! # The path of a request
 //!
-//! A local write returns as a change of the own journal, and is handled like any other change. So
-//! the registration of a name only writes an entry:
+//! A local write comes back as a change to this node's journal, and is handled like a remote
+//! change. Registering a name, for example, therefore only needs to write an entry:
 //!
 //! 1. `admission.rs` checks the request, and returns a `RequestAction`.
-//! 2. `inputs.rs` passes the order to the `Registry`. That checks that the name is free, and
+//! 2. `inputs.rs` passes the action to the `Registry`, which checks that the name is free and
 //!    returns `Effect::Put`.
 //! 3. `effects.rs` carries out the effect.
 //! 4. `Replication` writes the entry, and reports `Changed`. The node decodes the entry.
@@ -127,10 +127,12 @@ const TIMER_ROUNDS_MAX: usize = 8;
 /// following inputs, except for control messages.
 const STEPS_MAX: usize = 512;
 
-/// Only a clock that has wrapped around shows a later time. Timers could not be set beyond it.
+/// The latest valid time. A later value means that the clock has wrapped around, and would leave no
+/// room to set timers.
 const TIME_MAX: Time = Time::from_micros(u64::MAX / 2);
 
-/// How far the clock of a node with voters may go back. Each such step prolongs its leases.
+/// The largest backward clock jump that a node tolerates if voters are configured. The limit is
+/// tight because every such jump extends the node's leases.
 const LEASE_STEP_MAX: Duration = Duration::from_millis(1);
 
 /// The purpose of a timer of a [`Node`].
@@ -238,7 +240,7 @@ pub struct Node {
     /// The current incarnation of this node; `None` until the node has joined.
     me: Option<MemberId>,
     has_stopped: bool,
-    /// How many steps the node has made in the last input that allowed any, at most `STEPS_MAX`.
+    /// The steps of bulk work done in the last input that allowed any, at most `STEPS_MAX`.
     steps: usize,
     next_upkeep: Time,
     /// The time of the last [`Self::run_maintenance`].
@@ -279,13 +281,13 @@ pub struct Node {
     joins: Joins,
     forwards_seen: RecentRequests,
 
-    /// The sink to which the parts append their effects. The module `effects` states the order.
+    /// The queue of effects that the parts have requested. See the `effects` module for the order.
     effects: VecDeque<Effect>,
     /// The incarnation that begins once the effects of the previous one are carried out.
     next_incarnation: Option<MemberId>,
     /// The children that this node has given up but not yet reported, each with its last failure.
     given_up: VecDeque<(ChildKey, String)>,
-    /// Whether the loop over the effects runs. Only an assertion reads it.
+    /// Whether the effect loop is running. Used only to assert that the loop is not reentered.
     is_carrying_out: bool,
     outputs: VecDeque<Output>,
 }
@@ -293,8 +295,8 @@ pub struct Node {
 impl Node {
     /// Creates a node that has not joined a cluster yet. `seed` initializes its random numbers.
     ///
-    /// Each start of a node needs another seed, because its incarnation follows from it. A
-    /// [`Driver`](crate::driver::Driver) ensures that.
+    /// Use a different seed each time a node starts, because the node's incarnation is derived from
+    /// the seed. A [`Driver`](crate::driver::Driver) does this for you.
     ///
     /// # Panics
     ///
@@ -371,8 +373,9 @@ impl Node {
     /// The running time depends on the changes that the input causes, not on the number of
     /// registered names.
     ///
-    /// If `now` is slightly earlier than before, no time has passed. If it is much earlier, the
-    /// node stops with [`ExitReason::BrokenClock`]. A stopped node ignores all inputs.
+    /// If `now` is slightly earlier than in the previous call, the node assumes that no time has
+    /// passed. If it is much earlier, the node stops with [`ExitReason::BrokenClock`]. A stopped
+    /// node ignores all inputs.
     pub fn handle(&mut self, now: Time, input: Input) {
         if self.has_stopped {
             return;
@@ -387,7 +390,7 @@ impl Node {
         }
         let now = self.now.max(now);
         self.now = now;
-        // Control messages leave unfinished work alone, or the next heartbeats would wait for it.
+        // Control messages do not resume bulk work, which would delay the heartbeats behind them.
         let skips_steps = self.steps == self.steps_max() && is_control_message(&input);
         if !skips_steps {
             self.steps = 0;
@@ -422,7 +425,7 @@ impl Node {
         self.requests.flush(&mut self.outputs);
     }
 
-    /// Stops the node at once, without a word to its peers.
+    /// Stops the node immediately, without notifying its peers.
     pub(crate) fn stop(&mut self, reason: ExitReason) {
         if !self.has_stopped {
             self.exit(reason);
@@ -558,9 +561,9 @@ impl Node {
     /// Returns whether the node has joined and copied the state of the cluster. A node that is not
     /// ready starts no children, registers no names, and refuses most requests.
     ///
-    /// A node that has met a member waits without a limit until it has all that one ready member
-    /// had, even if all members seem down. It stops waiting only when all nodes that may have had
-    /// the state have restarted or were removed, and then reports
+    /// Once a node has contacted a member, it waits indefinitely for the complete state of one
+    /// ready member, even if all members appear to be down. It gives up only when all nodes that
+    /// may have held the state have restarted or been removed, and then reports
     /// [`Event::StateMissing`](crate::Event::StateMissing).
     ///
     /// A node that bootstraps a cluster is ready immediately. A node can rejoin as a new
@@ -584,15 +587,17 @@ impl Node {
         self.membership.is_alone()
     }
 
-    /// Returns `Some` if only [`Input::HoldLeave`] delays the departure
-    /// of this node. The value is the time by which the caller should release the hold. It leaves
-    /// half of the remaining time of the request to leave for the announcement.
+    /// Returns the time by which the caller should release [`Input::HoldLeave`], if that hold is
+    /// all that still delays this node's departure.
+    ///
+    /// The deadline reserves half of the leave request's remaining time for announcing the
+    /// departure to the other members.
     pub fn held_leave(&self) -> Option<Time> {
         self.departure.held_until(&cluster!(self), &self.leasing, &self.requests)
     }
 
-    /// Returns what the leave of this node has lost so far, whether a request or an eviction began
-    /// that leave.
+    /// Returns the child states or leases lost so far because this node is leaving, as an error.
+    /// This covers both a requested leave and an eviction.
     pub fn leave_loss(&self) -> Option<LeaveError> {
         self.departure.loss(&cluster!(self))
     }
@@ -645,7 +650,7 @@ impl Node {
     /// Returns the time from which this node grants leases again, if it is a restarted voter that
     /// still abstains. A rolling restart must not stop the next voter before then.
     ///
-    /// Returns `None` in the first incarnation of a node, so a new cluster waits for nothing.
+    /// Returns `None` in a node's first incarnation, so that a new cluster does not have to wait.
     pub fn votes_again_at(&self) -> Option<Time> {
         let remaining = self.leasing.voter()?.abstains_for(self.now);
         let has_restarted = 1 < self.me.as_ref()?.incarnation().counter;
@@ -867,7 +872,7 @@ impl Node {
     }
 }
 
-/// What simulations and metrics read of a [`Node`], beyond its public API.
+/// Access to the internals of a [`Node`], for simulations and metrics.
 pub trait NodeInternals {
     /// Iterates over the moving or moved children for which this node still keeps a state to hand
     /// over.

@@ -18,9 +18,10 @@ pub(super) fn mode_of_new_child(cluster: &Cluster<'_>, scope: Scope) -> Mode {
 
 /// Returns why this node must not become active in the cluster whose state it has just copied.
 ///
-/// The handshake is not enough for this. A seed without a declaration admits nodes that disagree
-/// with each other, and children can exist under a supervisor that no member declares. If a deploy
-/// went on in that case, no node could run these children at its end.
+/// The handshake cannot catch every mismatch. A seed that does not declare a supervisor admits
+/// nodes that disagree about its mode, and children can exist under a supervisor that no member
+/// declares. If a rolling deploy continued despite such a mismatch, it would end with no node able
+/// to run these children.
 pub(super) fn disagreement(cluster: &Cluster<'_>) -> Option<String> {
     let config = cluster.config;
     let own = config.shared_settings();
@@ -30,7 +31,7 @@ pub(super) fn disagreement(cluster: &Cluster<'_>) -> Option<String> {
             let declaration = config.describe_mode(scope);
             return Some(format!("node {node} has the mode {mode:?} where {declaration}"));
         }
-        // The entry of a member does not follow later changes of the voters.
+        // Compare only within one epoch, because member entries are not updated when voters change.
         if epoch(&own) == epoch(theirs) && !own.agree_on_voters(theirs) {
             return Some(format!("node {node} has other voters or leases than this node"));
         }

@@ -1,7 +1,8 @@
 //! Bootstrap: a node becomes ready once it has copied the state of the other members.
 //!
-//! A joining node receives a higher incarnation, and copies all journals. Before that, it starts no
-//! children and registers no names. No timeout ends the wait for the state of one ready member.
+//! A joining node receives a higher incarnation, and copies all journals. Until then, it starts no
+//! children and registers no names. It waits without a timeout for the complete state of at least
+//! one ready member.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -47,8 +48,8 @@ impl Readiness {
         Some(BootstrapProgress::new(received, total, silent.cloned().collect()))
     }
 
-    /// Begins the bootstrap of a new incarnation. A node that was ready has the state of the
-    /// members that are down, as far as any member has it.
+    /// Begins the bootstrap of a new incarnation. A node that was ready before does not wait for
+    /// members that are down, because it already has as much of their state as any member does.
     pub(super) fn begin(&mut self, cluster: &Cluster<'_>) {
         let before = self.bootstrap.take();
         let was_ready = self.is_ready();
@@ -60,20 +61,20 @@ impl Readiness {
         self.is_ready = false;
     }
 
-    /// Ends the current copying. Returns `None` if the node was ready before, and otherwise the
-    /// writers of the journals that it lacks.
+    /// Ends the current bootstrap phase. Returns `None` if the node was already ready, and
+    /// otherwise the writers of the journals that it lacks.
     pub(super) fn finish(&mut self, cluster: &Cluster<'_>) -> Option<Vec<NodeId>> {
         let nodes = self.missing_journals(cluster);
         self.bootstrap = None;
         (!mem::replace(&mut self.is_ready, true)).then_some(nodes)
     }
 
-    /// Begins the second copying, which follows the announcement that this node can run children.
+    /// Begins the second bootstrap phase, after this node has announced that it can run children.
     pub(super) fn copy_again(&mut self, now: Time) {
         self.bootstrap = Some(Bootstrap::new(now));
     }
 
-    /// Stops the copying, because the node leaves.
+    /// Cancels the bootstrap, because the node is leaving.
     pub(super) fn cancel(&mut self) {
         self.bootstrap = None;
     }
@@ -115,8 +116,8 @@ impl Readiness {
         bootstrap.handle_digest(cluster.now, from, own.head, ahead.collect());
     }
 
-    /// Returns whether the second copying needs a new digest of `member`. It does once `member` has
-    /// acknowledged that this node can run children.
+    /// Returns whether the second bootstrap phase needs a new digest from `member`. This is the
+    /// case once `member` has acknowledged that this node can run children.
     pub(super) fn wants_second_digest(&self, cluster: &Cluster<'_>, member: &MemberId) -> bool {
         let acked = |me| cluster.replication.acked(me, member);
         self.is_ready
@@ -176,9 +177,11 @@ impl Readiness {
         members.iter().map(|member| member.node().clone()).collect()
     }
 
-    /// Returns the writers of the journals that are missing after the bootstrap. A ready member
-    /// can lack the last writes of a node, so with its state only whole journals count, and only
-    /// those that are known to have entries.
+    /// Returns the writers of the journals that are missing after the bootstrap.
+    ///
+    /// Even a ready member can lack another node's latest writes. So if this node has copied a
+    /// ready member's state, a journal counts as missing only if the local copy is empty although
+    /// the journal is known to have entries.
     fn missing_journals(&self, cluster: &Cluster<'_>) -> Vec<NodeId> {
         let Some(bootstrap) = &self.bootstrap else { return Vec::new() };
         let has_state = has_state(cluster, bootstrap);
@@ -201,10 +204,10 @@ fn announced_at(cluster: &Cluster<'_>) -> Version {
     cluster.me.and_then(|me| cluster.version_of(me, &Key::Member)).unwrap_or(0)
 }
 
-/// Returns whether this node has all that some member had at a time when that member was ready.
+/// Returns whether this node has copied the complete state of a member that was ready at the time.
 ///
-/// A member that has left can have been ready or not. It counts if this node also has the journals
-/// of all nodes that may have the state.
+/// A member that has left may never have been ready. Its state counts only if this node also has
+/// the journals of all nodes that may hold the cluster's state.
 fn has_state(cluster: &Cluster<'_>, bootstrap: &Bootstrap) -> bool {
     let table = cluster.membership.table();
     let has_journal = |node| {

@@ -147,7 +147,7 @@ impl Requests {
         self.close(request_id)
     }
 
-    /// Answers a new request, and leaves an open one with the same id alone.
+    /// Rejects a new request, without affecting an open request with the same id.
     pub(super) fn refuse(&mut self, request_id: u64, error: RequestError) {
         self.replies.push_back(Output::Reply { request_id, reply: Reply::Refused(error) });
     }
@@ -170,8 +170,10 @@ impl Requests {
         }
     }
 
-    /// Takes back the next reply that reports a process which has lost its child later in the same
-    /// input, and returns its request. `index` counts the replies that were found to be right.
+    /// Retracts the next reply that has become stale, reopens its request, and returns the id.
+    ///
+    /// A reply is stale if the process that it reports stopped running the child later in the same
+    /// input. `index` counts the replies already checked and found valid.
     pub(super) fn reopen_outdated(
         &mut self,
         cluster: &Cluster<'_>,

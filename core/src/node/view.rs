@@ -1,4 +1,4 @@
-//! The claims that lookups see, and the journals from which they come.
+//! The claims that are visible to lookups, and the status of the journals they are derived from.
 
 use crate::claims::{ClaimIndex, Claimant};
 use crate::crdt::Version;
@@ -15,8 +15,7 @@ const SPEC_ENTRY_BYTES_MAX: usize = SPEC_BYTES_MAX + 48;
 /// The key of a journal entry, and its value unless it is deleted.
 type DecodedEntry = (Key, Option<Blob>);
 
-/// The claims of the incarnations that are up, and the journal entries that they do not reflect
-/// yet.
+/// The claims of the incarnations that are up, plus the journal changes still to be applied.
 #[derive(Debug)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct View {

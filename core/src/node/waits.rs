@@ -1,4 +1,4 @@
-//! What the open requests of users wait for, and recent requests of peers.
+//! The wait conditions of open user requests, and deduplication of requests from peers.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

@@ -182,7 +182,8 @@ impl CandidateSet {
         }
     }
 
-    /// Returns whether children may have to leave `node`: for a drain, a rollout or its fitness.
+    /// Returns whether children may have to move off `node`, because it is drained or unfit, or
+    /// because a rollout is in progress.
     pub(crate) fn may_end_runs_on(&self, node: &NodeId) -> bool {
         !self.restrictions.rollouts.is_empty()
             || self.restrictions.cordons.get(node) == Some(&Cordon::Drained)
@@ -195,8 +196,8 @@ impl CandidateSet {
         kinds.any(|(_, fitness)| *fitness == Fitness::Unfit)
     }
 
-    /// Returns how `node` must give way to a member that is fit for `kind`. `is_able` tells whether
-    /// a member can run the child.
+    /// Returns an exclusion if `node` is doubtful or unfit for `kind`, and a fit member can run the
+    /// child instead. `is_able` tells whether a member can run the child.
     pub(crate) fn lack_of_fitness(
         &self,
         node: &NodeId,
@@ -214,10 +215,11 @@ impl CandidateSet {
         self.members.iter().any(is_alternative).then_some(exclusion)
     }
 
-    /// Returns whether `node` has the wrong version of the code for the child that `entry`
-    /// specifies. During the gradual rollout of new code, each child is assigned either the old or
-    /// the new version. Returns `false` if no member with the assigned version can run the child.
-    /// `is_able` tells whether a member can run the child.
+    /// Returns whether `node` has the wrong version of the code for this `generation` of a child.
+    ///
+    /// During a gradual rollout, each child is assigned either the old or the new version. Returns
+    /// `false` if no member with the assigned version can run the child. `is_able` tells whether a
+    /// member can run the child.
     pub(crate) fn has_wrong_version(
         &self,
         node: &NodeId,
@@ -265,7 +267,7 @@ fn weights<'a>(
     members.map(|(node, entry)| (node.clone(), entry.weight)).collect()
 }
 
-/// Returns the place of a child in each rollout. All releases must agree on it.
+/// Returns the child's rollout bucket, from 0 to 99. The result must be stable across releases.
 fn percentile(generation: Generation) -> u64 {
     hash64(&generation.stamp().as_u64().to_le_bytes()) % 100
 }

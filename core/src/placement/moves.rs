@@ -85,6 +85,6 @@ pub struct CordonView {
     /// The number of children that run on the node. A child that is moving away counts as long as
     /// its state is still on the node.
     pub children: usize,
-    /// The number of states that the current incarnation of the node has lost in its drain.
+    /// The number of child states that the node's current incarnation has lost while draining.
     pub lost_states: usize,
 }

@@ -9,10 +9,10 @@
 //!     │ deletes its entries and markers                 │
 //! ```
 //!
-//! The old entries stay until the new ones exist, so no other process can take a name during the
-//! move. The target reads them from its copy of the source's journal, so they need no transfer and
-//! have no limit of their own. If the new process fails to start, its node keeps the entries for
-//! the next attempt in the same way, and the source is free to leave.
+//! The old entries are kept until the new ones exist, so no other process can take a name during
+//! the move. The target reads them from its copy of the source's journal, so they need neither a
+//! separate transfer nor a separate size limit. If the new process fails to start, its node keeps
+//! the entries for the retry in the same way, and the source is free to leave.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -33,7 +33,7 @@ impl Registry {
         entry: impl FnOnce() -> KeptNameEntry,
     ) -> Vec<Effect> {
         let Some(local) = self.processes.get_mut(&number) else { return Vec::new() };
-        // Names that only a failed start has registered never belonged to a running child.
+        // Do not keep names registered only by a failed start: no running child ever held them.
         let is_owner = local.has_started || local.inherited.is_some();
         if !is_owner || local.keys().next().is_none() {
             return Vec::new();
@@ -45,8 +45,8 @@ impl Registry {
         local.keys().map(|key| Effect::put(&marker(child, &key), &entry)).collect()
     }
 
-    /// Records that `member_id` keeps its entry `key` for `child`, or with `None`, that it no
-    /// longer does or is down.
+    /// Records that `member_id` keeps its entry `key` for `child`. `entry` is `None` if the member
+    /// has withdrawn the offer or is down.
     pub(crate) fn handle_offer(
         &mut self,
         child: ChildKey,
@@ -82,8 +82,9 @@ impl Registry {
             if let Some(Key::Name(scope, name)) = decoded {
                 let Some(entry) = NameEntry::decode(value) else { continue };
                 let scoped = (scope, name.clone());
-                // If the child returns to this node, the new entry overwrites the kept one. Any
-                // other local holder has got the name in a partition, and stays the holder.
+                // If the child returns to this node, the new entry overwrites the kept one. If
+                // another local process holds the name, it registered it during a partition, and
+                // keeps it.
                 let kept = previous.and_then(|previous| self.processes.get_mut(&previous));
                 if kept.is_some_and(|kept| kept.names.remove(&scoped)) {
                     let marker = Key::KeptName(child.0, child.1, key.clone());

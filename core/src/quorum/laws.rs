@@ -38,7 +38,7 @@ pub fn check_split(
     )
 }
 
-/// Checks what failures of `members` do to a quorum.
+/// Checks how failures of `members` affect a quorum.
 ///
 /// * `monotone`: the failure of a member never creates a quorum.
 /// * `predictive`: `is_met_without_suspects` tells whether the quorum survives the failure of all

@@ -1,4 +1,4 @@
-//! The quorum rule: which side of a network split may continue.
+//! Quorum rules decide which side of a network partition may keep running children.
 //!
 //! A [`Quorum`] turns one [`Observation`] of each member into a [`Tally`].
 //!

@@ -51,8 +51,10 @@ impl Mode {
     }
 }
 
-/// The settings on which nodes must not disagree, for leases and quorums to be safe. A node may
-/// lack one, as an older release does. Nodes exchange them in the handshake of every session.
+/// The settings on which nodes must agree for leases and quorums to be safe.
+///
+/// Nodes exchange them in the handshake of every session. A setting that one node lacks, for
+/// example because it runs an older release, does not count as a mismatch.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct SharedSettings {
     /// The voter set of the node; `None` if it has none.
@@ -69,7 +71,8 @@ impl SharedSettings {
         Some(self.modes[index].1)
     }
 
-    /// Returns a supervisor that both nodes declare differently, with the mode that `other` has.
+    /// Finds a supervisor that the two nodes declare with different modes, and returns it with the
+    /// mode in `other`.
     pub(crate) fn other_mode(&self, other: &Self) -> Option<(Scope, Mode)> {
         self.modes.iter().find_map(|&(scope, own)| {
             other.declared_mode(scope).filter(|theirs| *theirs != own).map(|theirs| (scope, theirs))

@@ -37,7 +37,9 @@ pub enum Quorum {
     Uniform,
 }
 
-/// What one node knows about a member. Begin with a constant, as in `Observation::ALIVE.leaving()`.
+/// What one node knows about a member.
+///
+/// To build one, start from a constant and add flags, as in `Observation::ALIVE.leaving()`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[must_use]
 pub struct Observation {
@@ -50,7 +52,7 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// The heartbeats of the member arrive.
+    /// The member's heartbeats are arriving.
     pub const ALIVE: Self = Self {
         is_reachable: true,
         is_suspect: false,
@@ -59,29 +61,30 @@ impl Observation {
         counts: true,
     };
 
-    /// The member has been silent for so long that it may soon be down. It is still up.
+    /// The member's heartbeats are overdue, so it may soon be marked as down. It still counts as
+    /// up.
     pub const SUSPECT: Self = Self { is_suspect: true, ..Self::ALIVE };
 
     /// The member has failed, or is on the other side of a network partition.
     pub const DOWN: Self = Self::ALIVE.down();
 
-    /// Marks the member as down, and keeps its other marks.
+    /// Marks the member as down. The joining, leaving and uncounted flags stay unchanged.
     pub const fn down(self) -> Self {
         Self { is_reachable: false, is_suspect: false, ..self }
     }
 
-    /// Marks a member that still copies the state of the cluster. [`Quorum::Uniform`] counts it in
-    /// the total, but not as up.
+    /// Marks a member that is still copying the state of the cluster. [`Quorum::Uniform`] counts it
+    /// in the total, but not as up.
     pub const fn joining(self) -> Self {
         Self { is_ready: false, ..self }
     }
 
-    /// Marks a member that has announced its leave. [`Quorum::Uniform`] ignores it.
+    /// Marks a member that has announced that it is leaving. [`Quorum::Uniform`] ignores it.
     pub const fn leaving(self) -> Self {
         Self { is_leaving: true, ..self }
     }
 
-    /// Marks a client, or a node that the list of allowed members lacks. [`Quorum::Uniform`]
+    /// Marks a client, or a node that is not on the list of allowed members. [`Quorum::Uniform`]
     /// ignores it.
     pub const fn uncounted(self) -> Self {
         Self { counts: false, ..self }
@@ -175,7 +178,7 @@ mod tests {
             (Uniform, "", (false, 0, 0)),
             (Uniform, "u", (true, 1, 1)),
             (Uniform, "uud", (true, 2, 3)),
-            // Of an even number of members, the lowest does not count.
+            // With an even number of members, the one with the lowest id does not count.
             (Uniform, "ud", (false, 0, 1)),
             (Uniform, "du", (true, 1, 1)),
             (Uniform, "dd", (false, 0, 1)),
@@ -226,7 +229,7 @@ mod tests {
         }
 
         /// If a quorum is met without the suspect members, it is still met after any of them go
-        /// down. A capital letter is a suspect that does.
+        /// down. A capital letter marks a suspect that goes down.
         #[test]
         fn quorum_without_suspects_survives_their_loss(members in "(u|u|d|[sS]){1,8}") {
             for quorum in [Quorum::Voters, Uniform] {

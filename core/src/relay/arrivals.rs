@@ -1,4 +1,4 @@
-//! What a relay does with the events of its transport and of its tunnels.
+//! Handles the events that a relay receives from its transport and its tunnels.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -10,7 +10,7 @@ use crate::types::{Blob, NodeId, Time};
 use crate::wire::{Plane, plane_of};
 
 impl Relay {
-    /// Takes an event of the transport.
+    /// Handles an event from the transport.
     pub fn handle_event(&mut self, now: Time, event: TransportEvent) {
         match &event {
             TransportEvent::Connected { peer } => {
@@ -41,7 +41,8 @@ impl Relay {
             self.events.push_back(RelayEvent::Relayed { peer });
         } else if let TransportEvent::Disconnected { peer } = event {
             let contact = self.contacts.get_or_default(peer.clone());
-            // The node then dials without a backoff, and so learns at once if the peer has died.
+            // Hang up to reset the dial backoff. The node's next dial then shows at once whether
+            // the peer has died.
             contact.is_dialled = false;
             self.commands.extend(contact.address.clone().map(RelayCommand::HangUp));
             contact.search = contact.status.map(|_| Search::new(now, &mut self.random));
@@ -137,7 +138,9 @@ impl Relay {
         let Some(search) = contact.search.as_mut().filter(|search| search.since <= sent) else {
             return;
         };
-        // The peer has run for a heartbeat interval, so its silence is the fault of the link.
+        // A single echo could come from a peer that has just resumed after a pause. Blame the link
+        // only if the peer also answers a probe sent a heartbeat interval after the first echo, and
+        // the session has been silent for two thirds of the failure timeout.
         let is_broken = self.heartbeat_interval
             <= sent.since(*search.first_echo.get_or_insert(now))
             && self.failure_timeout.saturating_mul(2) / 3 <= now.since(contact.heard);
@@ -164,8 +167,8 @@ impl Relay {
 
     fn handle_data(&mut self, now: Time, peer: &NodeId, id: u64, bytes: &[u8]) {
         if self.is_neighbour(peer) {
-            // The transport has yet to report the end of the old session. The peer sends nothing
-            // more until its handshake message is answered, so only this one has to wait.
+            // The transport has not reported the end of the old session yet. The peer sends nothing
+            // more until its handshake message is answered, so buffering one message is enough.
             self.tunnels.get_mut(&id).expect("the tunnel is known").early = bytes.into();
             return;
         }
@@ -177,7 +180,8 @@ impl Relay {
         }
     }
 
-    /// No tunnel displaces a session that works, and none admits a stranger.
+    /// Returns whether `peer` may open the tunnel `id`. The peer must be a member that is up, and a
+    /// tunnel never replaces a working session.
     fn accepts_tunnel(&self, now: Time, peer: &NodeId, id: u64) -> bool {
         self.is_up(peer)
             && !self.tunnels.contains_key(&id)

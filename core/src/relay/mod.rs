@@ -1,18 +1,19 @@
-//! Carries the session with a member through one other member, while the link to it is broken.
+//! Relays the session with a member through a third member while the direct link is broken.
 //!
-//! A [`Relay`] stands between a node and its transport, and keeps the contract of a
-//! [`Transport`](crate::transport::Transport). While all members are heard, it sends nothing and
-//! needs no timer: their heartbeats are its clock.
+//! A [`Relay`] sits between a node and its transport, and gives the same guarantees as a
+//! [`Transport`](crate::transport::Transport). While all links work, it sends nothing and needs no
+//! timer, because incoming heartbeats trigger its periodic work.
 //!
-//! 1. **Search.** A node that misses a member sends probes through its *neighbours*, the peers with
-//!    a direct session.
-//! 2. **Open.** An echo opens a *tunnel*, a byte stream through that neighbour, the *carrier*. If
-//!    the old session still exists, it must stay silent between two echoes, so that a slow or
-//!    paused member keeps its session.
+//! 1. **Search.** When a member has been silent for two heartbeat intervals, the node sends it
+//!    probes through its *neighbours*, the peers with which it has a direct session.
+//! 2. **Open.** The member answers a probe with an *echo*. The node then opens a *tunnel*, a byte
+//!    stream through the neighbour that delivered the echo, which is called the *carrier*. If the
+//!    old session still exists, it is replaced only if it stays silent between two echoes. A member
+//!    that was merely slow or paused therefore keeps its session.
 //! 3. **Carry.** A tunnel is an ordinary [connection](crate::connection), with the same handshake,
-//!    records and window. Nothing is retransmitted: a lost packet fails the checksum of the next
-//!    record, which ends the session. Each of the two links has its own encryption.
-//! 4. **Replace.** Both ends keep dialling, and a new direct session ends the tunnel.
+//!    records and flow control. Nothing is retransmitted: after a lost packet, the next record
+//!    fails its checksum, which ends the session. Encryption is per hop, not end to end.
+//! 4. **Replace.** Both ends keep dialling each other, and a new direct session ends the tunnel.
 
 mod arrivals;
 mod packet;
@@ -33,24 +34,27 @@ use crate::types::{Address, Blob, Map, NodeId, Random, Set, Sort as _, Time};
 use crate::wire::Greeting;
 use crate::wire::message::Lane;
 
-/// Passes a frame to the direct session with a peer.
+/// A callback that sends a frame over the direct session with a peer.
 pub type Transmit<'a> = dyn FnMut(&NodeId, Lane, Blob) -> Result<(), SendError> + 'a;
 
-/// The most bytes of tunnels that wait for one neighbour, which is enough for many full windows.
-/// Further packets are lost, which ends their tunnels.
+/// The maximum number of bytes queued for one neighbour, enough for many full flow-control windows.
+/// Packets beyond this limit are dropped, which ends their tunnels.
 const BACKLOG_MAX: usize = 32 << 20;
 
-/// How many neighbours get a probe for one member in each round.
+/// The maximum number of neighbours through which a silent member is probed in each round.
 const PROBES_MAX: usize = 3;
 
-/// How many missed members get probes in each round. Further members take turns. In a network
-/// partition or an overload, the probes would otherwise be many times the heartbeats.
+/// The maximum number of silent members that are probed in each round.
+///
+/// In a network partition or under overload, many members fall silent at once, and probing them all
+/// would cause many times the heartbeat traffic. Each round therefore probes only the members that
+/// have waited longest. For example, it takes three rounds to probe 12 silent members.
 const SEARCHES_MAX: usize = 4;
 
-/// When a frame tries a full session again.
+/// The delay before retrying a packet that did not fit into the transport's send queue.
 const FULL_BACKOFF: Duration = Duration::from_millis(1);
 
-/// What a [`Relay`] tells its node.
+/// An event that a [`Relay`] reports to its node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RelayEvent {
     /// An event of a direct session or of a tunnel.
@@ -73,31 +77,32 @@ pub enum RelayCommand {
     Disconnect(NodeId),
 }
 
-/// The tunnels of one node, and its share in those of others.
+/// Manages a node's own tunnels, and forwards packets for tunnels between other nodes.
 ///
-/// After each input, carry out all [commands](Self::poll_command), and [flush](Self::flush). The
-/// node must have handled all [events](Self::poll_event) before a tick or an event of the
-/// transport.
+/// After each input, carry out all [commands](Self::poll_command), and [flush](Self::flush). Let
+/// the node handle all pending [events](Self::poll_event) before you pass the relay the next tick
+/// or transport event.
 #[derive(Debug)]
 pub struct Relay {
     me: NodeId,
     heartbeat_interval: Duration,
     failure_timeout: Duration,
     random: Random,
-    /// Has each node that is up, or has a session.
+    /// One entry for each node that is up or has a session with this node.
     contacts: Map<NodeId, Contact>,
-    /// The routes of the `connections`.
+    /// The route of each connection in `connections`, by tunnel id.
     tunnels: Map<u64, Tunnel>,
     connections: Connections,
-    /// The peers whose tunnel has ended without the node's knowledge so far. The node's frames for
-    /// that session must not enter the next one.
+    /// The peers whose tunnel has ended, although the node may not know that yet. Sends to them
+    /// fail, so that frames meant for the old session cannot leak into the next one.
     ending: Set<NodeId>,
-    /// The packets for each neighbour. They wait here, because other traffic can fill its session.
+    /// The outgoing packets for each neighbour. They are queued here because other traffic can fill
+    /// the transport's send queue.
     backlog: Map<NodeId, SendQueue>,
-    /// When the latest answered probe has left.
+    /// The send time of the most recent probe that was answered.
     echoed: Time,
     next_round: Time,
-    /// Whether a contact may have a search.
+    /// Whether a search may be in progress for any contact.
     is_searching: bool,
     events: VecDeque<RelayEvent>,
     commands: VecDeque<RelayCommand>,
@@ -110,12 +115,14 @@ struct Contact {
     address: Option<Address>,
     /// Whether the transport has a session with the node.
     is_neighbour: bool,
-    /// Whether the relay has dialled `address` since the tunnel has opened.
+    /// Whether the relay has dialled `address` since the tunnel opened.
     is_dialled: bool,
-    /// When a session has last started or brought a control frame, or the member has come up.
+    /// The last sign of life: a new direct session, a control frame, or data from a tunnel. Also
+    /// reset when the member comes up or goes down.
     heard: Time,
     search: Option<Search>,
-    /// The neighbours with a tunnel to this one. They learn at once when its session ends.
+    /// The neighbours that have a tunnel to this contact through this node. They are notified as
+    /// soon as the session with this contact ends.
     carried: Set<NodeId>,
 }
 
@@ -124,7 +131,7 @@ struct Tunnel {
     peer: NodeId,
     carrier: NodeId,
     is_dialer: bool,
-    /// The peer's first handshake message, while the old direct session has not ended.
+    /// The peer's first handshake message, buffered until the old direct session has ended.
     early: Vec<u8>,
 }
 
@@ -133,7 +140,7 @@ struct Search {
     since: Time,
     last_probe: Option<Time>,
     first_echo: Option<Time>,
-    /// Counts the probes from a random number, so that the neighbours take turns.
+    /// The round-robin index of the neighbour that gets the next probe. Starts at a random value.
     turn: usize,
 }
 
@@ -192,18 +199,21 @@ impl Relay {
         !self.tunnels.is_empty() || !self.ending.is_empty()
     }
 
-    /// Returns whether frames wait for the transport, or for the window of a tunnel.
+    /// Returns whether any frames are queued, waiting for the transport or for a tunnel's
+    /// flow-control window.
     pub fn holds_frames(&self) -> bool {
         !self.backlog.is_empty() || self.connections.has_queued_frames()
     }
 
-    /// Returns the size of the frames that wait for the tunnel to `peer`.
+    /// Returns the number of bytes queued for the tunnel to `peer`.
     pub(crate) fn queued_bytes(&self, peer: &NodeId) -> usize {
         self.connections.queued_bytes(peer)
     }
 
-    /// Returns the members without a working link, each with the carrier of its session. There is
-    /// none if a search has failed for the failure timeout.
+    /// Returns the members to which the direct link is broken, each with the member that relays its
+    /// session.
+    ///
+    /// The second element is `None` if no route was found within the failure timeout.
     pub fn broken_links(&self, now: Time) -> Vec<(NodeId, Option<NodeId>)> {
         let broken_link = |(peer, contact): (&NodeId, &Contact)| {
             if let Some(id) = self.connections.session_of(peer) {
@@ -216,19 +226,20 @@ impl Relay {
         self.contacts.iter().filter_map(broken_link).collect()
     }
 
-    /// Sends probes to a few neighbours themselves. An answer advances [`Self::echoed`].
+    /// Probes a few neighbours directly, without a carrier. An answer advances [`Self::echoed`].
     pub(crate) fn ping(&mut self, now: Time) {
         for neighbour in self.carriers().iter().take(PROBES_MAX) {
             self.send_packet(neighbour, neighbour, Body::Probe(now));
         }
     }
 
-    /// Returns when the latest answered probe has left this node.
+    /// Returns the send time of the most recent probe that was answered.
     pub(crate) const fn echoed(&self) -> Time {
         self.echoed
     }
 
-    /// Takes a [`ViewChange::Member`](crate::ViewChange::Member).
+    /// Updates a member's status and address from a
+    /// [`ViewChange::Member`](crate::ViewChange::Member).
     pub fn handle_member(&mut self, now: Time, node: &NodeId, view: Option<&MemberView>) {
         if *node == self.me {
             return;
@@ -238,13 +249,13 @@ impl Relay {
         if mem::replace(&mut contact.status, status).is_some() != status.is_some() {
             contact.hear(now);
         }
-        // The node hangs up on an address that it forgets.
+        // The node stops dialling an address that it forgets, so dial again after a change.
         let address = view.and_then(|view| view.address.clone());
         contact.is_dialled &= contact.address == address;
         contact.address = address;
     }
 
-    /// Sends a frame of the node to `peer`: through a tunnel, or else by `transmit`.
+    /// Sends a frame to `peer`, with `transmit` if the session is direct, or else through a tunnel.
     ///
     /// # Errors
     ///
@@ -275,7 +286,8 @@ impl Relay {
         }
     }
 
-    /// Passes waiting packets to `transmit`, and keeps those that meet a full queue.
+    /// Passes queued packets to `transmit`. Packets that do not fit into the transport's send queue
+    /// are kept for the next flush.
     pub fn flush(&mut self, now: Time, transmit: &mut Transmit<'_>) {
         self.connections.flush();
         self.settle(now);
@@ -290,7 +302,7 @@ impl Relay {
         });
     }
 
-    /// Returns the next call of the transport.
+    /// Returns the next call that the shell must make on the transport.
     pub fn poll_command(&mut self) -> Option<RelayCommand> {
         self.commands.pop_front()
     }
@@ -304,7 +316,7 @@ impl Relay {
         Some(event)
     }
 
-    /// Returns the latest time for the next tick; `None` while all members are heard directly.
+    /// Returns the deadline for the next tick, or `None` while all direct links work.
     pub fn poll_timeout(&self, now: Time) -> Option<Time> {
         if !self.backlog.is_empty() {
             return Some(now + FULL_BACKOFF);
@@ -312,8 +324,11 @@ impl Relay {
         (self.is_searching || self.has_tunnels()).then_some(self.next_round)
     }
 
-    /// Does the work that is due. Also call it once the node has handled the events of an input.
-    /// Twice in a heartbeat interval, it takes O(n log n) time for n members.
+    /// Runs the periodic work that is due.
+    ///
+    /// Call this method when the timeout expires, and also after the node has handled the events of
+    /// an input. The work runs at most twice per heartbeat interval, and takes O(n log n) time for
+    /// n members.
     pub fn handle_tick(&mut self, now: Time) {
         assert!(self.events.is_empty(), "the node knows which sessions have ended");
         self.ending.clear();
@@ -333,7 +348,7 @@ impl Relay {
         self.search(now);
     }
 
-    /// Returns the members that this node hears directly.
+    /// Returns the members that can carry a tunnel, because they have a working direct session.
     fn carriers(&self) -> Vec<NodeId> {
         let carriers = self.contacts.iter().filter(|(_, contact)| {
             contact.status.is_some() && contact.search.is_none() && contact.is_neighbour
@@ -341,7 +356,7 @@ impl Relay {
         carriers.map(|(node, _)| node.clone()).collect()
     }
 
-    /// Sends probes to the members that this node misses.
+    /// Runs one round of probes for the members that have fallen silent.
     fn search(&mut self, now: Time) {
         self.is_searching = false;
         for contact in self.contacts.values_mut().filter(|contact| contact.status.is_some()) {
@@ -365,7 +380,7 @@ impl Relay {
         }
     }
 
-    /// Returns the missed members that have waited longest for a probe.
+    /// Returns the silent members that have waited longest for a probe.
     fn next_searches(&self) -> Vec<NodeId> {
         let missed = self.contacts.iter().filter_map(|(peer, contact)| {
             Some((contact.search.as_ref()?.last_probe, peer.clone()))
@@ -390,7 +405,8 @@ impl Relay {
         self.settle(now);
     }
 
-    /// Ends tunnels without telling their peers, which get a `Close` if they keep sending.
+    /// Ends the matching tunnels without notifying their peers. A peer that keeps sending gets a
+    /// `Close` in reply.
     fn remove_tunnels(&mut self, now: Time, has_ended: impl Fn(&Tunnel) -> bool) {
         let ended = self.tunnels.iter().filter(|(_, tunnel)| has_ended(tunnel));
         for id in Vec::from_iter(ended.map(|(id, _)| *id)) {
@@ -436,7 +452,8 @@ impl Relay {
     fn enqueue(&mut self, neighbour: &NodeId, frame: Blob) {
         let queue =
             self.backlog.get_or_insert_with(neighbour.clone(), || SendQueue::new(BACKLOG_MAX));
-        // The next record of a tunnel reveals a lost packet, and probes are repeated.
+        // Dropping the packet is safe: a tunnel detects the loss at its next record, and probes are
+        // retried.
         let _is_queued = queue.push(LANE, frame);
     }
 

@@ -9,12 +9,13 @@ use crate::types::{Blob, NodeId, Time};
 use crate::wire::frame_header;
 use crate::wire::message::Lane;
 
-/// A skippable type of the control plane. So processes cannot delay a packet, and a node without a
-/// relay ignores it.
+/// The frame type of relay packets. It belongs to the control plane, so that processes cannot delay
+/// a packet, and it is skippable, so that a node without a relay ignores it.
 const FRAME_TYPE: u8 = 49;
 
-/// Tunnels must not delay the heartbeats of their carrier. Probes take the same lane, so the least
-/// congested carrier answers first, and a congested tunnel does not look broken.
+/// Packets use the bulk lane, so that tunnels do not delay their carrier's heartbeats. Probes use
+/// the same lane, so the least congested carrier answers first, and a congested tunnel does not
+/// look broken.
 pub(super) const LANE: Lane = Lane::Bulk;
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -24,18 +25,18 @@ pub(super) struct Packet {
     pub(super) body: Body,
 }
 
-/// A number is the id of a tunnel, which the end that opens it draws at random.
+/// The content of a packet. Each `u64` is a tunnel id, chosen at random by the opening end.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(super) enum Body {
-    /// Asks whether the route works. Has a reading of the origin's clock.
+    /// Tests whether the route works. Contains the send time on the origin's clock.
     Probe(Time),
-    /// Answers a probe, and repeats its time.
+    /// Answers a probe. Contains the probe's send time.
     Echo(Time),
     Open(u64),
     /// The next bytes of the connection.
     Data(u64, Blob),
     Close(u64),
-    /// The carrier has no session with the origin, and sends this in its name.
+    /// Sent by the carrier on behalf of `origin`, to report that it has no session with `origin`.
     Unreachable,
 }
 

@@ -13,7 +13,7 @@ const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const LANES: [Lane; 2] = [Lane::Control, Lane::Bulk];
 
-/// A node that numbers its frames, and checks that each session brings them without a gap.
+/// A node that numbers its frames, and checks that each session delivers them without gaps.
 struct Host {
     relay: Relay,
     sessions: BTreeMap<NodeId, Session>,
@@ -169,7 +169,7 @@ fn cluster(seed: u64, size: usize, period: Duration) -> Network<Host> {
     net
 }
 
-/// Returns three hosts, of which 2 carries the session of the others.
+/// Returns three hosts, where host 2 relays the session between the other two.
 fn relayed(seed: u64, period: Duration) -> Network<Host> {
     let mut net = cluster(seed, 3, period);
     net.cut_link(0, 1);
@@ -332,7 +332,7 @@ fn forger_displaces_no_working_session_and_admits_no_stranger() {
     assert_eq!(net.log, []);
 }
 
-/// The packets of the host 1 bear its own name, but its handshake claims that of the carrier.
+/// Host 1 sends packets under its own name, but impersonates the carrier in its handshake.
 #[test]
 fn tunnel_cannot_lead_to_another_name() {
     let mut net = cluster(0, 3, SECOND / 2);

@@ -1,4 +1,4 @@
-//! What the other members have reported of their journal copies.
+//! Tracks the journal versions that other members have acknowledged.
 
 use crate::crdt::Version;
 use crate::types::{Map, MemberId, MemberKey, Set};

@@ -1,4 +1,4 @@
-//! This node's copies of the journals of other members: what each lacks, and when to request it.
+//! This node's copies of other members' journals, and the rules for requesting missing entries.
 //!
 //! The size of each copy, their total size, and their number are limited. A faulty peer can send
 //! journals of members that never existed. This node cannot tell these journals from those of
@@ -96,7 +96,7 @@ impl Copies {
         relayed.min_by_key(|(_, held)| held.copy.size()).map(|(owner, _)| owner.clone())
     }
 
-    /// Cancels the requests to `peer` for the journals that it cannot send.
+    /// Cancels the pending requests to `peer` for each journal for which `lacks` returns `true`.
     pub(super) fn cancel_requests(&mut self, peer: &NodeId, lacks: impl Fn(&MemberId) -> bool) {
         for (_, held) in self.held.iter_mut().filter(|(writer, _)| lacks(writer)) {
             held.request.take_if(|request| request.of == *peer);
@@ -131,7 +131,7 @@ pub(super) struct CopyState {
     request: Option<PendingRequest>,
     /// The time at which the copy was created or last extended by a delta.
     last_progress: Time,
-    /// When a heartbeat has first shown missing entries, since `last_progress`.
+    /// The first time after `last_progress` that a heartbeat showed this copy to be behind.
     behind_since: Option<Time>,
     /// The version at which this copy was last known to equal the original journal. The field is
     /// set when a digest from the journal's owner matches the copy's latest version and content
@@ -260,8 +260,8 @@ impl CopyState {
         is_forged
     }
 
-    /// Returns whether `row` shows other content at the same version. Once the journal's owner has
-    /// confirmed the fingerprint for a version, the rows of other peers do not count.
+    /// Returns whether `row` reports a different fingerprint for the same version. Once the
+    /// journal's owner has confirmed the fingerprint for a version, other peers' rows are ignored.
     pub(super) fn differs_from(&mut self, row: &DigestRow, is_of_owner: bool) -> bool {
         let head = self.copy.head();
         let is_confirmed = !is_of_owner && self.confirmed == Some(head);
@@ -281,8 +281,12 @@ impl CopyState {
         self.request = None;
     }
 
-    /// Returns the version above which to request entries from `peer`, which has all entries up to
-    /// `head` and no tombstones up to `floor`. An unfinished transfer may stall for `interval`.
+    /// Returns the version above which to request entries from `peer`, or `None` if there is
+    /// nothing to request. `peer` has all entries up to `head`, and has dropped its tombstones up
+    /// to `floor`.
+    ///
+    /// Abandons an unfinished transfer that `peer` cannot complete, once it has stalled for
+    /// `interval`.
     pub(super) fn missing(
         &mut self,
         now: Time,
@@ -309,9 +313,11 @@ impl CopyState {
         Some(self.copy.need(floor)).filter(|need| *need < head)
     }
 
-    /// Records a request to `peer` for the entries above version `need`. Returns `false` if a
-    /// pending request blocks it, which it does for [`RETRY_AFTER`] on `clock`. A request to the
-    /// same peer for a different version is never blocked.
+    /// Records a request to `peer` for the entries above version `need`, and returns whether to
+    /// send it.
+    ///
+    /// To avoid duplicate transfers, a pending request suppresses new ones for [`RETRY_AFTER`], as
+    /// measured by `clock`. A request to the same peer for a different version is always sent.
     pub(super) fn request(
         &mut self,
         now: Time,

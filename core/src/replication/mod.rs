@@ -372,7 +372,8 @@ impl Replication {
         is_closed && self.acks.highest(member_id) <= copy.head()
     }
 
-    /// Returns whether a peer is no longer a member, but can still send copies of journals.
+    /// Returns whether any connected peer is no longer a member. Such a peer can still send
+    /// journals.
     pub fn has_departed_peer(&self) -> bool {
         self.peers.values().any(|peer| !self.members.contains(&peer.member_id))
     }

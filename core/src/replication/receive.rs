@@ -371,8 +371,8 @@ impl Replication {
         }
     }
 
-    /// Requests the entries of `member_id`'s journal above version `need`, unless a pending
-    /// request blocks that.
+    /// Requests the entries of `member_id`'s journal above version `need`, unless this would
+    /// duplicate a pending request.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.copies.get_mut(member_id) else { return };
         if !held.request(now, peer, need, self.clock) {
@@ -385,7 +385,8 @@ impl Replication {
     /// Reports the changes from a completed transfer of `member_id`'s journal. Schedules an
     /// acknowledgement of the new version to the journal's owner and to `sender`.
     fn closed(&mut self, sender: NodeId, member_id: MemberId, changes: Vec<Change>) {
-        // Claims and specifications keep the id, and each decoded delta has its own allocation.
+        // Reuse the stored id to save memory. Each decoded delta allocates its own `MemberId`,
+        // which claims and specifications would otherwise keep alive.
         let member_id = self.keys.get(&member_id.key()).cloned().unwrap_or(member_id);
         let head = self.closed_head(&member_id);
         self.changed(member_id.clone(), changes);

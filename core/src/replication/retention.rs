@@ -8,8 +8,10 @@ use crate::crdt::Version;
 use crate::types::Time;
 
 /// How long a journal remembers the deletion of a shared entry, which is an entry that any member
-/// can write. Members do not depend on this time, because the cleanup asks each of them. It is a
-/// courtesy to nodes that join later with an old value, for example from their configuration.
+/// can write.
+///
+/// Current members do not depend on this time, because the cleanup surveys all of them first. It
+/// only helps nodes that join later with an old value, for example from their configuration.
 const DELETE_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// Minimum time between two samples of the journal's latest version.

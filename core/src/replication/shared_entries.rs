@@ -182,9 +182,9 @@ impl SharedEntries {
         }
     }
 
-    /// Iterates over the writes in this node's journal that have superseded other writes, all of
-    /// which are gone from the journals on this node. Once they are gone from the whole cluster,
-    /// the node calls [`clean_up`](Self::clean_up).
+    /// Iterates over the deletes and overwrites in this node's journal for which no superseded
+    /// write remains in any journal on this node. Once the superseded writes are gone from the
+    /// whole cluster, the node calls [`clean_up`](Self::clean_up).
     pub(crate) fn unused_tombstones<'a>(&'a self, me: &'a MemberId) -> impl Iterator<Item = Key> {
         self.cleanup_candidates.iter().flat_map(move |key| {
             let unused = self.entries[key].outlived(me).filter(|held| held.write.needs_cleanup());

@@ -1,8 +1,9 @@
 //! Resolution of duplicate names: which of several processes keeps a name or a child.
 //!
-//! During a network split, each side can give one name to a process of its own. Each process has a
-//! [`Rank`]. When the sides meet, every node sorts the ranks by the same [`Rule`], so the nodes
-//! agree on the winner without a vote. Implement [`ConflictRule`] for an order of your own.
+//! During a network partition, processes on different sides can register the same name. Each
+//! process has a [`Rank`]. When the partition heals, every node sorts the ranks by the same
+//! [`Rule`], so the nodes agree on the winner without a vote. Implement [`ConflictRule`] to define
+//! your own order.
 //!
 //! ```
 //! use ordu_core::resolution::{Rank, Rule};
@@ -22,8 +23,8 @@
 //! # Ok::<(), ordu_core::IdError>(())
 //! ```
 //!
-//! This module only chooses. A [`Node`](crate::Node) also stops the losers, and passes their states
-//! to the winner.
+//! This module only picks the winner. A [`Node`](crate::Node) also stops the losers, and passes
+//! their states to the winner.
 //!
 //! # Laws
 //!

@@ -31,11 +31,12 @@ pub fn check_lookup(ring: &Ring, key: &[u8]) -> Result<(), LawViolation> {
     )
 }
 
-/// Checks what becomes of `key` when members join, leave or change their weights.
+/// Checks how the placement of `key` changes when members join, leave or change their weights.
 ///
 /// * `monotone`: the unchanged members keep their order as candidates. So the key never moves from
 ///   one of them to another.
-/// * `history-independent`: `before` with the members of `after` has the candidates of `after`.
+/// * `history-independent`: updating `before` to the members of `after` yields the same candidates
+///   as `after`.
 ///
 /// Builds one ring, and makes O(n²) comparisons for n members.
 ///

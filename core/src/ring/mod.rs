@@ -1,6 +1,6 @@
-//! The hash ring: which member owns a key, and which members follow if it fails.
+//! The hash ring, which determines the owner of a key and the order of failover to other members.
 //!
-//! Nodes that know the same members compute the same [`Ring`], so they agree without a message.
+//! Nodes that know the same members compute the same [`Ring`], so they need no coordination.
 //!
 //! ```
 //! use ordu_core::NodeId;
@@ -22,8 +22,8 @@
 //! # Laws
 //!
 //! * The candidates for a key are all members, and the first one owns it: [`laws::check_lookup`].
-//! * A change of the members moves no key between the unchanged ones, and a ring does not depend
-//!   on its history: [`laws::check_change`].
+//! * A membership change never moves a key between two unchanged members, and a ring does not
+//!   depend on the order of past changes: [`laws::check_change`].
 //!
 //! # Algorithm
 //!
@@ -112,7 +112,7 @@ impl Ring {
                 points.extend(unranked_points(&member.0, member.1).map(|point| point | rank));
             }
         }
-        // The stable sort finds that the kept points are still in order.
+        // The retained points are already in order, which the stable sort detects and exploits.
         points.sort();
 
         // Divide the ring into equal sections (buckets), about two for each point. `starts` holds

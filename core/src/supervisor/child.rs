@@ -20,8 +20,8 @@ use crate::wire::entry::{
 };
 use crate::wire::message::StateId;
 
-/// The maximum number of ties of one child. A child has several only if several parents have
-/// created it under one name at the same time.
+/// The maximum number of parent links of one child. A child has several only if several parents
+/// have concurrently created it under the same name.
 const PARENTS_MAX: usize = 64;
 
 /// The maximum number of moves in the history of a child.
@@ -71,8 +71,8 @@ impl ChildClaim {
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Handover {
     pub(crate) member_id: MemberId,
-    /// The number by which the member knows the state: that of its process, unless the member has
-    /// taken the state over.
+    /// The member's local number for the state. This is the number of the stopped process, unless
+    /// the member has taken the state over from another member.
     pub(crate) number: u64,
     pub(crate) entry: HandoverEntry,
     pub(crate) visible: bool,
@@ -97,7 +97,7 @@ impl Handover {
         transfer.fetches(&self.member_id, StateId::Moved(scope, child, self.number))
     }
 
-    /// Orders the handovers of one state. The highest replaces the others.
+    /// Returns a sort key for handovers of the same state. The highest one supersedes the others.
     pub(super) fn succession(&self) -> (u32, (MemberKey, u64)) {
         (self.entry.taken_over.map_or(0, |(_, times)| times), self.location())
     }
@@ -117,7 +117,7 @@ pub(crate) struct DeletedClaim {
     pub(crate) released: DeletionReason,
 }
 
-/// The tie of a nested child to one generation of its parent.
+/// The link from a nested child to one generation of its parent.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct ParentTie {
@@ -133,8 +133,8 @@ pub(crate) struct ParentTie {
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Child {
     pub(crate) generations: Generations,
-    /// The ties of the active generations. Those of an ended generation stay until its process has
-    /// stopped.
+    /// The parent links of the active generations. The links of an ended generation are kept until
+    /// its process has stopped.
     parents: ThinList<ParentTie>,
     pub(crate) claims: ShortList<ChildClaim>,
     /// The members that the child's placement strategy has chosen.
@@ -373,8 +373,8 @@ impl Child {
         }
     }
 
-    /// Returns how many nodes in a row have died while they ran the child. The count begins anew
-    /// if the last claim is older than `window`.
+    /// Returns how many consecutive nodes have died while running the child. The count resets if
+    /// the last claim is older than `window`.
     pub(super) fn crashes(&self, now: WallTime, window: Duration) -> u32 {
         let last = self.last_claim().filter(|last| last.released == DeletionReason::NodeLost);
         let recent = last.filter(|last| now.since(last.claimed_at) < window);
@@ -439,9 +439,11 @@ impl Child {
         };
         let lack_of_fitness =
             |node: &NodeId| candidate_set.lack_of_fitness(node, &spec.kind, is_able);
-        // A rollout gives way to fitness. Otherwise the two together could exclude all members.
+        // Fitness takes precedence over a rollout. Otherwise, their combined restrictions could
+        // exclude every member.
         let is_fit = |other: &NodeId| is_able(other) && lack_of_fitness(other).is_none();
-        // A child without a budget is retried forever, so it avoids a node only if it has a choice.
+        // A child without a restart budget is retried forever, so it avoids a node that has given
+        // it up only if another node can run it.
         let may_avoid = || spec.budget.is_some() || candidate_set.nodes().any(is_able);
         if exclusion.as_ref().is_some_and(|exclusion| !exclusion.is_temporary()) {
             exclusion
@@ -512,7 +514,9 @@ impl Child {
         self.given_up().any(|given_up| given_up.node == *node)
     }
 
-    /// A child that has run well until its move can always return to the source of that move.
+    /// Returns whether as many nodes have given up the child as its budget allows. Returns `false`
+    /// while the source of an unfinished move has not given it up, so that a child that was healthy
+    /// before its move can always move back.
     fn has_spent_node_budget(&self) -> bool {
         let budget = self.settings().and_then(|spec| spec.budget);
         budget.is_some_and(|budget| usize::from(budget.nodes.max(1)) <= self.given_up().count())
@@ -554,7 +558,7 @@ impl Child {
         Some(ChildView { id, kind: kind.clone(), name: current.name(), process, parent: *parent })
     }
 
-    /// Drops what remains of ended generations, and updates the ties to parents.
+    /// Drops what remains of ended generations, and updates the parent links.
     pub(super) fn tidy(&mut self) {
         self.deleted_claim.take_if(|last| self.generations.end_of(last.generation).is_some());
         if self.generations.have_ended() {
@@ -690,5 +694,5 @@ impl Child {
     }
 }
 
-// With the header of an allocation, a child fills a multiple of 16 bytes.
+// Chosen so that a boxed `Child` plus the allocator's header is a multiple of 16 bytes.
 const _: () = assert!(size_of::<Child>() <= 296);

@@ -23,7 +23,7 @@ use crate::wire::entry::RankInputs;
 ///
 /// * `unclaimed` contains the children that have a specification, have not ended, and have no claim
 ///   from a member that is up.
-/// * `ended` contains the children that have the end of a generation.
+/// * `ended` contains the children that have an end record for at least one generation.
 /// * `given_up` contains the children that have exceeded their restart budget on at least one node.
 /// * `nested` contains a (parent, child) pair for each child that has a parent. The pair is removed
 ///   once the child has ended and its process has stopped.
@@ -40,7 +40,7 @@ pub(crate) struct Children {
     /// The parents of the children that have changed, including former parents.
     changed_parents: Set<ChildKey>,
     loads: Loads,
-    /// Saves memory, and has no other effect.
+    /// A cache that lets children share identical settings. It only saves memory.
     #[cfg_attr(feature = "flight", serde(skip))]
     recent_settings: RecentSettings,
 }
@@ -242,7 +242,8 @@ impl Children {
         self.change(key, |child| {
             let before = child.generations.current().cloned();
             change(&mut child.generations);
-            // A node that knew no declaration of the supervisor must not weaken the child's mode.
+            // Prefer a stricter mode to `Eventual`. A generation created by a node that did not
+            // know the supervisor's declared mode must not weaken the child's guarantees.
             let is_eventual = |creation: &Creation| creation.mode() == Mode::Eventual;
             child.generations.choose(|a, b| {
                 is_eventual(a).cmp(&is_eventual(b)).then_with(|| rule.compare(&rank(a), &rank(b)))

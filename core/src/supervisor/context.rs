@@ -1,4 +1,4 @@
-//! What the parts of the supervisor read and write outside of themselves.
+//! The supervisor's access to the rest of the node.
 
 use alloc::collections::VecDeque;
 

@@ -1,9 +1,9 @@
-//! The pace at which a node takes over the children of silent members.
+//! Limits the rate at which a node takes over the children of silent members.
 //!
-//! A silent member may only be slow, and still run its children. Each child that is taken over is
-//! then a duplicate, which costs a start now and a merge later. So the pace begins low and doubles
-//! at each heartbeat, like the slow start of TCP (Jacobson, "Congestion Avoidance and Control",
-//! SIGCOMM '88). A member that returns soon finds few duplicates.
+//! A silent member may just be slow, and still be running its children. Every takeover then creates
+//! a duplicate, which costs a start now and a merge later. The limit therefore starts low and
+//! doubles at each heartbeat, like TCP slow start (Jacobson, "Congestion Avoidance and Control",
+//! SIGCOMM '88). If the member recovers quickly, only a few duplicates exist.
 
 use core::mem;
 
@@ -11,9 +11,9 @@ use core::mem;
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct FailoverPace {
     doublings: u32,
-    /// The children that were taken over since the last heartbeat.
+    /// The number of children taken over since the last heartbeat.
     taken: usize,
-    /// Whether a child waits for the next heartbeat.
+    /// Whether the limit has deferred a takeover to the next heartbeat.
     is_awaited: bool,
 }
 
@@ -30,8 +30,8 @@ impl FailoverPace {
         self.taken = self.taken.saturating_add(1);
     }
 
-    /// Begins the next interval, and returns whether a child waits for it. A starved node stays at
-    /// the lowest pace.
+    /// Begins the next interval, and returns whether any takeover was deferred to it. A starved
+    /// node stays at the initial limit.
     pub(super) fn handle_heartbeat(&mut self, is_starved: bool) -> bool {
         let Self { doublings, is_awaited, .. } = mem::take(self);
         if is_awaited && !is_starved {

@@ -1,9 +1,10 @@
 //! The target of a move: decides which states this node fetches from other members.
 //!
-//! A source keeps a state until a process has started from it. After a bad release, no process
-//! does. If the source leaves or is drained, another member then *takes over* the state: it fetches
-//! the state unread, and offers it under the same id. That member is the one on which the child
-//! keeps failing, or one that the ring chooses during a quarantine.
+//! The source of a move keeps the state until a new process has started from it, which may never
+//! happen after a bad deploy. If the source is leaving or being drained, another member
+//! therefore *takes over* the state: it fetches the bytes without decoding them, and offers them
+//! under the same id. This falls to the member on which the child keeps failing or, if the child is
+//! quarantined, to a member chosen by the hash ring.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -18,11 +19,11 @@ use crate::types::{ChildKey, MemberId, NodeId, Set};
 /// The transfers of children's states to this node.
 pub(super) type Fetches = Transfers<ChildKey>;
 
-/// The end of a stalled transfer. The child then gives up its claim.
+/// How a stalled transfer is aborted. In both cases, this node withdraws its claim on the child.
 pub(super) enum Abort {
     /// Another member claims the child too.
     ForRival,
-    /// This member can get the state.
+    /// Assign the child to the given member, which has the state or can fetch it.
     AssignTo(NodeId),
 }
 
@@ -117,8 +118,8 @@ impl Fetches {
     }
 }
 
-/// Decides how the stalled transfer from `source` for `instance` ends. Returns `None` if the
-/// child keeps waiting. `silence` is the time without a chunk.
+/// Decides whether to abort the stalled transfer from `source` for `instance`. Returns `None` if
+/// the child should keep waiting. `silence` is how long the transfer has been stalled.
 pub(super) fn abort(
     context: &Context<'_>,
     instance: &Instance,

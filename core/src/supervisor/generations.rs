@@ -1,18 +1,19 @@
 //! The generations of one child: which starts have created it, and which of them have ended.
 //!
-//! A named child keeps its id when it is created again. Each creation is a [`Generation`], and each
-//! specification, claim, state and record of failures names one. Only the entries of *active*
-//! generations count. A generation is active if a journal has its specification, and no end covers
-//! it.
+//! A named child keeps its id when it is created again, so each creation is identified by a
+//! [`Generation`]. Every specification, claim, handed-over state and failure record belongs to one
+//! generation, and takes effect only while that generation is *active*: some journal contains its
+//! specification, and no end record covers it.
 //!
-//! Nodes that have not heard from each other can create one child at the same time. The child then
+//! Nodes that have not heard from each other can create the same child concurrently. The child then
 //! has several active generations, but it is still one child: it has one claim key and one lease,
-//! and its processes merge. An end names the generations that its node knows. It therefore never
-//! ends a generation on the other side of a network partition, whatever the clocks show.
+//! and its processes merge. A node writes end records only for the generations that it knows. It
+//! therefore never ends a generation created on the other side of a network partition, regardless
+//! of clock skew.
 //!
 //! A member creates a child again only after its own earlier generations of that child have ended.
-//! An end therefore also covers the earlier generations of the same creator, and a journal needs
-//! one end for each creator.
+//! An end record therefore also covers the earlier generations of the same creator, and a journal
+//! needs only one such record per creator.
 //!
 //! Source: Bieniusa et al., "An Optimized Conflict-free Replicated Set", arXiv:1210.3368.
 
@@ -120,8 +121,8 @@ impl Creation {
         self.settings.entry.revision != Stamp::default()
     }
 
-    /// Returns the next revision of this specification, which has the arguments `args`. It is
-    /// higher than the present one even if the clock that shows `now` is behind.
+    /// Returns the next revision of this specification, with the arguments `args`. The new revision
+    /// is always higher than the current one, even if the clock (`now`) is behind.
     pub(crate) fn revise(&self, args: Blob, now: Stamp) -> SpecEntry {
         let entry = &self.settings.entry;
         let revision = now.max(Stamp::from_u64(entry.revision.as_u64().saturating_add(1)));
@@ -238,8 +239,8 @@ impl Generations {
         self.ends.chunk_by(|end, next| next.covers(end.generation)).filter_map(<[End]>::last)
     }
 
-    /// Iterates over the generations of the creator of `generation` that `journal` need not record
-    /// as ended, because its latest end of that creator covers them.
+    /// Iterates over the generations whose end records in `journal` are redundant, because a later
+    /// record covers them. Considers only generations with the same creator as `generation`.
     pub(crate) fn covered_ends(
         &self,
         journal: &MemberId,
@@ -315,8 +316,8 @@ impl Generations {
         }
     }
 
-    /// Forgets the ends that no journal records. An end stays while it covers a specification or
-    /// one of the generations `in_use`, so that its deletion revives nothing.
+    /// Drops the end records that are no longer in any journal. A record is kept while it covers a
+    /// specification or a generation in `in_use`, because dropping it would revive that generation.
     pub(super) fn forget_ends(&mut self, in_use: impl Iterator<Item = Generation>) {
         if self.ends.iter().all(|end| !end.journals.is_empty()) {
             return;

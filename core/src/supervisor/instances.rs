@@ -14,7 +14,7 @@ use crate::types::{Blob, ChildKey, Map, ProcessId, Set, Sort as _, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId};
 use crate::wire::message::ClaimKey;
 
-/// The number of failures in a row from which a child counts as failing.
+/// The number of consecutive failures after which a child is considered to be failing.
 pub(super) const FAILING_MIN: u32 = 3;
 
 /// A child that this node has claimed, with its current process.
@@ -98,7 +98,7 @@ pub(crate) enum StopLimit {
     Grace,
     /// The process stops for a planned move, and may finish its work first.
     Unlimited,
-    /// The leave of this node has reached its deadline, so the process must end at once.
+    /// This node is leaving and has reached its deadline, so the process must stop immediately.
     CutOff,
 }
 
@@ -131,14 +131,14 @@ impl Instance {
         self.spec.restart.is_final(outcome) && !(is_unread && outcome.is_failure())
     }
 
-    /// Returns whether the child waits in a series of retries that may never end.
+    /// Returns whether the child is backing off in a crash loop that no restart budget will end.
     pub(super) fn is_crash_looping(&self) -> bool {
         matches!(self.phase, RunPhase::Waiting { .. })
             && self.spec.budget.is_none()
             && FAILING_MIN < self.failures
     }
 
-    /// Returns whether the child waits for its first start here, because its nodes keep dying.
+    /// Returns whether the child's first start here is delayed because its previous nodes crashed.
     pub(super) fn is_delayed_failover(&self) -> bool {
         matches!(self.phase, RunPhase::Waiting { .. })
             && !self.has_started
@@ -151,8 +151,8 @@ impl Instance {
         matches!(self.reason, StartReason::Restarted | StartReason::Resumed)
     }
 
-    /// Returns whether the current process has run for so long that earlier failures no longer
-    /// count as part of a row. The time of back-offs and of failed starts is no run.
+    /// Returns whether the current process has run long enough to reset the count of consecutive
+    /// failures. Time spent in backoff or in failed starts does not count.
     pub(super) fn has_recovered(&self, now: Time, config: &Config) -> bool {
         matches!(self.phase, RunPhase::Running | RunPhase::Stopping { .. })
             && config.max_backoff <= now.since(self.since)
@@ -326,7 +326,8 @@ impl Instances {
         Some(*instance)
     }
 
-    /// Returns an instance for a change that keeps its key, its phase and its deferred stop.
+    /// Returns an instance for modification. The caller must not change the indexed fields `key`,
+    /// `phase` and `deferred_stop`.
     pub(super) fn edit(&mut self, number: u64) -> &mut Instance {
         self.by_number.get_mut(&number).expect("the process is on this node")
     }

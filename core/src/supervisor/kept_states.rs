@@ -51,7 +51,8 @@ impl KeptState {
         } else if !context.is_leaving {
             None
         } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
-            // No member can run the child now. Wait for one, unless none can come.
+            // No member can run the child now. Keep waiting for one, unless time is up, this is the
+            // last member, or the child can only run on this node.
             let is_last = context.membership.table().staying().next().is_none()
                 && context.candidate_set.cluster_health().is_complete;
             let here = Requirement::Node(context.me.node().clone());

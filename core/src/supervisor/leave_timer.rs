@@ -1,4 +1,4 @@
-//! Measures the timeout of a leave from its last progress.
+//! The timeout of a graceful leave, which is reset whenever the leave makes progress.
 
 use core::time::Duration;
 

@@ -13,9 +13,10 @@
 //! child. A child is *unclaimed* if it has not ended and no member that is up claims it. When a
 //! member goes down, its children become unclaimed, and their new ring owners claim them.
 //!
-//! [`Children`] is what all journals say about the children. The [`Supervisor`] is what this node
-//! does about them. Its `Placer` decides which children to claim, its [`Runs`] start and stop their
-//! processes, and its `Moves` decide which of them go to other nodes.
+//! [`Children`] holds the cluster-wide state of all children, derived from the journals. The
+//! [`Supervisor`] acts on that state for this node: its `Placer` decides which children to claim,
+//! its [`Runs`] start and stop their processes, and its `Moves` decide which of them move to other
+//! nodes.
 //!
 //! # The start of a child
 //!
@@ -29,9 +30,9 @@
 //! 4. The caller's node answers when the process runs and a second member has the specification
 //!    (`node/requests.rs`, `node/answers.rs`).
 //!
-//! A failover needs no further messages. The claims of a down member are hidden, so step 2 applies
-//! again. A node that was itself late takes these children over at a rising pace
-//! (`failover_pace.rs`).
+//! A failover needs no further messages. The claims of a member that is down are ignored, so step 2
+//! applies again. If that member is merely silent, it may still be running its children, so
+//! takeovers are rate-limited (`failover_pace.rs`).
 
 mod child;
 mod children;
@@ -127,7 +128,7 @@ impl Supervisor {
         self.runs.handle_timeout(context);
     }
 
-    /// Ends what takes too long, and repeats what got no answer. Rebalances if `may_rebalance`.
+    /// Aborts overdue operations, and retries unanswered requests. Rebalances if `may_rebalance`.
     pub(crate) fn handle_heartbeat(&mut self, context: &mut Context<'_>, may_rebalance: bool) {
         self.runs.escalate(context);
         self.placer.handle_heartbeat(context);
@@ -293,7 +294,8 @@ impl Supervisor {
 
     pub(crate) fn handle_candidates(&mut self, context: &mut Context<'_>, change: CandidateChange) {
         match change {
-            // Capacity can change every second, so a new wait could postpone rebalancing forever.
+            // Capacity can change every second, so resetting the timer each time could postpone
+            // rebalancing forever.
             CandidateChange::Capacity => self.moves.begin_wait(context.now),
             CandidateChange::Members => self.moves.restart_wait(context.now),
         }

@@ -6,10 +6,11 @@
 //!      └──────────────── the state is too large ──────────────┘
 //! ```
 //!
-//! A child that belongs on another node is *misplaced*. One scan lists the misplaced children as
-//! *due*. The *window* holds the unfinished moves, up to `Config::max_concurrent_moves`. Each move
-//! that ends makes room for the next due child, which runs until then. So the pace follows the
-//! slowest of source, network and target, as with the sliding window of TCP.
+//! A child that belongs on another node is *misplaced*. A scan queues all misplaced children
+//! as *due*, and they keep running until their turn comes. The *window* holds the moves in
+//! progress, at most `Config::max_concurrent_moves`, and each completed move frees a slot for the
+//! next child. As with TCP's sliding window, throughput thus adapts to the slowest of the source,
+//! the network and the target.
 
 use core::time::Duration;
 
@@ -28,7 +29,7 @@ use crate::wire::message::ClaimKey;
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Moves {
-    /// The processes that wait for room in the window. Each is checked again in its turn.
+    /// The processes that wait for a slot in the window. Each is rechecked before it is moved.
     due: Set<u64>,
     /// The children that were told to stop and do not run again yet, each with the time of the
     /// request to stop.
@@ -36,18 +37,18 @@ pub(super) struct Moves {
     /// The time at which this node began to wait before rebalancing. A membership change restarts
     /// the wait. `None` if no child needs to move away from this node.
     misplaced_since: Option<Time>,
-    /// Whether the leave has made no progress for half of its timeout. No child then waits for its
-    /// turn, because the stuck moves would keep it waiting until the node stops.
+    /// Whether the leave has made no progress for half of its timeout. The window limit is then
+    /// ignored, because stuck moves would otherwise block the other children until the node stops.
     is_stalled: bool,
 }
 
 impl Moves {
-    /// Begins the wait before rebalancing again.
+    /// Resets the timer that delays rebalancing.
     pub(super) fn restart_wait(&mut self, now: Time) {
         self.misplaced_since = Some(now);
     }
 
-    /// Begins the wait before rebalancing, unless it has begun.
+    /// Starts the timer that delays rebalancing, unless it is already running.
     pub(super) fn begin_wait(&mut self, now: Time) {
         self.misplaced_since.get_or_insert(now);
     }
@@ -83,7 +84,7 @@ impl Moves {
         !self.due.is_empty() || self.misplaced(planner, shared_entries, runs).next().is_some()
     }
 
-    /// Returns whether rebalancing may move children now, and if so, `stable_for`.
+    /// Returns the configured `stable_for` if rebalancing may move children now, or else `None`.
     fn rebalancing(&self, context: &Context<'_>) -> Option<Duration> {
         let Rebalance::Active { stable_for } = context.config.rebalance else { return None };
         (stable_for <= context.now.since(self.misplaced_since?)).then_some(stable_for)
@@ -117,7 +118,8 @@ impl Moves {
     pub(super) fn move_next(&mut self, context: &mut Context<'_>, runs: &mut Runs) {
         let Some(number) = self.due.pop_first() else { return };
         let Some(instance) = runs.instances().get(number) else { return };
-        // The winner of a conflict merges only the state of a loser that stops for that conflict.
+        // Resolve conflicts before moving: the winner merges the loser's state only if the loser
+        // stops because of the conflict.
         let contested = context.claim_index.contested();
         let is_in_conflict = instance.phase.is_frozen()
             || contested.contains(&ClaimKey::Child(instance.key.0, instance.key.1));
@@ -154,8 +156,8 @@ impl Moves {
             && (!candidate_set.is_unfit(&context.config.id) || has_proven_fitness(context, &to))
     }
 
-    /// Stops the process `number`, so that its child starts on another node. Only a child that runs
-    /// takes room in the window, because any other child may never run.
+    /// Stops the process `number`, so that its child starts on another node. Only a running child
+    /// takes a slot in the window, because any other child might never start and free the slot.
     fn begin_move(&mut self, context: &mut Context<'_>, runs: &mut Runs, number: u64) {
         let instance = &runs.instances()[number];
         if instance.phase == RunPhase::Running {
@@ -234,7 +236,9 @@ impl Moves {
     }
 }
 
-/// A member that has just joined, or has just died, seems fit only because it has said nothing.
+/// Returns whether `node` has been up long enough, and was heard from recently enough, for its
+/// fitness to be trusted. A member that has just joined or just died appears fit only because it
+/// has not reported otherwise.
 fn has_proven_fitness(context: &Context<'_>, node: &NodeId) -> bool {
     let members = context.membership.table();
     let interval = context.config.heartbeat_interval;

@@ -69,7 +69,8 @@ impl<'a> MovePlanner<'a> {
         let child = self.children.child(&key)?;
         let spec = child.settings()?;
         let must_move = self.without == Some(from) || self.is_ordered(key, from);
-        // A temporary child ends if it cannot take a state along, and balance is not worth that.
+        // A temporary child ends if it has no state to hand over, so do not risk moving it just to
+        // balance the load.
         let stays = spec.pinned || spec.restart == Restart::Temporary;
         if stays && !must_move {
             return None;

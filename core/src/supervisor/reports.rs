@@ -19,7 +19,7 @@ use crate::supervisor::placer::describe_candidates;
 use crate::supervisor::planner::MovePlanner;
 use crate::types::{ChildId, ChildKey, NodeId, Scope, Set, Sort as _, Time};
 
-/// Answers questions about the children of all supervisors, and changes nothing.
+/// Read-only queries about the children of all supervisors.
 #[derive(Clone, Copy)]
 pub(crate) struct Reports<'a> {
     pub(crate) children: &'a Children,

@@ -1,4 +1,4 @@
-//! Fetches the states of moving children and of losers from other members, one chunk at a time.
+//! Fetches the states of moving children and of conflict losers from other members, in chunks.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -53,7 +53,7 @@ pub(crate) struct Transfer {
 struct Window<K: Ord> {
     /// The bytes reserved for the transfers in progress: the sum of their [`Transfer::cost`].
     used: usize,
-    /// How many more transfers may be in progress, by `batch_max` of `Config::tuning`.
+    /// How many more transfers may start. The limit is `batch_max` in `Config::tuning`.
     free_slots: usize,
     /// The transfers that wait for room in the window.
     queued: Set<K>,

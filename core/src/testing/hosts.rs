@@ -18,7 +18,7 @@ const BOOT: Input = Input::WallTime(WallTime::from_millis(1_000_000));
 /// The state that each process of a [`Host`] leaves when it stops.
 pub const FINAL_STATE: &str = "a secret state";
 
-/// Returns the input for `signal`, or else the frame that it brings.
+/// Converts `signal` to an input. A frame is returned as `Err`, together with its sender.
 fn input_of<F>(signal: Signal<F>) -> Result<Input, (NodeId, F)> {
     match signal {
         Signal::Connected(peer) => Ok(Input::Connected { peer }),
@@ -149,8 +149,8 @@ impl<P: Tap> Network<Host<P>> {
     }
 }
 
-/// Both [`Planes`] of a node. Each of its processes answers a call with its payload, unless that is
-/// empty. It reports all outputs but frames.
+/// A machine that runs both [`Planes`] of a node. Its processes echo the payload of each call, and
+/// leave empty calls unanswered. All outputs except frames are logged.
 pub struct PlanesHost {
     /// The state machines under test.
     pub planes: Planes<u64>,

@@ -39,7 +39,7 @@ pub trait Machine: Sized {
     /// Reacts to `signal` at the virtual time `now`.
     fn handle(&mut self, now: Time, signal: Signal<Self::Frame>);
 
-    /// Appends all that the machine wants to do.
+    /// Appends the machine's pending actions to `actions`.
     fn drain(&mut self, now: Time, actions: &mut Vec<Action<Self>>);
 
     /// Returns when the machine needs its next [`Signal::Tick`].
@@ -85,7 +85,7 @@ pub enum Action<M: Machine> {
 
 struct Station<M: Machine> {
     id: NodeId,
-    /// `None` for a peer that the test plays.
+    /// `None` for a sink: a fake peer that the test controls.
     machine: Option<M>,
     is_alive: bool,
     /// The signals that wait while the machine is frozen.
@@ -104,11 +104,11 @@ pub struct Network<M: Machine> {
     pub loss_percent: u64,
     /// Whether a dial to an address without a machine is refused. Otherwise it gets no answer.
     pub refuses: bool,
-    /// The frames on their way, each with its arrival, sender and receiver, earliest first.
+    /// The frames in flight, each with its arrival time, sender and receiver, earliest first.
     pub in_flight: VecDeque<(Time, usize, usize, M::Frame)>,
     /// The reports of all machines, oldest first.
     pub log: Vec<(Time, usize, M::Report)>,
-    /// The frames that have reached a peer that the test plays, each with its sender.
+    /// The frames that have reached a fake peer (see `add_sink`), each with its sender.
     pub sunk: VecDeque<(NodeId, M::Frame)>,
     stations: BTreeMap<usize, Station<M>>,
     sessions: BTreeSet<[usize; 2]>,
@@ -170,7 +170,8 @@ impl<M: Machine> Network<M> {
         self.drain(number);
     }
 
-    /// Adds a peer that the test plays. It answers no dial, and [`Self::sunk`] gets its frames.
+    /// Adds a fake peer that the test controls. It ignores dials, and frames sent to it are
+    /// collected in [`Self::sunk`].
     pub fn add_sink(&mut self, number: usize, id: NodeId) {
         self.stations.insert(number, Station { id, machine: None, is_alive: true, backlog: None });
     }

@@ -65,7 +65,7 @@ pub(crate) enum Key {
     /// process of that child. The bytes are the encoded [`Key::Name`] or [`Key::Group`] of that
     /// entry, which is in the same journal.
     KeptName(Scope, ChildId, Blob),
-    /// How many states of children the node has lost in its drain or leave, if any.
+    /// The number of child states that the node lost while draining or leaving, if any.
     LostStates,
 }
 
@@ -316,8 +316,8 @@ pub(crate) struct ClaimEntry {
     pub(crate) has_exited: bool,
     /// How many nodes in a row have died soon after they started the child.
     pub(crate) crashes: u32,
-    /// The member that created the generation that the process runs. `rank_inputs.origin` has the
-    /// time.
+    /// The member that created the generation that the process runs. The creation time is in
+    /// `rank_inputs.origin`.
     pub(crate) creator: MemberKey,
     /// Why the last start of the child failed. A successful start resets the field to `None`.
     pub(crate) failure: Option<Box<str>>,
@@ -399,8 +399,9 @@ impl SpecEntry {
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,
     pub(crate) outcome: ChildOutcome,
-    /// The process that had started when the generation ended, as far as the writer knew. Deltas
-    /// omit overwritten entries, so a peer may never see the claim of a short process.
+    /// The child's started process at the time the generation ended, as far as the writer knew. It
+    /// is recorded here because deltas omit overwritten entries, so a peer may never see the claim
+    /// of a short-lived process.
     pub(crate) process: Option<ProcessId>,
 }
 
@@ -434,12 +435,12 @@ pub(crate) struct HandoverEntry {
     /// move. This handover supersedes them.
     #[serde(deserialize_with = "includes")]
     pub(crate) includes: ThinList<HandoverId>,
-    /// Set if the writer has taken the unread state over from another member: the id of the state,
-    /// and how often it was taken over.
+    /// Set if the writer took the state over from another member before any process read it. Holds
+    /// the id of the state, and the number of such takeovers.
     pub(crate) taken_over: Option<(HandoverId, u32)>,
 }
 
-/// The value under a [`Key::KeptName`]. All names that one process has left have the same value.
+/// The value under a [`Key::KeptName`]. It is the same for all names kept from one process.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct KeptNameEntry {
     /// The generation of the child that the process ran.
@@ -461,11 +462,11 @@ pub(crate) struct AssignedEntry {
     pub(crate) to: Result<NodeId, StrategyFailure>,
 }
 
-/// The error of a placement strategy. It stands in a journal, because the start request can wait
-/// on another node.
+/// The error of a placement strategy. It is written to the journal, because the start request may
+/// be waiting on another node.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StrategyFailure {
-    /// The generation that the strategy had to place. The next one can have another strategy.
+    /// The generation that could not be placed. A later generation may use a different strategy.
     pub(crate) generation: Generation,
     pub(crate) reason: String,
 }

@@ -200,8 +200,8 @@ pub enum Excluded {
 pub struct Heartbeat {
     /// The row of the sender, followed by rows about other members.
     pub rows: Vec<HeartbeatRow>,
-    /// Whether each incarnation that the sender considers alive, suspect or down has a row.
-    /// Otherwise only those have one to which the sender's link is broken.
+    /// Whether `rows` covers every incarnation that the sender considers alive, suspect or down. If
+    /// not, the only peers listed are those to which the sender's link is broken.
     pub is_table: bool,
 }
 

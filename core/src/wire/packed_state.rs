@@ -1,4 +1,4 @@
-//! The envelope of a state, as a store keeps it and as a process passes it on.
+//! The envelope that wraps a state when it is stored, or handed over to another process.
 
 use alloc::borrow::ToOwned;
 use alloc::string::{String, ToString};
@@ -10,10 +10,11 @@ use crate::types::Blob;
 /// The first byte of a packed state.
 const FORMAT: u8 = 1;
 
-/// The limit for the state of an entity in both its versions.
+/// The maximum size of an entity's packed state, including both of its encodings.
 pub const PACKED_BYTES_MAX: usize = 4 << 20;
 
-/// A state with its kind, in each version that can read it. Only the shell reads the encodings.
+/// A state and its kind, with one encoding for each code version that can read it. The encodings
+/// are opaque to the core; only the shell decodes them.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PackedState {
     /// The version that has written the state comes first.
@@ -22,8 +23,8 @@ pub struct PackedState {
 }
 
 impl PackedState {
-    /// Packs the state that this `version` of `kind` has `encoded`. Adds the same state in the
-    /// `previous` version, unless the result would exceed `bytes_max`.
+    /// Packs a state that was `encoded` by this `version` of `kind`. Also includes its encoding for
+    /// the `previous` version, unless the result would exceed `bytes_max`.
     pub fn encode(
         kind: &str,
         version: u32,
@@ -69,8 +70,10 @@ impl PackedState {
     }
 }
 
-/// Returns what `state` counts against the limit of an entity: only the encoding in its own version
-/// if it has two, and otherwise all its bytes. Reads only the header.
+/// Returns how many bytes of `state` count towards an entity's size limit.
+///
+/// If the state has two encodings, only the writer's own version counts. Otherwise all bytes count.
+/// Reads only the header.
 pub fn counted_bytes(state: &[u8]) -> usize {
     match decode_prefix::<(u8, usize, u32, usize)>(state) {
         Ok((FORMAT, 2, _, own)) if own < state.len() && state.len() <= PACKED_BYTES_MAX => own,

@@ -47,7 +47,7 @@ pub struct ClusterClock {
     tolerance_ms: u64,
     /// The time of the cluster minus the monotonic time, in milliseconds.
     offset: i64,
-    /// Whether the time withstands a step of the own wall clock. That needs peers.
+    /// Whether cluster time ignores jumps of the local wall clock, which requires peers.
     is_steady: bool,
     sync_state: SyncState,
     peers: Map<NodeId, Sample>,
@@ -61,7 +61,7 @@ enum SyncState {
     Unsettled {
         until: Time,
     },
-    /// The time comes from the own wall clock alone.
+    /// The time is based only on the local wall clock.
     Assumed,
     Confirmed,
 }
@@ -90,7 +90,7 @@ struct Sample {
 }
 
 impl Sample {
-    /// The clock has shown `wall` at some moment from `asked` to `now`.
+    /// Creates a sample of a clock that read `wall` at some moment between `asked` and `now`.
     fn new(asked: Time, now: Time, wall: WallTime) -> Self {
         Self { low: offset_of(now.max(asked), wall), high: offset_of(asked, wall), asked }
     }
@@ -106,7 +106,8 @@ impl Sample {
 }
 
 impl ClusterClock {
-    /// Creates the clock of the node `own`. A wall clock within `tolerance` counts as right.
+    /// Creates the clock of the node `own`. A wall clock counts as correct while it is within
+    /// `tolerance` of the cluster time.
     pub fn new(own: NodeId, tolerance: Duration, now: Now) -> Self {
         Self {
             own,
@@ -120,7 +121,7 @@ impl ClusterClock {
         }
     }
 
-    /// Returns the time of the cluster. That is the own wall time while this is right.
+    /// Returns the cluster time, which is the local wall time as long as that is within tolerance.
     pub fn read(&self, now: Now) -> WallTime {
         if self.is_steady && self.error_of(Sample::own(now)).is_some() {
             self.time_at(now.time())
@@ -129,8 +130,10 @@ impl ClusterClock {
         }
     }
 
-    /// Returns whether the node has compared its clock, has no peer, or has tried for 3 s. A new
-    /// peer unsettles a time that no second clock has confirmed.
+    /// Returns whether the clock is ready for use: the node has compared it with other clocks, has
+    /// no peers, or has tried for 3 s.
+    ///
+    /// If no second clock has confirmed the time yet, a new peer makes the clock unsettled again.
     pub fn is_settled(&self) -> bool {
         !matches!(self.sync_state, SyncState::Unsettled { .. })
     }
@@ -176,7 +179,7 @@ impl ClusterClock {
         ClockReading { wall: now.wall(), confirmed }
     }
 
-    /// Takes the answer of `peer` to the question that left at `asked`.
+    /// Handles the clock reading that `peer` returned for a request sent at the time `asked`.
     pub fn handle_answer(&mut self, now: Now, peer: NodeId, asked: Time, answer: ClockReading) {
         if let Some(time) = answer.confirmed.filter(|_| self.sync_state != SyncState::Confirmed) {
             let sample = Sample::new(asked, now.time(), time);
@@ -190,8 +193,10 @@ impl ClusterClock {
         }
     }
 
-    /// Returns the nodes with a wrong wall clock, among this one and those that it asks. Each has
-    /// the milliseconds by which it is at least ahead, which are negative if it is behind.
+    /// Returns which of this node and its sampled peers have a wrong wall clock.
+    ///
+    /// Each node comes with its minimum skew in milliseconds: positive if its clock is ahead, and
+    /// negative if it is behind.
     pub fn wrong_clocks(&self, now: Now) -> Vec<(NodeId, i64)> {
         if self.sync_state != SyncState::Confirmed {
             return Vec::new();

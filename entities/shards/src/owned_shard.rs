@@ -34,9 +34,9 @@ pub(crate) struct OwnedShard<S: Shell> {
     kind: usize,
     store_id: u64,
     epoch_began: Time,
-    /// How many epochs in a row have ended in a dispute.
+    /// How many consecutive epochs were fenced soon after they began. This determines the backoff.
     disputes: u32,
-    /// Whether it waits for a permit of its kind.
+    /// Whether the shard is already queued for one of its kind's timer permits.
     has_due_timer: bool,
     has_due_job: bool,
 }
@@ -87,7 +87,7 @@ impl<S: Shell> OwnedShard<S> {
         }
     }
 
-    /// Joins the shards that wait for a permit of its kind, if a timer or a job is due.
+    /// Queues the shard for a permit if one of its timers or jobs is due.
     pub(crate) fn poll_due(&mut self, cx: &mut Context<'_, S>) {
         if !self.has_due_timer && self.epoch.has_due_timer(cx) {
             self.has_due_timer = true;
@@ -99,7 +99,7 @@ impl<S: Shell> OwnedShard<S> {
         }
     }
 
-    /// Takes its turn among the shards with a due timer.
+    /// Fires a timer, if one is still due now that a permit is available to this shard.
     pub(crate) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
         self.has_due_timer = false;
         if self.epoch.has_due_timer(cx) {
@@ -107,7 +107,7 @@ impl<S: Shell> OwnedShard<S> {
         }
     }
 
-    /// Takes its turn among the shards with a due job.
+    /// Starts a job, if one is still due now that a permit is available to this shard.
     pub(crate) fn fire_job(&mut self, cx: &mut Context<'_, S>) {
         self.has_due_job = false;
         if self.epoch.has_due_job(cx) {
@@ -115,7 +115,7 @@ impl<S: Shell> OwnedShard<S> {
         }
     }
 
-    /// [Ends](ShardEpoch::end) the epoch. The next one opens after a pause, if the shard stays.
+    /// [Ends](ShardEpoch::end) the epoch. If the node keeps the shard, it reopens after a backoff.
     pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_, S>, loss: AbortCause) -> Vec<Held<S>> {
         if UNDISPUTED <= cx.now.since(self.epoch_began) {
             self.disputes = 0;

@@ -112,7 +112,8 @@ impl EntityGeneration {
         (Self(digits.iter().fold(0, |number, digit| number << 8 | u64::from(*digit))), name)
     }
 
-    /// The length of the number precedes it, so a higher generation has higher keys.
+    /// Returns the key prefix for `tag`. The generation is length-prefixed, so keys sort by
+    /// generation.
     fn prefix(self, tag: u8) -> Vec<u8> {
         let digits = self.0.to_be_bytes().into_iter().skip_while(|digit| *digit == 0);
         let mut prefix = vec![tag, digits.clone().count() as u8];
@@ -193,7 +194,8 @@ impl RowChanges {
         self.writes.is_empty() && self.garbage.is_empty()
     }
 
-    /// Returns what the writes count against [`TURN_BYTES_MAX`]. Fails if no row holds one of them.
+    /// Returns how many bytes the writes count against [`TURN_BYTES_MAX`]. Fails if a value is too
+    /// large for a row.
     pub(crate) fn check(&self, generation: EntityGeneration) -> Result<usize, RollbackCause> {
         let own = generation.rows();
         for range in &self.garbage {
@@ -218,7 +220,7 @@ impl RowChanges {
 pub struct Rows {
     /// The key and the bytes of each row, in the order of the selection.
     pub found: Vec<(Blob, Blob)>,
-    /// The part of a range that can have further rows, even if none was found.
+    /// The part of the range that is still unread. It can be `Some` even if `found` is empty.
     pub rest: Option<RowRange>,
 }
 
@@ -259,7 +261,7 @@ impl Rows {
     }
 }
 
-/// Returns the part of a range that a page reaches after `row`, unless it is empty.
+/// Returns the part of the range that follows `row` in scan order, or `None` if that is empty.
 fn beyond(selection: &Selection, row: &Blob) -> Option<RowRange> {
     let Selection::Range { range, is_reversed, .. } = selection else { return None };
     let rest = if *is_reversed {

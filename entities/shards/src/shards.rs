@@ -52,10 +52,10 @@ const EPOCH_CHECK_PERIOD: Duration = Duration::from_secs(3);
 /// The interval between batches of idle entities that go to sleep.
 const SLEEP_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The state shard machine that one node owns. [The module](super) says why it is safe.
+/// The state machine for all shards that one node owns. [The crate docs](super) say why it is safe.
 ///
-/// After each [input](Self::handle), a shell takes all [outputs](Self::poll_output). It can carry
-/// them out concurrently. It passes [`Input::Flush`] once it has no other input and the machine
+/// After each [input](Self::handle), the shell takes all [outputs](Self::poll_output), which it can
+/// carry out concurrently. It passes [`Input::Flush`] once it has no other input and the machine
 /// [needs one](Self::needs_flush), and [`Input::Tick`] at the [timeout](Self::poll_timeout).
 ///
 /// Resources are managed per node: all shards share one memory budget, and their store requests are
@@ -67,7 +67,7 @@ pub struct Shards<S: Shell> {
     random: Random,
     owned: Map<ShardId, Box<OwnedShard<S>>>,
     ids: Map<Shard, ShardId>,
-    /// What waits for the last commit of an ended epoch.
+    /// The outputs of ended epochs that still wait for the result of a commit in flight.
     unsettled: Map<EpochId, (Shard, Vec<Held<S>>)>,
     timeouts: Timeouts,
     next_housekeeping: Time,
@@ -416,7 +416,8 @@ impl<S: Shell> Shards<S> {
             // This visit also finds the timers that a jump of the wall clock has made due.
             self.with_all_epochs(ShardEpoch::keep_house);
             let is_wanted = |id, query: &_| {
-                // A node that has given all shards away learns from these when reads work again.
+                // A node without shards keeps retrying its old reads, to detect when the store is
+                // reachable again.
                 self.owned.is_empty()
                     || current(&self.owned, id).is_some_and(|epoch| epoch.waits_for(query))
             };
@@ -482,7 +483,7 @@ impl<S: Shell> Shards<S> {
             let candidates = self.kinds.iter().filter_map(|kind| kind.idle().next_to_evict());
             let oldest = candidates.min_by_key(|entity| entity.since);
             self.evict(oldest.expect("idle entities take the memory").clone());
-            // The visit to its shard can have found a due timer.
+            // Evicting the entity also polls its shard, which may have found a due timer.
             self.fire_due();
         }
     }
@@ -600,7 +601,7 @@ fn current<S: Shell>(
     Some(owned.get(&id.shard)?.epoch()).filter(|epoch| epoch.id() == id)
 }
 
-/// When each shard needs a look. An entry can be too early, so that few inputs change it.
+/// The next wake-up time of each shard. Early wake-ups are allowed, so few inputs need an update.
 #[derive(Default)]
 struct Timeouts {
     by_time: Set<(Time, ShardId)>,

@@ -48,8 +48,8 @@ pub struct Attempt {
 /// order.
 #[derive(Clone, Debug)]
 pub enum Operation {
-    /// Raise the epoch of each shard durably by this step, from 0. Each commit of an older epoch
-    /// takes effect before this operation ends, or never.
+    /// Durably raise the epoch of each shard by this amount. Epochs start at 0. A commit of an
+    /// older epoch must take effect either before this operation ends, or never.
     Open(Vec<Shard>, u64),
     /// Read rows of an entity and the [`Fence`] of its shard, from one consistent snapshot.
     Read(Vec<Read>),
@@ -315,7 +315,8 @@ pub struct Key {
     bytes: Blob,
 }
 
-/// A call makes dozens of lookups by its key. The derived comparison is too large to be inlined.
+/// Written by hand because the derived comparison is too large to be inlined, and each call makes
+/// dozens of lookups by key.
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {

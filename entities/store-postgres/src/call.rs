@@ -1,11 +1,13 @@
 //! One call of a stored procedure, with bound parameters in binary.
 //!
-//! Parameters need the extended protocol, in which a statement takes several messages. The server
-//! keeps the locks of an ordinary statement until the last one, which a frozen client never sends.
-//! But `CALL` locks nothing before `Execute`, and each procedure commits before it returns.
+//! Bound parameters need the extended query protocol, in which a statement takes several messages.
+//! The server holds an ordinary statement's locks until the last message, which a frozen client
+//! never sends. Procedures avoid this problem: `CALL` locks nothing before `Execute`, and each
+//! procedure commits before it returns.
 //!
-//! On a direct connection, each call is prepared once. Behind a pooler, the statement has no name,
-//! so that any session can run it. The plans inside the procedure stay in the session either way.
+//! On a direct connection, each call is prepared once. Behind a connection pooler, calls use
+//! unnamed statements, so that any session can run them. Either way, the session caches the query
+//! plans inside the procedure.
 //!
 //! A Citus coordinator forwards a call to its worker only if all arguments are constants. So a
 //! forwarded call has literals in place of parameters.
@@ -21,8 +23,9 @@ use crate::pool::Pool;
 use crate::schema::Schema;
 use crate::session::Session;
 
-/// A backend that waits for a frozen worker must end when its client gives up, and must pass on the
-/// warning about a cancelled wait for a standby.
+/// Settings for calls that the coordinator forwards. Its backend must stop waiting for a frozen
+/// worker when the client disconnects, and must relay the warning that a wait for a synchronous
+/// standby was cancelled.
 const FORWARDING_SETTINGS: &str =
     "SET client_connection_check_interval = 1000; SET client_min_messages = warning";
 
@@ -109,7 +112,7 @@ impl<T: Argument> Argument for Vec<T> {
     }
 }
 
-/// A procedure and its first arguments.
+/// A builder for a procedure call, with the arguments added so far.
 pub(crate) struct ProcedureCall<'a> {
     pool: &'a Pool,
     schema: &'a Schema,
@@ -131,7 +134,7 @@ impl<'a> ProcedureCall<'a> {
         }
     }
 
-    /// Lets the call pass operations that hang and fill the pool.
+    /// Bypasses the pool's size limit, so that hanging operations cannot block this call.
     pub(crate) fn urgent(self) -> Self {
         Self { is_urgent: true, ..self }
     }

@@ -15,7 +15,7 @@ use tokio_postgres::{AsyncMessage, Client, Error, Socket};
 
 use crate::session::Session;
 
-/// The source of the error of a server that no longer has a partition.
+/// The error source when a call reaches a server from which its partition has moved.
 #[derive(Debug)]
 pub(crate) struct Moved;
 
@@ -30,7 +30,7 @@ impl std::error::Error for Moved {}
 pub(crate) struct Connection {
     client: Client,
     session: Session,
-    /// Does the I/O of the client, and ends when no further answer may count.
+    /// Drives the client's I/O. Completes with an error once no further response can be trusted.
     socket: BoxFuture<'static, StoreError>,
 }
 
@@ -75,7 +75,7 @@ impl Connection {
             return result.map_err(explain);
         }
         poll_fn(|context| match (socket.poll_unpin(context), operation.as_mut().now_or_never()) {
-            // The last message of the server has the better reason.
+            // Prefer the operation's error, because the server's last message is more specific.
             (_, Some(Err(error))) => Poll::Ready(Err(explain(error))),
             (Poll::Ready(error), _) => Poll::Ready(Err(error)),
             (Poll::Pending, Some(Ok(result))) => Poll::Ready(Ok(result)),
@@ -85,9 +85,12 @@ impl Connection {
     }
 }
 
+/// Returns whether `notice` warns that a wait for the synchronous standby was cancelled.
+///
 /// The server reports success after this warning, although only the primary has the commit. The
-/// warning has no code of its own, and its text depends on the language of the server.
-/// A Citus coordinator passes it on without its origin, so each warning of a worker counts.
+/// warning has no SQLSTATE of its own and its text is localized, so it is recognized by its source
+/// location. A Citus coordinator relays it without that location, so every warning from a worker
+/// counts.
 fn is_cancelled_wait(notice: &DbError) -> bool {
     let is_from_worker = notice.routine() == Some("DefaultCitusNoticeReceiver")
         && notice.parsed_severity() == Some(Severity::Warning);
@@ -101,8 +104,8 @@ pub(crate) fn is_from_tls(error: &Error) -> bool {
     cause.is_some_and(|cause| cause.is::<rustls::Error>())
 }
 
-/// Leaves out the URL, and the details of the server, which can quote a row. So only a failure
-/// of the connection has a source.
+/// Adds advice to an error. Omits the URL, and the server's error details, which can quote row
+/// data. For that reason, only connection errors keep the original error as their source.
 pub(crate) fn explain(error: Error) -> StoreError {
     let Some(error) = error.as_db_error() else {
         let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();

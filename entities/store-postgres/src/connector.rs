@@ -34,7 +34,8 @@ pub(crate) struct Connector {
     /// The index of the host of the latest connection.
     latest: Arc<AtomicUsize>,
     is_random: bool,
-    /// The limit for one address, with the login. That of `Config` would end before the login.
+    /// The timeout for one address, including the login, which the timeout in `Config` doesn't
+    /// cover.
     timeout: Duration,
     tls: Tls,
     password: Option<PasswordSource>,
@@ -45,7 +46,7 @@ pub(crate) struct Connector {
 struct Host {
     /// A name, an address, or the directory of a socket.
     name: String,
-    /// Replaces the lookup of the name.
+    /// If set, this address is used instead of resolving the name.
     address: Option<IpAddr>,
     port: u16,
 }
@@ -183,10 +184,11 @@ impl Connector {
     }
 }
 
-/// A wrong password is not sent again without encryption.
+/// Returns whether a failed login is worth retrying in the other TLS mode. A wrong password is
+/// never sent again without encryption.
 fn can_depend_on_tls(error: &Error, mode: SslMode) -> bool {
     if let Some(refusal) = error.as_db_error().filter(|_| mode != SslMode::Disable) {
-        // This routine applies pg_hba.conf. A failed login by LDAP has the same code.
+        // This routine enforces pg_hba.conf. The SQLSTATE would also match a failed LDAP login.
         return refusal.routine() == Some("ClientAuthentication");
     }
     if let Some(code) = error.code() {

@@ -49,11 +49,11 @@ pub use crate::test_server::TestServer;
 
 /// A [`Store`] in the tables `ordu_*` of one schema.
 pub struct Postgres {
-    /// Each operation reports the error of invalid settings.
+    /// An error if the settings are invalid. Every operation then returns that error.
     pool: Result<Pool, StoreError>,
-    /// Without a setting, the first operation asks the server.
+    /// If no schema is configured, the first operation asks the server for it.
     schema: OnceLock<Schema>,
-    /// The store that `prepare` has found. The URL can lead to another one later.
+    /// The id of the store that `prepare` found. The URL could later point to a different store.
     id: OnceLock<i64>,
     layout: Layout,
     /// Known once a partitioned store has its manifest.
@@ -78,9 +78,9 @@ impl Postgres {
     /// Only `sslmode=verify-full` verifies both the issuer and the name of the server. It needs
     /// `sslrootcert`, which is a file or `system`.
     ///
-    /// One parameter is Ordu's own. With `citus=on`, the URL leads to the coordinator of a Citus
-    /// cluster, and the store spreads over its workers. This choice is fixed when the store is
-    /// first used.
+    /// Ordu adds one parameter of its own. With `citus=on`, the URL points to the coordinator of a
+    /// Citus cluster, and the store is distributed over its workers. This cannot be changed after
+    /// the store is first used.
     ///
     /// [to libpq]: https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
     pub fn new(url: impl AsRef<str>) -> Self {
@@ -201,7 +201,7 @@ impl Store for Postgres {
             );
             return Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason));
         }
-        // The caller compares the manifest, so it gets that of another store too.
+        // Skip the check of the store's id, because the caller compares the manifest itself.
         let kept = Procedures::new(self.pool()?, schema, None).prepare(proposed).await?;
         self.id.get_or_init(|| kept.id.cast_signed());
         self.find_partitions().await?;

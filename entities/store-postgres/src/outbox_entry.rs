@@ -13,7 +13,7 @@ pub(crate) type Writes = Vec<(RowId, Option<Row>)>;
 /// What one commit writes to one other partition.
 pub(crate) struct OutboxEntry {
     pub(crate) receiver: u32,
-    /// Stamps sort like their commits. The empty one precedes all.
+    /// Identifies the commit. Stamps sort in commit order, and the empty stamp sorts first.
     pub(crate) stamp: Blob,
     pub(crate) bytes: Vec<u8>,
 }

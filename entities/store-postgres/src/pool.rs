@@ -31,8 +31,8 @@ pub(crate) struct Pool {
     returned: Notify,
 }
 
-/// Closes the idle connections when it is dropped. They probably share the fate of a failed one,
-/// and each could cost another timeout.
+/// A guard that closes all idle connections when an operation fails or is cancelled. They are
+/// probably broken too, and each could cost another timeout.
 struct Suspicion<'a>(&'a Pool);
 
 impl Pool {
@@ -47,7 +47,7 @@ impl Pool {
         }
     }
 
-    /// Returns an empty pool with the same settings. With an `address`, it leads to another server.
+    /// Returns an empty pool with the same settings, which connects to `address` if one is given.
     pub(crate) fn sibling(&self, address: Option<(&str, u16)>) -> Self {
         let connector = match address {
             Some((host, port)) => self.connector.for_host(host, port),
@@ -74,7 +74,7 @@ impl Pool {
         Ok(())
     }
 
-    /// `operation` must wait for nothing but the client.
+    /// `operation` may only await the client, because it is polled without a waker.
     pub(crate) async fn run<T>(
         &self,
         operation: impl AsyncFnOnce(&Client, &mut Session) -> Result<T, Error>,
@@ -83,7 +83,7 @@ impl Pool {
         self.run_at_once(operation).await
     }
 
-    /// Like [`run`](Self::run), beyond the size of the pool.
+    /// Like [`run`](Self::run), but ignores the pool's size limit.
     pub(crate) async fn run_at_once<T>(
         &self,
         operation: impl AsyncFnOnce(&Client, &mut Session) -> Result<T, Error>,
@@ -101,7 +101,8 @@ impl Pool {
         Ok(result)
     }
 
-    /// A server at its limit refuses a further connection, and still serves the open ones.
+    /// Opens a connection. If that fails, waits briefly for a busy one, because a server at its
+    /// connection limit still serves the existing connections.
     async fn connect(&self) -> Result<Connection, StoreError> {
         let error = match self.connector.connect().await {
             Ok(connection) => return Ok(connection),

@@ -38,7 +38,7 @@ pub(crate) struct PartitionScope<'a> {
 
 /// One write among those of several commits.
 pub(crate) struct Write<'a> {
-    /// The place of its commit among the arguments, from 1.
+    /// The 1-based position of its commit among the arguments.
     pub(crate) ordinal: i32,
     /// The number of the shard of the row, which need not be that of the commit.
     pub(crate) shard: u32,
@@ -78,7 +78,7 @@ impl<'a> Procedures<'a> {
         call.value(self.store)
     }
 
-    /// Returns what the column `shard` has for the shards with `number`.
+    /// Returns the value of the column `shard` for the shards with `number`.
     pub(crate) fn shard(&self, number: u32) -> i64 {
         self.scope.map_or(number.into(), |scope| scope.values[number as usize])
     }
@@ -107,7 +107,7 @@ impl<'a> Procedures<'a> {
         Ok(in_given_order(&order, unsigned(&call.run(1).await?, "epochs")))
     }
 
-    /// Answers for commits without writes.
+    /// Checks whether commits without writes are accepted.
     async fn check(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
         let call = self
             .call("ordu_check")
@@ -184,8 +184,8 @@ impl<'a> Procedures<'a> {
         Ok(in_given_order(&order, pages))
     }
 
-    /// Returns pages for the first `reads`, at least one. That bounds the memory of the server.
-    /// The reads of one row must precede the others.
+    /// Returns pages for a non-empty prefix of `reads`, which bounds the server's memory use.
+    /// Single-row reads must come before range reads.
     async fn read_first(&self, reads: &[&Read]) -> Result<Vec<Page>, StoreError> {
         let bounds = Vec::from_iter(reads.iter().map(|read| Bounds::new(&read.rows)));
         let call = self
@@ -326,7 +326,7 @@ fn lock_order<T>(items: &[T], shard: impl Fn(&T) -> &Shard) -> Vec<usize> {
     order
 }
 
-/// Undoes `order`, which has the index of the item of each result.
+/// Restores the original order of the items. `results[i]` belongs to the item `order[i]`.
 pub(crate) fn in_given_order<T>(order: &[usize], results: Vec<T>) -> Vec<T> {
     assert_eq!(results.len(), order.len(), "each item has one result");
     let mut given = Vec::from_iter(order.iter().zip(results));
@@ -338,7 +338,7 @@ fn is_single(read: &Read) -> bool {
     matches!(read.rows, Selection::One(_))
 }
 
-/// Commits of different shards can write the same rows, so the rows have one order as well.
+/// Commits of different shards can write the same rows, so rows need a global lock order too.
 fn writes_in_lock_order<'a>(commits: &[&'a Commit]) -> Vec<Write<'a>> {
     let mut writes = Vec::new();
     for (ordinal, commit) in (1..).zip(commits) {
@@ -355,7 +355,8 @@ fn writes_in_lock_order<'a>(commits: &[&'a Commit]) -> Vec<Write<'a>> {
     writes
 }
 
-/// Returns the place, from 1, of the last write of each run of removals or of other writes.
+/// Splits `writes` into runs of removals and runs of other writes, and returns the 1-based position
+/// of the last write in each run.
 fn run_ends(writes: &[Write<'_>]) -> Vec<i32> {
     let mut ends = Vec::new();
     let mut end = 0;

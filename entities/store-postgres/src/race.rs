@@ -8,7 +8,7 @@ use futures_util::{FutureExt, StreamExt};
 use ordu::store::StoreError;
 use tokio::time::{Instant, timeout};
 
-/// How long an attempt runs before the next one joins it.
+/// How long an attempt runs before the next one starts in parallel.
 const HEAD_START: Duration = Duration::from_millis(500);
 
 /// How long to wait for a silent candidate before reporting the errors of the others.

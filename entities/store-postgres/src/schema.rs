@@ -1,7 +1,7 @@
 //! Creates and migrates the tables and procedures.
 //!
-//! Each script here is one message of the simple protocol. The server has all of it before it takes
-//! a lock, and ends the transaction without the client.
+//! Each script is sent as one message of the simple query protocol. So the server has the whole
+//! script before it takes a lock, and can finish the transaction without waiting for the client.
 
 use std::fmt;
 
@@ -11,8 +11,9 @@ use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
 use crate::pool::Pool;
 
-/// The version of a schema is the number of its steps. Only append to this list, and let each step
-/// keep the calls of the previous build working, because its nodes still run.
+/// The migrations. A schema's version is the number of migrations applied to it. Only append to
+/// this list, and keep each migration compatible with the previous build, whose nodes are still
+/// running.
 pub(crate) const STEPS: &[&str] = &[concat!(
     include_str!("sql/tables.sql"),
     include_str!("sql/common.sql"),
@@ -58,7 +59,7 @@ impl Schema {
         Self::new(&name.ok_or_else(|| StoreError::new(advice))?)
     }
 
-    /// Returns the number of steps that the schema has taken.
+    /// Returns the number of migrations that have been applied.
     pub(crate) async fn version(&self, client: &Client) -> Result<usize, Error> {
         match select(client, &format!("SELECT version FROM {self}.ordu_manifest")).await {
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(0),
@@ -86,8 +87,8 @@ impl Schema {
         Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason))
     }
 
-    /// Applies the missing `steps`, each in one transaction. Returns the version, which can be
-    /// higher.
+    /// Applies the missing `steps`, each in one transaction. Returns the schema's version, which
+    /// exceeds the number of `steps` if a newer build has migrated it.
     pub(crate) async fn migrate(&self, client: &Client, steps: &[&str]) -> Result<usize, Error> {
         let mut failure = None;
         loop {
@@ -99,7 +100,8 @@ impl Schema {
             }
             let mut script = String::from("SET LOCAL synchronous_commit = on;");
             if 0 < version {
-                // Concurrent nodes wait for the row, and then fail: a version cannot be null.
+                // Concurrent migrations block on this row, and then fail, because the `CASE` gives
+                // them a null version.
                 script += &format!(
                     "UPDATE {PLACEHOLDER}.ordu_manifest
                      SET version = CASE version WHEN {version} THEN version + 1 END;
@@ -111,7 +113,8 @@ impl Schema {
         }
     }
 
-    /// Creates the schema only if it is missing, because even `IF NOT EXISTS` needs a right.
+    /// Runs `script`. Creates the schema only if it turns out to be missing, because even
+    /// `IF NOT EXISTS` requires a privilege.
     async fn execute(&self, client: &Client, script: &str) -> Result<(), Error> {
         let script = script.replace(PLACEHOLDER, &self.0);
         match client.batch_execute(&script).await {

@@ -1,10 +1,12 @@
-//! What a connection sets up once, if it has a server session to itself.
+//! Sets up session state once per connection, unless the connection goes through a pooler.
 //!
-//! Behind a pooler, each transaction can run in another session, which other clients use too. A
-//! setting would leak to them, and a prepared statement would be missing or be theirs. So each
-//! connection first finds out whether it is direct. A server announces its process id at the login,
-//! for cancel requests. A pooler must route those requests itself, so it announces an id of its
-//! own.
+//! Behind a connection pooler, each transaction can run in a different session, shared with other
+//! clients. Settings would leak to those clients, and a prepared statement could be missing or
+//! belong to one of them.
+//!
+//! So each connection first checks whether it is direct. At login, a server announces its process
+//! id for use in cancel requests. A pooler has to route those requests itself, so it announces an
+//! id of its own. The connection is direct if the announced id equals `pg_backend_pid()`.
 
 use std::collections::HashMap;
 use std::future::{Ready, ready};
@@ -24,7 +26,7 @@ pub(crate) enum Session {
     Unknown,
     /// Each transaction applies the settings, and each statement is parsed anew.
     Shared,
-    /// The session has the settings, and these prepared calls by the names of their procedures.
+    /// The settings are applied to the session. Holds the prepared calls, keyed by procedure name.
     Own(HashMap<&'static str, Statement>),
 }
 
@@ -49,7 +51,7 @@ fn announced_process(client: &Client) -> Option<i32> {
     Some(i32::from_be_bytes(*request.get(8..)?.first_chunk()?))
 }
 
-/// Plays a server that agrees to TLS, and keeps what the client writes.
+/// A fake server that agrees to TLS, and records what the client writes.
 struct Recorder<'a>(&'a mut Vec<u8>);
 
 /// Continues without a handshake.

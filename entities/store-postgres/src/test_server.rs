@@ -15,11 +15,12 @@ use std::{env, fs, thread};
 #[cfg(unix)]
 const UNPRIVILEGED: u32 = 65534;
 
-/// Cleans up when its input closes, so also after a test was killed.
+/// A script that cleans up when its stdin closes, which also happens if the test is killed.
 const JANITOR: &str = r#"exec >/dev/null 2>&1; read _
     kill -9 $(cat pgbouncer.pid); "$0" stop -m immediate; rm -rf "$PWD""#;
 
-/// Citus puts views into the schema `public`, and would go with them when a test drops that schema.
+/// Citus creates views in the schema `public`, so a test that drops that schema would also drop the
+/// extension. Renaming the schema prevents that.
 const CREATE_CITUS: &str = "CREATE EXTENSION citus; SET citus.enable_ddl_propagation = off; \
     ALTER SCHEMA public RENAME TO citus_views";
 
@@ -126,7 +127,8 @@ impl TestServer {
         standby
     }
 
-    /// Links this standby to `primary`, and waits until it has all that is durable there.
+    /// Makes this standby replicate from `primary`, and waits until it has all of the primary's
+    /// flushed WAL.
     pub fn follow(&self, primary: &Self) {
         self.set("primary_conninfo", &primary.url());
         let position = primary.sql("SELECT pg_current_wal_flush_lsn()");
@@ -136,7 +138,7 @@ impl TestServer {
         ));
     }
 
-    /// Cuts the link of this standby. It receives nothing more until [`TestServer::follow`].
+    /// Disconnects this standby from its primary. It receives nothing until [`TestServer::follow`].
     pub fn cut_link(&self) {
         self.set("primary_conninfo", "");
         self.wait_until("SELECT count(*) = 0 FROM pg_stat_wal_receiver");
@@ -147,7 +149,7 @@ impl TestServer {
         self.run("pg_ctl", &["promote", "--timeout=300"]);
     }
 
-    /// Makes the commits of this primary wait for a standby, which must be linked now.
+    /// Makes commits on this primary wait for a standby, which must already be connected.
     pub fn make_synchronous(&self) {
         self.set("synchronous_standby_names", "*");
         self.wait_until("SELECT bool_or(sync_state = 'sync') FROM pg_stat_replication");
@@ -234,7 +236,7 @@ impl TestServer {
         self.port
     }
 
-    /// Starts PgBouncer in transaction mode before this server, and returns its URL. Skips as
+    /// Starts PgBouncer in transaction mode in front of this server, and returns its URL. Skips as
     /// [`TestServer::start`] does.
     pub fn start_pgbouncer(&self) -> Option<String> {
         let program = Self::find("pgbouncer")?;
@@ -255,12 +257,12 @@ impl TestServer {
         Some(self.url_at(&address))
     }
 
-    /// Shuts the server down in order.
+    /// Shuts the server down cleanly.
     pub fn stop(&self) {
         self.run("pg_ctl", &["stop", "-mfast"]);
     }
 
-    /// Ends the server at once. It loses what it has only in memory.
+    /// Stops the server immediately, as in a crash. Data that is only in its memory is lost.
     pub fn crash(&self) {
         self.run("pg_ctl", &["stop", "-mimmediate"]);
     }

@@ -45,11 +45,12 @@ const VARIABLES: &[(&str, &str)] = &[
     ("PGSSLCRLDIR", "sslcrldir"),
 ];
 
-/// The parameters that no part has taken yet. No error quotes a value.
+/// The URL parameters that have not been consumed yet. Errors never quote their values.
 #[derive(Default)]
 pub(crate) struct Parameters {
     values: BTreeMap<String, String>,
-    /// What precedes a stray `@` can be a part of a password that was not percent-encoded.
+    /// The text before a stray `@`. Errors must not quote it, because it may be part of a password
+    /// that was not percent-encoded.
     doubtful: String,
 }
 

@@ -17,7 +17,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{NameConstraints, SubjectAltName};
 use x509_cert::{Certificate, TbsCertificate};
 
-/// What must be right in a certificate, with the trusted roots.
+/// Which parts of a certificate to verify, and against which trusted roots.
 #[derive(Debug)]
 pub(crate) enum Check {
     Nothing,
@@ -25,8 +25,8 @@ pub(crate) enum Check {
     IssuerAndName(Vec<CertificateDer<'static>>),
 }
 
-/// With each [`Check`], the server must have the key of its certificate. Channel binding relies on
-/// that.
+/// Whichever [`Check`] applies, the server must prove that it has its certificate's private key.
+/// Channel binding relies on that.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     check: Check,
@@ -65,7 +65,8 @@ impl ServerCertVerifier for Verifier {
                 self.algorithms.all,
             )?;
         }
-        // rustls applies the constraints of an issuer only to the alternative names.
+        // rustls applies an issuer's name constraints only to subject alternative names, so the
+        // common name is not accepted if there are any constraints.
         let is_named = has_common_name(&fields, host)
             && !roots.iter().chain(intermediates).any(|issuer| constrains_names(issuer));
         if matches!(self.check, Check::IssuerAndName(_)) && !is_named {

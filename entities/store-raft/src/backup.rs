@@ -35,14 +35,14 @@ pub struct Backup {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Recovery {
-    /// The position in the log up to which the backup has all writes.
+    /// The backup contains every write up to this log position.
     pub position: u64,
     /// The nodes whose replicas may have acknowledged writes that the backup lacks. Empty if the
     /// given directories form a majority, because a majority has every acknowledged write.
     pub unheard: Vec<NodeId>,
 }
 
-/// The directory of a replica that does not run.
+/// The directory of a stopped replica.
 struct StoppedReplica {
     path: PathBuf,
     identity: ReplicaIdentity,
@@ -96,7 +96,7 @@ impl Backup {
         path: impl AsRef<Path>,
         directory: impl AsRef<Path>,
     ) -> Result<(), StoreError> {
-        // Only the draft is opened, so the backup can be read-only.
+        // Only the temporary copy is opened, so the backup itself can be read-only.
         let path = existing(path.as_ref().into())?;
         let target = DiskLocation::store_in(directory.as_ref());
         Self::build(Some(&path), &target, async |draft| {
@@ -122,7 +122,7 @@ impl Backup {
     ) -> Result<Recovery, StoreError> {
         let paths = directories.iter().map(|directory| DiskLocation::store_in(directory.as_ref()));
         let found = try_join_all(paths.map(Self::examine)).await?;
-        // As in an election, the latest log of a majority has all committed entries.
+        // As in an election, the most up-to-date log among a majority has all committed entries.
         let latest = found.iter().max_by_key(|stopped| stopped.last);
         let StoppedReplica { path: source, identity: own, last } =
             latest.ok_or(StoreError::new("name at least one directory"))?;
@@ -210,8 +210,9 @@ impl Backup {
         Ok(StoppedReplica { path, identity, last })
     }
 
-    /// Applies the log up to `last`. No caller was told that such an entry has had no effect.
-    /// Returns the voters before the last entry, because that entry may not have been committed.
+    /// Applies the log up to `last`. Applying an uncommitted entry is safe, because no caller was
+    /// told that it had no effect. Returns the membership before the last entry, because that entry
+    /// may not have been committed.
     async fn replay(&self, last: Option<LogId>) -> Result<Membership, StoreError> {
         let mut log = RaftLog::open(self.disk.clone()).await?;
         let voters = || self.machine.with_head(|head| head.membership.clone());
@@ -234,7 +235,8 @@ impl Backup {
         }
     }
 
-    /// Makes the backup `path` under another name, from a copy of `source` and by `fill`.
+    /// Builds a backup in a temporary directory, and renames it to `path` on success. The backup
+    /// starts as a copy of `source`, if there is one, and `fill` completes it.
     async fn build<T>(
         source: Option<&Path>,
         path: &Path,
@@ -265,7 +267,7 @@ impl Backup {
         Box::pin(build).await.inspect_err(|_| drop(fs::remove_dir_all(&partial)))
     }
 
-    /// Removes all that belongs to a replica. The new id of the manifest keeps nodes of the old
+    /// Removes all replica-specific state. The manifest gets a new id, which keeps nodes of the old
     /// store from running the shards of the new one.
     async fn seal(&self, is_copy: bool) -> Result<(), StoreError> {
         let Head { mut manifest, shards, .. } = self.machine.with_head(Head::clone);

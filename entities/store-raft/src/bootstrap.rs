@@ -23,7 +23,8 @@ pub(crate) enum BootstrapStep {
     Blocked(String),
 }
 
-/// Decides for the node `own`, which is one of `named`, by the answers of all nodes to a probe.
+/// Decides the next step for the node `own` from all nodes' responses to a probe. `named` lists the
+/// configured replicas, and must include `own`.
 pub(crate) fn next_step(
     own: &NodeId,
     named: &NodeNames,

@@ -40,7 +40,7 @@ pub(crate) struct Client {
     wire: Arc<Wire>,
     runtime: Arc<dyn Runtime>,
     view: Mutex<View>,
-    /// What the last answer to a commit or a heartbeat has said.
+    /// Whether the store was full, according to the last response to a commit or heartbeat.
     is_full: AtomicBool,
 }
 
@@ -114,8 +114,9 @@ impl Client {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// A frozen or isolated leader never answers, so the attempt ends when another node leads, or
-    /// when none has led for long.
+    /// Sends `operation` to `leader` once. A frozen or partitioned leader never responds, so the
+    /// attempt is abandoned when another node becomes the leader, or when no leader has been found
+    /// for `LEADER_TIMEOUT`.
     async fn attempt(&self, leader: &NodeId, operation: Operation) -> Response {
         let group_id = lock(&self.view).group_id.unwrap_or_default();
         let request = Request::Lead(group_id, operation);
@@ -184,7 +185,7 @@ impl Client {
         let replicas = self.replicas();
         let view = lock(&self.view);
         let missing = &replicas - &view.present;
-        // A restarted replica can have its data in the log alone.
+        // Check the log, because a restarted replica may not have applied any of its data yet.
         let is_blank = self.host.replica().is_some_and(|replica| {
             let ReplicaIdentity { group_id, replica: id } = replica.identity();
             let has_no_log = replica.with_metrics(|metrics| {
@@ -224,8 +225,8 @@ impl Client {
         Ok(status)
     }
 
-    /// Follows the status. The node is ready once its replica votes, and has all that was committed
-    /// at the first status.
+    /// Polls the store's status. The node becomes ready once its replica is a voter, and has
+    /// applied everything that the first status reported as committed.
     pub(crate) async fn watch(&self) {
         let mut goal = None;
         loop {

@@ -41,7 +41,8 @@ pub(crate) enum DiskLocation {
 }
 
 impl DiskLocation {
-    /// The directory of a node can exist already, with other files and an open mode.
+    /// Returns the store's own subdirectory. The node's directory may already exist, with other
+    /// files and loose permissions.
     pub(crate) fn store_in(directory: &Path) -> PathBuf {
         directory.join("store")
     }
@@ -133,7 +134,7 @@ fn panicked() -> io::Error {
     damage("reading it has panicked")
 }
 
-/// A queue of jobs, which begin in order. No worker waits for the jobs of another.
+/// A queue of disk jobs, which start in order. Workers don't wait for each other's jobs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Worker {
     /// Writes and reads the log.
@@ -252,7 +253,7 @@ impl Disk {
         Ok(Self { queues: queues.into(), shared })
     }
 
-    /// Queues `job` at once. If it fails, the disk has failed.
+    /// Queues `job` without waiting for its result. An error marks the whole disk as failed.
     pub(crate) fn submit(
         &self,
         worker: Worker,
@@ -293,12 +294,13 @@ impl Disk {
         (finished < submitted.load(Ordering::Relaxed)).then_some(finished)
     }
 
-    /// Closes the directory after the queued jobs, also if the result is dropped.
+    /// Closes the directory after the queued jobs, even if the returned future is dropped.
     pub(crate) fn close(&self) -> impl Future<Output = ()> + use<> {
         for queue in &*self.queues {
             queue.close();
         }
-        // An interrupted compaction seems to succeed, but no job can follow it any more.
+        // An interrupted compaction reports success, but the queues no longer accept follow-up
+        // jobs.
         self.shared.directory.volume().interrupt();
         let shared = Arc::clone(&self.shared);
         async move { *shared.closed.wait().await }

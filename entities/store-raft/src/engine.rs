@@ -15,7 +15,7 @@ pub(crate) trait Volume: Send + Sync {
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
 
-    /// Writes a whole file, atomically and durably. All earlier names become durable too.
+    /// Writes a whole file, atomically and durably. Earlier directory entries become durable too.
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
     /// Creates the file if it is missing.
@@ -28,7 +28,7 @@ pub(crate) trait Volume: Send + Sync {
     /// Removes a file or a tree that is not open.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Returns `None` if the system does not tell.
+    /// Returns `None` if the operating system does not report free space.
     fn free_bytes(&self) -> Option<u64>;
 
     /// Returns the free space together with the size of this directory. Unlike the free space
@@ -50,7 +50,7 @@ pub(crate) trait File: Send {
     /// A power loss can undo any part of the write, until the next sync.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Like a write of zeros. Later writes into them cost no more than their own pages.
+    /// Fills `range` with zeros, in such a way that later writes dirty only the pages they touch.
     fn pad(&mut self, range: Range<u64>) -> io::Result<()>;
 
     fn sync(&mut self) -> io::Result<()>;
@@ -60,17 +60,17 @@ pub(crate) trait File: Send {
 pub(crate) trait Tree: Send + Sync {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
-    /// Returns the pairs of this moment, whose files stay on the disk while the cursor exists. The
-    /// range must not be empty.
+    /// Returns a cursor over a snapshot of the range, which must not be empty. The snapshot's files
+    /// stay on disk while the cursor exists.
     fn range(&self, keys: Range<Vec<u8>>, order: ScanOrder) -> Cursor;
 
     /// Returns the size of the files.
     fn bytes(&self) -> u64;
 
-    /// Reads a clock that tells how expensive a read was. The model counts its steps instead.
+    /// Returns a clock for measuring the cost of reads. The simulated tree counts cursor steps.
     fn clock(&self) -> Duration;
 
-    /// Applies `batch` atomically and durably. It holds only a few of the pairs at a time.
+    /// Applies `batch` atomically and durably, keeping only a few pairs in memory at a time.
     fn write(&self, batch: Batch<'_>) -> io::Result<()>;
 
     /// Merges as many files as fast reads require.
@@ -93,7 +93,7 @@ pub(crate) type Cursor = Box<dyn Iterator<Item = io::Result<(Vec<u8>, Vec<u8>)>>
 /// Ascending keys with their new values. `None` removes the key.
 pub(crate) type Batch<'a> = Pairs<'a, Option<Vec<u8>>>;
 
-/// Sorted keys with values. No item that follows an error counts.
+/// Sorted key-value pairs. Items after an error must be ignored.
 pub(crate) type Pairs<'a, T> = Box<dyn Iterator<Item = io::Result<(Vec<u8>, T)>> + 'a>;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

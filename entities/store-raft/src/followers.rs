@@ -21,7 +21,7 @@ pub(crate) struct Followers {
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Follower {
-    /// The highest index that it has confirmed.
+    /// The highest log index that the follower has acknowledged.
     confirmed: Option<u64>,
     disk: DiskReport,
     reverted_at: Option<Time>,

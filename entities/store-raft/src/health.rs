@@ -46,7 +46,7 @@ const TRANSFER_INTERVAL_TICKS: u64 = 300;
 const GRACE_TICKS: u64 = 10;
 const QUIET_TICKS: u64 = 15;
 
-/// How long the jobs of the log have taken lately.
+/// Classifies a disk by its recent log stalls.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum DiskSpeed {
     /// The disk has had no recent stall. Only such a replica can take over leadership from a slow
@@ -69,7 +69,7 @@ pub(crate) struct Jobs {
 pub(crate) enum RaftRole {
     Leads,
     LacksMajority,
-    /// It has heard a leader or changed its vote since the last tick.
+    /// The replica has heard from a leader or changed its vote since the last tick.
     Follows,
     Waits,
 }
@@ -78,15 +78,17 @@ pub(crate) enum RaftRole {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ReplicaPolicy {
     pub(crate) disk_speed: DiskSpeed,
-    /// Its disk hangs. It sends and answers nothing, so that the others elect a new leader.
+    /// The disk hangs. The replica neither sends nor responds, so the others elect a new leader.
     pub(crate) is_muted: bool,
-    /// It sends no entries and no heartbeats. A follower that hears it would vote for no other.
+    /// The replica sends no entries or heartbeats, because followers that hear from it won't vote
+    /// for anyone else.
     pub(crate) is_quiet: bool,
-    /// It begins no election. So a faster replica wins, and an election among slow ones can end.
+    /// The replica starts no elections. This lets a faster replica win, and gives an election among
+    /// slow replicas time to finish.
     pub(crate) holds_back: bool,
 }
 
-/// Counts the ticks that have seen the same job.
+/// Counts how many ticks a worker has spent on its current job.
 #[derive(Default)]
 struct JobWatch {
     job: Option<u64>,
@@ -116,7 +118,7 @@ pub(crate) struct ReplicaHealth {
     write: JobWatch,
     /// The oldest comes first.
     stalls: VecDeque<Stall>,
-    /// For how long the replica has waited for an election, with its log at rest.
+    /// How long the replica has gone without following a leader, while its log was not stalled.
     waiting_ticks: u64,
     /// For how long it has led without a majority.
     lonely_ticks: u64,
@@ -145,7 +147,7 @@ impl ReplicaHealth {
             [_, _, ..] if SLOW_TICKS <= stalls.iter().sum::<u64>() => DiskSpeed::Slow,
             [_, ..] => DiskSpeed::Uneven,
         };
-        // The longest stall can be a hang, which says nothing about the next job.
+        // Use the second-longest stall, because the longest may be a one-off hang.
         let patience = stalls.iter().nth_back(1).map_or(0, |ticks| STALLS_IN_A_ROW * ticks);
         let overtime = self.lonely_ticks.checked_sub(GRACE_TICKS + patience);
         ReplicaPolicy {

@@ -57,7 +57,7 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) struct ReplicaHost {
     node: NodeId,
-    /// The manifest by the settings of this node. The file must agree with it.
+    /// The manifest derived from this node's settings. The stored one must be compatible with it.
     proposed: Manifest,
     /// `None` on a node without a disk.
     location: Option<DiskLocation>,
@@ -70,9 +70,9 @@ pub(crate) struct ReplicaHost {
 
 #[derive(Default)]
 struct HostState {
-    /// `None` while the file is closed.
+    /// `None` while the directory is closed.
     file: Option<Arc<Mounted>>,
-    /// `None` until the file belongs to a store, and after a failure.
+    /// `None` until the directory belongs to a store, and after a failure.
     replica: Option<Arc<Replica>>,
     /// Why this node has no working replica.
     last_error: Option<String>,
@@ -80,7 +80,7 @@ struct HostState {
     obstacle: Option<String>,
     /// The store to which the files have belonged in this run.
     group_id: Option<u64>,
-    /// Why the start could not open the files.
+    /// Why the files could not be opened at startup.
     start_error: Option<StoreError>,
     /// Known damage in the files, until a leader refills them.
     damage: Option<StoreError>,
@@ -93,13 +93,13 @@ struct Mounted {
     disk: Disk,
     log: RaftLog,
     machine: StateMachine,
-    /// `None` if the file was no replica as it was opened.
+    /// `None` if the directory was not yet a replica when it was opened.
     identity: Option<ReplicaIdentity>,
-    /// The group that an empty file joins.
+    /// The Raft group that an empty directory has been invited to join.
     invitation: SetOnce<u64>,
 }
 
-/// Ends the replica and closes the file, also if the node drops the task.
+/// Stops the replica and closes the directory, even if the node drops the task.
 struct StopGuard<'a> {
     host: &'a ReplicaHost,
     scope: Arc<TaskScope>,
@@ -192,8 +192,9 @@ impl ReplicaHost {
         };
         disk.run(Worker::Log, move |directory| directory.relabel(claim)).await?;
         if identity.is_some() && lock(&self.state).damage.is_none() {
-            // After a failed sync, the page cache can show a checkpoint that the disk lacks. A new
-            // one rewrites the list of the files, before the log may drop any entry.
+            // After a failed sync, the page cache can show a checkpoint that never reached the
+            // disk. Write a new checkpoint, which rewrites the file list, before the log can be
+            // purged.
             machine.replace_head(machine.with_head(Clone::clone)).await?;
         }
         let invitation = SetOnce::new_with(self.group_id());
@@ -206,14 +207,14 @@ impl ReplicaHost {
         lock(&self.state).replica.clone()
     }
 
-    /// Returns the group id of the file, also before its replica runs.
+    /// Returns the directory's group id, even if its replica is not running yet.
     pub(crate) fn group_id(&self) -> Option<u64> {
         lock(&self.state).group_id
     }
 
-    /// Returns whether this node may begin to use a store. A named node first binds its file to it.
-    /// Otherwise it could use that store today, and bootstrap an empty one when it is alone
-    /// tomorrow.
+    /// Returns whether this node may start using a store. A node that is configured as a replica
+    /// must first bind its directory to that store. Otherwise it could use the store today, and
+    /// bootstrap an empty one when it starts alone tomorrow.
     pub(crate) fn may_use(&self, group_id: u64) -> bool {
         if self.location.is_some() && self.named.contains(&self.node) {
             self.invite(group_id);
@@ -222,7 +223,7 @@ impl ReplicaHost {
         true
     }
 
-    /// Lets an empty file join a store.
+    /// Invites this node's directory to join a store, if the directory is empty.
     fn invite(&self, group_id: u64) {
         if let DiskState::Empty = self.disk_state()
             && let Some(file) = &lock(&self.state).file
@@ -279,7 +280,8 @@ impl ReplicaHost {
             };
             let has_diverged = self.replica().is_some_and(|replica| replica.has_diverged());
             if has_diverged {
-                // A restart forgets what was committed, and would drop the last copy of it.
+                // Persist the divergence. A restarted replica forgets which entries were committed,
+                // and would drop their last copy.
                 guard.scope.end();
                 let mark = |label: &mut Label| label.has_diverged = true;
                 file.disk.run(Worker::Log, move |directory| directory.relabel(mark)).await.ok();
@@ -311,8 +313,9 @@ impl ReplicaHost {
         tracing::info!("the replica of this node has reopened its files");
     }
 
-    /// Damaged files are first set aside under `number`, if the other replicas have all data.
-    /// Otherwise they may be the last copy, and their checksums keep wrong values from being read.
+    /// Reopens the directory after `error`. Damaged files are first set aside under `number`, but
+    /// only if the other replicas have a leader. Otherwise the files may be the last copy, so they
+    /// stay in use, and their checksums keep corrupt values from being read.
     async fn reopen(&self, error: StoreError, number: u64, wire: &Wire) -> Result<(), StoreError> {
         if error.kind() == StoreErrorKind::Damaged {
             lock(&self.state).damage = Some(error);
@@ -320,8 +323,8 @@ impl ReplicaHost {
             return self.open().await;
         }
         for _ in 0..LEADER_SEARCHES {
-            // With the backoff, this outlasts each confirmation that this replica has given to a
-            // leader.
+            // After the backoff and this wait, no leader can still be counting an acknowledgement
+            // from this replica towards its majority.
             sleep(&*self.runtime, CONFIRMATION).await;
             if self.finds_leader(wire).await {
                 let location =
@@ -364,8 +367,8 @@ impl ReplicaHost {
         lock(&self.state).set_aside = None;
     }
 
-    /// Carries out what [`ReplicaHealth`] decides, in the scope. Returns when the replica must
-    /// stop.
+    /// Applies the decisions of [`ReplicaHealth`], and returns when the replica must stop. Must run
+    /// in the replica's `TaskScope`.
     async fn watch(&self, disk: &Disk) -> StoreError {
         let mut health = ReplicaHealth::default();
         loop {
@@ -493,7 +496,7 @@ impl ReplicaHost {
         if *node != self.node {
             return wire.call(node, &request, timeout).await;
         }
-        // Without the box, the futures of callers exceed the compiler's limit of depth.
+        // Without the box, the callers' futures exceed the compiler's recursion limit.
         let answer = Box::pin(self.answer(request));
         within(&*self.runtime, timeout, answer).await.unwrap_or(Response::Unavailable)
     }

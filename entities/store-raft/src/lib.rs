@@ -113,7 +113,8 @@ impl Raft {
         Self::at(Some(DiskLocation::Directory(DiskLocation::store_in(directory.as_ref()))))
     }
 
-    /// Keeps no replica, and uses those of the other members. The node can still run entities.
+    /// Creates a store without a local replica, which uses the replicas of other members. The node
+    /// can still run entities.
     pub fn without_disk() -> Self {
         Self::at(None).replicas::<String>([])
     }
@@ -127,9 +128,12 @@ impl Raft {
         Self { location, named: None, erasure_period: ERASURE_PERIOD, parts: Arc::default() }
     }
 
-    /// Names the nodes on which a new store forms, once all of them are present and empty. Give all
-    /// nodes the same names. Afterwards, only [`add_replica`](Self::add_replica) and
-    /// [`remove_replica`](Self::remove_replica) change the replicas.
+    /// Sets the nodes that hold the initial replicas. A new store forms once all of them are
+    /// running with empty directories.
+    ///
+    /// Give all nodes the same list. After the store has formed, only
+    /// [`add_replica`](Self::add_replica) and [`remove_replica`](Self::remove_replica) change the
+    /// replicas.
     #[must_use]
     pub fn replicas<S: Into<String>>(self, nodes: impl IntoIterator<Item = S>) -> Self {
         Self { named: Some(nodes.into_iter().map(Into::into).collect()), ..self }
@@ -312,7 +316,7 @@ impl Embedded for Raft {
     }
 
     fn run(self: Arc<Self>, peers: Arc<dyn Peers>) -> ordu::config::BoxFuture<()> {
-        /// The parts refer to the node, which refers to them.
+        /// Breaks the reference cycle between the parts and the node when it is dropped.
         struct Running(Arc<Raft>);
 
         impl Drop for Running {

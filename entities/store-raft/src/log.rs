@@ -5,8 +5,8 @@
 //!
 //! The log has its own format, because the journal of fjall 3.1 failed two experiments:
 //!
-//! * After 196 of 200 zeroed sectors, and 10 of 200 flipped bits, fjall opened without an error. It
-//!   returned older values or none.
+//! * fjall opened without an error in 196 of 200 trials with a zeroed sector, and in 10 of 200 with
+//!   a flipped bit. It then returned stale values or none.
 //! * It kept all 20 MB of deleted rows in that journal after a full compaction, since it begins a
 //!   new journal only at 64 MB.
 
@@ -46,9 +46,9 @@ pub(crate) struct RaftLog {
 struct Memory {
     /// A copy of the durable vote.
     vote: Option<Vote>,
-    /// The last entries. A read of older ones is a job of the disk, and so follows their write.
+    /// The most recent entries. Older ones are read by a disk job, which queues behind their write.
     tail: VecDeque<Entry>,
-    /// The sum of their weights.
+    /// The estimated size of `tail`.
     tail_bytes: usize,
     /// The appends that share the next sync.
     unwritten: Vec<Append>,
@@ -72,7 +72,8 @@ impl RaftLog {
         Ok(Self { disk, memory: Arc::new(memory.into()), files: Arc::new(files.into()) })
     }
 
-    /// Returns the end of the last segment that `bytes` of closed segments follow.
+    /// Returns the highest index at the end of a segment up to which the log can be purged, while
+    /// keeping at least `bytes` of closed segments.
     pub(crate) fn surplus(&self, bytes: u64) -> Option<u64> {
         let mut sum = 0;
         for segment in lock(&self.memory).segments.iter().rev() {
@@ -89,12 +90,14 @@ impl RaftLog {
         lock(&self.memory).tail.front().is_some_and(|first| first.log_id.index <= index)
     }
 
-    /// Returns the index of the last entry. A purge up to it removes all present files.
+    /// Closes the open segment, and returns the index of the last entry. Purging up to that index
+    /// removes all existing segment files.
     pub(crate) async fn close_segment(&self) -> Result<Option<u64>, StoreError> {
         self.run(|files, volume| files.close_segment(volume).map(|()| files.last())).await
     }
 
-    /// Lets the log notice damage to its present entries, also after a power loss.
+    /// Syncs the mark, so that corruption of the current entries is detected even after a power
+    /// loss.
     pub(crate) fn sync_mark(&self) {
         if std::mem::take(&mut lock(&self.memory).is_mark_unsynced) {
             let files = Arc::clone(&self.files);
@@ -251,8 +254,9 @@ impl RaftLogStorage<Types> for RaftLog {
             memory.retain(|index| last.index < index);
             Some(last.index) <= end
         };
-        // Openraft sends no heartbeat while it waits. It must wait only if the next append leaves
-        // a gap, because that append can join an earlier sync.
+        // Openraft sends no heartbeats while it waits, so purge in the background if possible.
+        // Waiting is only needed if the next append leaves a gap, because that append could join a
+        // flush that was queued before the purge.
         if is_within_log {
             let files = Arc::clone(&self.files);
             let memory = Arc::clone(&self.memory);

@@ -46,15 +46,16 @@ struct Shared {
 
 /// What openraft sends to a replica that is far behind.
 ///
-/// It has no rows, because openraft asks for one again and again while that replica is missing. A
-/// transfer begins an [`Export`] once the replica answers, and so may send a later state.
+/// A snapshot holds no rows, because openraft keeps requesting new ones while that replica is
+/// unreachable. The transfer starts an [`Export`] only once the replica responds, so it may send a
+/// later state.
 pub(crate) struct Snapshot {
     head: Head,
     /// `None` if the rows are staged.
     source: Option<StateMachine>,
 }
 
-/// The store at one moment. Its files stay on the disk while it exists.
+/// A point-in-time view of the store. Its files stay on disk while it exists.
 pub(crate) struct Export {
     head: Head,
     disk: Disk,
@@ -85,7 +86,7 @@ impl StateMachine {
         CHECKPOINT_BYTES <= lock(&self.shared.state).unsaved_bytes()
     }
 
-    /// Applies a command that no log contains. It is durable when this returns.
+    /// Applies a command directly, bypassing the log. It is durable when this returns.
     pub(crate) async fn execute(&self, command: Command) -> Result<Response, StoreError> {
         let answer = lock(&self.shared.state).execute(command);
         self.checkpoint().await.map(|()| answer)
@@ -104,7 +105,8 @@ impl StateMachine {
             let mut state = lock(&self.shared.state);
             let was_blank = state.head().manifest.is_none();
             let answer = state.apply(entry);
-            // The next start checks the manifest before it applies the log.
+            // Checkpoint a new manifest at once, because a restart checks it before replaying the
+            // log.
             let is_prepared = was_blank && state.head().manifest.is_some();
             is_due = is_prepared || 2 * CHECKPOINT_BYTES <= state.unsaved_bytes();
             answer
@@ -115,7 +117,7 @@ impl StateMachine {
         Ok(answer)
     }
 
-    /// Returns for each commit whether its shard accepts it, by what has been applied.
+    /// Returns whether each commit passes its shard's fence in the applied state.
     pub(crate) fn check(&self, commits: &[Commit]) -> Vec<bool> {
         self.with_head(|head| {
             let is_current = |commit: &Commit| {
@@ -280,7 +282,7 @@ impl Shared {
     }
 }
 
-/// Returns the pages of the first reads: of all, unless they exceed [`ANSWER_BYTES`].
+/// Returns one page for each read, but stops early once the pages reach [`ANSWER_BYTES`].
 fn read_pages(
     snapshot: &RowsSnapshot,
     reads: &[Read],
@@ -337,7 +339,8 @@ impl Export {
 }
 
 impl Drop for Export {
-    /// The last user of a compacted file removes it, and no task may wait for that.
+    /// Releases the cursor on a disk thread. The last user of a compacted file deletes it, and that
+    /// must not block an async task.
     fn drop(&mut self) {
         let pages = Arc::clone(&self.pages);
         let token = Arc::clone(&self.token);

@@ -105,17 +105,18 @@ impl Maintenance<'_> {
         is_purged
     }
 
-    /// Gives the space of deleted rows back to a filling disk.
+    /// Reclaims the space of deleted rows on a disk that is filling up.
     ///
-    /// Ordinary compactions follow the writes, which a full store no longer gets. So this measures
-    /// the rows again and again, and compacts them when they have shrunk. A measurement reads all
-    /// rows. It may take half of the time while the disk is full, and 1 % while it is only filling.
+    /// Ordinary compactions are triggered by writes, which a full store no longer gets. So this
+    /// task periodically measures the live rows, and compacts when they have shrunk. A measurement
+    /// scans all rows, so it is throttled to half of the time while the disk is full, and to 1 %
+    /// while it is only filling up.
     async fn reclaim_space(&self) -> Result<(), StoreError> {
         let machine = self.replica.machine();
         if self.is_beyond_repair {
             return Ok(());
         }
-        // The most that the rows have measured since this task last compacted them.
+        // The largest size measured since this task last compacted the rows.
         let mut peak_bytes = u64::MAX;
         let mut measured = None;
         let mut measured_at = self.runtime.now();
@@ -126,7 +127,7 @@ impl Maintenance<'_> {
             let pressure = machine.disk_usage().pressure();
             let is_full = Pressure::Full <= pressure;
             if is_full && !was_full {
-                // Old values may be all that fills it.
+                // Force a compaction, because the disk may only be full of obsolete values.
                 peak_bytes = u64::MAX;
             }
             was_full = is_full;
@@ -154,7 +155,7 @@ impl Maintenance<'_> {
         if self.is_beyond_repair {
             return Ok(());
         }
-        // The replicas drift apart, so that they do not all compact at the same time.
+        // Shorten the period by up to 10 % per replica, so that they don't all compact at once.
         let head_start =
             self.erasure_period / 1_000 * (self.replica.identity().replica % 100) as u32;
         let period = self.erasure_period - head_start;

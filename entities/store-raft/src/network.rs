@@ -137,7 +137,7 @@ impl RaftNetworkV2<Types> for PeerClient {
     ) -> Reply<AppendResult<Types>> {
         let previous = request.prev_log_id;
         let vote = request.vote;
-        // The answer to a later request can overtake this one.
+        // Read this before the call, because the response to a later request can arrive first.
         let before = self.network.follower(vote, self.replica);
         let Response::Appended(answer) = self.call(Rpc::Append(request), TIMEOUT).await else {
             return Err(silence().into());
@@ -161,9 +161,9 @@ impl RaftNetworkV2<Types> for PeerClient {
         })
     }
 
-    /// Leaves out the requests that only announce a commit. They would delay the next entry, and
-    /// that entry or the next heartbeat announces it too. Only the first request of a stream can
-    /// be a heartbeat or a probe.
+    /// Skips requests that only advance the commit index. They would delay the next entry, and that
+    /// entry or the next heartbeat carries the index anyway. The first request of a stream is
+    /// always sent, because it is the only one that can be a heartbeat or a probe.
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,

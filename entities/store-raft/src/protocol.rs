@@ -52,15 +52,15 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 /// A change to the store. Each is safe to retry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// Begins the service, once these nodes vote.
+    /// Marks the store as formed, once these nodes are voters. It serves calls from then on.
     Form(NodeNames),
     /// Adds a node to those that should have a replica.
     Add(NodeId),
-    /// Takes a node from them, unless it is the last.
+    /// Removes a node from those that should have a replica, unless it is the last one.
     Remove(NodeId),
     Prepare(Manifest),
     Open(Vec<Shard>, u64),
-    /// The log, each follower's message and the machine take a clone of an entry.
+    /// In an `Arc`, because the log, each follower's message and the state machine clone the entry.
     Commit(Arc<[Commit]>),
     /// Makes each replica erase the data that was deleted before this entry.
     Erase,
@@ -125,9 +125,9 @@ pub(crate) enum Operation {
     Write(Command),
     Read(Query),
     Status,
-    /// Keeps a snapshot of this moment under the number.
+    /// Takes a snapshot for a backup, and keeps it under the given id.
     BeginBackup(u64),
-    /// Reads the rows of that snapshot that follow this one.
+    /// Reads the page after the given row from the backup snapshot with the given id.
     BackupPage(u64, Option<RowId>),
 }
 
@@ -162,7 +162,7 @@ pub(crate) enum Rpc {
     Vote(Candidacy),
     PreVote(Candidacy),
     Transfer(TransferLeaderRequest<Types>),
-    /// A page of a snapshot, after the number of shards.
+    /// A page of a snapshot. The `u32` is the number of shards.
     Stage(TransferProgress, u32, Rows),
     /// Replaces the state by this head and the staged pages.
     Install(TransferProgress, Vote, Box<Head>),
@@ -183,7 +183,8 @@ impl Candidacy {
         Self { vote: request.vote, last_log_id: request.last_log_id, is_transfer }
     }
 
-    /// A late transfer must not depose a later leader, so it counts only against the previous term.
+    /// Builds the request for a voter whose current vote is `own`. A delayed leadership transfer
+    /// must not depose a newer leader, so it only counts if the voter is in the preceding term.
     pub(crate) fn for_voter(self, own: Vote) -> VoteRequest<Types> {
         let Self { vote, last_log_id, is_transfer } = self;
         let is_next = vote.leader_id.term.follows(own.leader_id.term);
@@ -202,9 +203,9 @@ pub(crate) struct TransferProgress {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
-    /// Another node, or a later attempt, may answer.
+    /// The request can be retried, later or on another node.
     Unavailable,
-    /// No node will answer, for this reason.
+    /// The request was rejected for this reason, and no other node would accept it.
     Refused(String),
     Done,
     Presence(NodeReport),
@@ -228,7 +229,7 @@ pub(crate) enum Response {
     Position(u64),
 }
 
-/// Returns the error for an [`Response`] that does not fit its request.
+/// Returns the error for a [`Response`] that does not match its request.
 pub(crate) fn wrong_response() -> StoreError {
     StoreError::new("its leader sent an unexpected response; run the same release on all nodes")
 }
@@ -270,7 +271,7 @@ pub(crate) struct ReplicaIdentity {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     pub(crate) disk: DiskState,
-    /// The replicas of a new store, by the settings of this node.
+    /// The initial replicas, according to this node's settings.
     pub(crate) named: NodeNames,
     /// Whether a majority has just confirmed this node as the leader.
     pub(crate) leads: bool,
@@ -331,7 +332,7 @@ pub struct Status {
 pub struct ReplicaStatus {
     /// The name of the node.
     pub node: NodeId,
-    /// What the leader knows of it.
+    /// The state of its replica, as the leader sees it.
     pub state: ReplicaState,
     /// The random id of its directory; `None` if the leader has never reached it.
     pub id: Option<u64>,
@@ -342,7 +343,7 @@ pub struct ReplicaStatus {
     pub has_reverted: bool,
     /// Its disk usage, as last reported to this leader.
     pub usage: DiskUsage,
-    /// Its files hold no data that was deleted or replaced up to this position of the log.
+    /// The log position up to which deleted and overwritten data has been erased from its files.
     pub erased: u64,
     /// Whether its node has files that no erasure can rewrite: those of a replica that was set
     /// aside, or the damaged ones of the only replica.
@@ -352,13 +353,13 @@ pub struct ReplicaStatus {
 /// The state of a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum ReplicaState {
-    /// It answers, and counts for the majority.
+    /// The replica responds, and counts towards the majority.
     Voting,
-    /// It receives the data, and votes afterwards.
+    /// The replica is receiving the data, and becomes a voter once it has caught up.
     CatchingUp,
-    /// It has not answered for 2 s.
+    /// The replica has not responded for 2 s.
     Missing,
-    /// It was removed, and still votes.
+    /// The replica is being removed, but is still a voter.
     Retiring,
 }
 

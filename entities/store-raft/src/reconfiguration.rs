@@ -57,7 +57,7 @@ async fn make(replica: &Replica, change: MembershipChange) {
     }
 }
 
-/// Lets the disk of `node` catch up, if it is a new one.
+/// Invites `node` to the store, and adds its replica as a learner if it is a new one.
 async fn enroll(replica: &Replica, wire: &Wire, replica_set: &ReplicaSet, node: &NodeId) {
     let group_id = replica.identity().group_id;
     let answer = wire.call(node, &Request::Enroll(group_id), ENROLL_TIMEOUT).await;

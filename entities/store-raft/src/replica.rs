@@ -41,7 +41,7 @@ pub(crate) struct Replica {
     /// The replicas of a new store.
     named: NodeNames,
     runtime: Arc<dyn Runtime>,
-    /// Each use of `engine` must run in it.
+    /// Every use of `engine` must run in this scope.
     scope: Arc<TaskScope>,
     engine: RaftHandle,
     log: RaftLog,
@@ -51,9 +51,9 @@ pub(crate) struct Replica {
     staged: tokio::sync::Mutex<Option<TransferProgress>>,
     /// The backups in progress, by the number that their reader has chosen.
     backups: Mutex<BTreeMap<u64, OpenBackup>>,
-    /// The vote and the last contact with a leader, at the last look at the standing.
+    /// The vote and the time of the last contact with a leader, as of the previous call to `role`.
     last_news: Mutex<Option<(Vote, Option<Instant>)>>,
-    /// Each request for a vote shares this lock until it has its answer.
+    /// Read-locked by each vote request until it has been answered.
     voting: tokio::sync::RwLock<()>,
     is_leaving: AtomicBool,
     /// Whether a later leader lacks an entry that this replica knows to be committed.
@@ -65,7 +65,7 @@ pub(crate) struct Replica {
 
 struct OpenBackup {
     snapshot: Arc<Export>,
-    /// Each request of a page moves this time.
+    /// Extended by each page request.
     expires_at: Time,
 }
 
@@ -83,8 +83,9 @@ pub(crate) fn engine_error(error: impl Error + Send + Sync + 'static) -> StoreEr
     StoreError::new(error.to_string()).with_source(error)
 }
 
-/// A follower waits for the longest election timeout, and then for its own: 1.0 to 1.2 s in all.
-/// A leader needs two round trips within the longest election timeout.
+/// Returns openraft's settings. Before a follower starts an election, it waits for the maximum
+/// election timeout plus its own random one: 1.0 to 1.2 s in total. A leader needs two round trips
+/// within the maximum election timeout.
 fn config() -> Config {
     Config {
         heartbeat_interval: 100,
@@ -96,7 +97,7 @@ fn config() -> Config {
         enable_leader_restore: Some(false),
         // The leader refills a follower that has lost entries, and `Followers` reports it.
         allow_log_reversion: Some(true),
-        // `Maintenance` shortens the log, by its bytes.
+        // `Maintenance` purges the log instead, based on its size in bytes.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(1_024),
@@ -104,7 +105,7 @@ fn config() -> Config {
     }
 }
 
-/// Returns whether one log can have both entries. Its terms never fall.
+/// Returns whether both entries can be in the same log, where terms never decrease.
 fn can_share_log(one: LogId, other: LogId) -> bool {
     one.index.cmp(&other.index) == one.cmp(&other)
 }
@@ -207,7 +208,7 @@ impl Replica {
             && level <= self.replica_set().map_or(own, |set| set.pressure())
     }
 
-    /// The caller must be in the scope, and asks once in each tick.
+    /// Must be called once per tick, in the replica's `TaskScope`.
     pub(crate) fn role(&self) -> RaftRole {
         let news =
             self.with_metrics(|metrics| (metrics.vote, metrics.last_leader_contact.map(|at| *at)));
@@ -329,9 +330,10 @@ impl Replica {
         }
     }
 
-    /// Keeps two sorts of commits out of the log. Those that would grow an exhausted store are
-    /// refused. Those without writes are checked once the entry of the others is applied, because
-    /// the machine then has each command that was answered before.
+    /// Replicates a batch of commits, but keeps two kinds out of the log. Commits that would grow
+    /// an exhausted store are rejected. Commits without writes are only checked, after the rest of
+    /// the batch has been applied, because by then the state machine has every previously
+    /// acknowledged command.
     async fn commit(&self, commits: Arc<[Commit]>) -> Option<Response> {
         let is_exhausted = self.has_pressure(Pressure::Exhausted);
         let is_refused = |commit: &Commit| is_exhausted && commit.grows;
@@ -361,9 +363,11 @@ impl Replica {
         ))
     }
 
-    /// Waits until the machine has each command that was answered before. Relies on no clock.
+    /// Waits until the state machine has every previously acknowledged command, which makes the
+    /// next read linearizable. Does not rely on clocks.
     async fn catch_up(&self) -> Option<()> {
-        // The first way gives the followers only one election timeout to answer.
+        // `ReadIndex` gives followers only one election timeout to respond, so fall back to a
+        // write.
         if self.engine.ensure_linearizable(ReadPolicy::ReadIndex).await.is_err() {
             self.engine.write_blank().await.ok()?;
         }
@@ -377,8 +381,9 @@ impl Replica {
         Arc::clone(&self.scope).enter(self.follow_in_scope(rpc)).await
     }
 
-    /// Openraft reads all committed entries into memory, however far the machine lags behind. So a
-    /// follower takes no further entries while the machine lacks more than the recent ones.
+    /// Applies backpressure to replication. Openraft reads all committed entries into memory,
+    /// however far the state machine lags. So a follower accepts no more entries until the
+    /// unapplied ones fit into the log's in-memory tail.
     async fn wait_for_machine(&self) -> Option<()> {
         let keeps_up = |metrics: &RaftMetrics<Types>| {
             metrics.local_committed <= metrics.last_applied
@@ -391,9 +396,9 @@ impl Replica {
         Some(())
     }
 
-    /// Fails if the leader with `vote` has `entries` that contradict a committed one. Then a
-    /// majority has lost that entry. Openraft would skip the entries of the leader without
-    /// comparing them.
+    /// Returns `None` if the leader with `vote` has `entries` that contradict a locally committed
+    /// entry, which means that a majority has lost that entry. Openraft would not notice, because
+    /// it skips the leader's entries without comparing them.
     async fn check_history(&self, vote: Vote, entries: Vec<LogId>) -> Option<()> {
         let agrees = move |committed: Option<LogId>| {
             committed.is_none_or(|own| entries.iter().all(|entry| can_share_log(*entry, own)))
@@ -436,8 +441,8 @@ impl Replica {
                 engine.vote(candidacy.for_voter(own)).await.ok().map(Response::Voted)
             }
             Rpc::PreVote(candidacy) => {
-                // On a slow disk, this answer would overtake a pending vote. Its candidate would
-                // then begin the next election, again and again.
+                // Don't answer a pre-vote while a vote is pending. On a slow disk, the answer would
+                // overtake that vote, and the candidate would keep starting new elections.
                 drop(self.voting.try_write().ok()?);
                 engine.pre_vote(candidacy.for_voter(own)).await.ok().map(Response::Voted)
             }
@@ -455,7 +460,7 @@ impl Replica {
                 *staged = Some(TransferProgress { pages: progress.pages + 1, ..progress });
                 Some(Response::Done)
             }
-            // The task keeps the lock also after the deadline of the request.
+            // Runs in its own task, so that the lock stays held even if the request times out.
             Rpc::Install(progress, vote, head) => {
                 self.check_history(vote, Vec::from_iter(head.applied)).await?;
                 let install = async move {
@@ -469,7 +474,7 @@ impl Replica {
         }
     }
 
-    /// Gives up the lead, and seeks it no more. Waits up to a second for the successor.
+    /// Transfers leadership, and stops starting elections. Waits up to a second for the successor.
     pub(crate) async fn transfer_leadership(&self) {
         let transfer_leadership = async {
             self.is_leaving.store(true, Ordering::Relaxed);

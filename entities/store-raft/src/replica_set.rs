@@ -26,7 +26,7 @@ pub(crate) struct ReplicaSet {
     is_formed: bool,
     /// The nodes that should have a replica.
     wanted: NodeNames,
-    /// Whether the voters are committed, and no change of them is half done.
+    /// Whether the membership is committed, and is not a joint configuration.
     is_settled: bool,
     /// A node has two replicas while a new disk replaces its old one.
     replicas: BTreeMap<u64, ReplicaProgress>,
@@ -129,7 +129,8 @@ impl ReplicaSet {
         store_pressure(voters.count(), &pressures)
     }
 
-    /// A new replica votes once it has the entry `recent`. Without that entry, none gets a vote.
+    /// Returns the next membership change. A learner is promoted to voter once it has the entry
+    /// `recent`. If `recent` is `None`, no learner is promoted.
     pub(crate) fn next_change(&self, recent: Option<u64>) -> Option<MembershipChange> {
         let voters = self.ids(|replica| replica.votes);
         if !self.is_settled {

@@ -32,8 +32,9 @@ const DUE_BYTES: usize = 2 << 20;
 
 /// All rows at one moment, from the newest layer to the oldest. Cloning is cheap.
 ///
-/// The tree is not part of that moment. It may receive `saving` during a read, which changes no
-/// result. The checkpoint after that one must wait until the read has ended.
+/// Only the memtables are frozen, while the tree is shared. A checkpoint may write `saving` to the
+/// tree during a read, which changes no result. The following checkpoint must wait until the read
+/// has finished.
 #[derive(Clone)]
 pub(crate) struct RowsSnapshot {
     /// The changes since the last checkpoint began.
@@ -200,7 +201,7 @@ impl RowsSnapshot {
         Ok(page)
     }
 
-    /// Returns the pages of the first queries: of all, unless they exceed [`DUE_BYTES`].
+    /// Returns one page for each query, but stops early once the pages reach [`DUE_BYTES`].
     pub(crate) fn due(&self, queries: &[DueQuery]) -> io::Result<Vec<Vec<DueRow>>> {
         let mut pages = Vec::new();
         let mut bytes = 0;
@@ -264,7 +265,7 @@ impl RowsSnapshot {
 /// All rows that a tree had at one moment, page by page.
 pub(crate) struct Pages {
     cursor: Cursor,
-    /// The last page, and the row after which it began. A lost answer makes the reader ask again.
+    /// The last page and the row after which it began, in case a lost response causes a retry.
     last: Option<(Option<RowId>, Rows)>,
     /// A snapshot can replace the tree, whose directory must stay until the end.
     _tree: Arc<dyn Tree>,

@@ -50,7 +50,7 @@ impl TaskScope {
         .await
     }
 
-    /// Drops all tasks. The disk is safe at each moment, so they need no orderly end.
+    /// Drops all tasks. The files are crash-safe, so no graceful shutdown is needed.
     pub(crate) fn end(&self) {
         self.ended.set(()).ok();
     }
@@ -176,7 +176,8 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// The clock of a node starts at zero, and openraft also computes earlier moments.
+/// An offset for the node's clock, which starts at zero, because openraft computes earlier
+/// instants.
 const EPOCH: Duration = Duration::from_secs(1 << 20);
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 const MIB: u64 = 1 << 20;
 const RESERVE: u64 = 192 * MIB;
 
-/// What a compaction leaves free for the writes that arrive meanwhile.
+/// The space that a compaction leaves free for concurrent writes.
 pub(crate) const COMPACTION_MARGIN: u64 = 32 * MIB;
 
 /// How much of its disk a replica uses.
@@ -21,12 +21,12 @@ pub(crate) const COMPACTION_MARGIN: u64 = 32 * MIB;
 pub struct DiskUsage {
     /// The size of its rows in bytes, with the old values that no compaction has dropped yet.
     pub data_bytes: u64,
-    /// The size of its directory plus the free space of the file system, in bytes. It is `None` if
-    /// the system does not tell, as on Windows.
+    /// The size of its directory plus the free space of the file system, in bytes. It is `None`
+    /// where the free space is unknown, as on Windows.
     pub capacity_bytes: Option<u64>,
 }
 
-/// What follows from a [`DiskUsage`]. Each level includes the effects of the earlier ones.
+/// How short of space a [`DiskUsage`] is. Each level includes the effects of the lower ones.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Pressure {
     None,
@@ -34,8 +34,8 @@ pub(crate) enum Pressure {
     Filling,
     /// The nodes roll back the turns that would add data.
     Full,
-    /// The commits that were under way have used a part of the reserve. The leader refuses further
-    /// ones that grow, and checkpoints wait for the compactions.
+    /// In-flight commits have used part of the reserve. The leader rejects commits that add data,
+    /// and checkpoints wait for compactions.
     Exhausted,
     /// Most of the reserve is gone, so another program has filled the disk. That is a fault of this
     /// replica, and a majority with enough space carries on without it.
@@ -68,10 +68,12 @@ impl DiskUsage {
             .map_or(u64::MAX, |max| max.saturating_sub(self.data_bytes) + RESERVE / 6)
     }
 
-    /// Returns whether a full compaction is due, because the files have grown from `compacted` to
-    /// `current` bytes since the last one. They may only have grown by replaced values, which must
-    /// not make the store seem full. So it is due when they have used half of the space that was
-    /// left.
+    /// Returns whether a full compaction is due, given that the files have grown from `compacted`
+    /// to `current` bytes since the last one.
+    ///
+    /// The growth may consist only of overwritten values, which must not make the store seem full.
+    /// So a disk that is filling up is compacted once the growth has used half of the remaining
+    /// space, and at least 8 MiB.
     pub(crate) fn has_outgrown(&self, compacted: u64, current: u64) -> bool {
         let room = self.max_data_bytes().unwrap_or(u64::MAX).saturating_sub(compacted);
         Pressure::Filling <= self.pressure()

@@ -1,8 +1,8 @@
 //! Terms that never repeat.
 //!
-//! Raft assumes that two entries are equal if they have the same leader, term and index. A replica
-//! on an old copy of its files could lead a term a second time, and write other entries in it. So
-//! each term has a random part.
+//! Raft assumes that two entries are equal if they have the same leader, term and index. But a
+//! replica that restarts from an old copy of its files could lead the same term again, and write
+//! different entries in it. To prevent that, each term has a random part.
 
 use std::fmt;
 

@@ -1,6 +1,7 @@
 //! Requests and responses of any size, over the sessions of the node.
 //!
-//! A message that exceeds a frame stays parked at its sender, and the receiver fetches its parts.
+//! A message that does not fit into one frame is **parked**: the sender keeps it in memory, and the
+//! receiver fetches it in chunks.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,12 +16,12 @@ use crate::locks::lock;
 use crate::protocol::{Request, Response, decode, encode, encode_onto};
 use crate::runtime::random;
 
-/// The first byte of a frame: the layout of the frame and of its message. A node answers in the
-/// format of the request, and refuses a request of another format in this one.
+/// The wire format version, which is the first byte of each frame. A request with another version
+/// is rejected, with a response in this version.
 const FORMAT: u8 = 1;
 
-/// The second byte says what follows: a message, the number and the length of a parked one, or the
-/// number and the offset of a part to fetch.
+/// The second byte is the frame type: a whole message, the id and length of a parked message, or
+/// the id and offset of a chunk to fetch.
 const WHOLE: &[u8] = &[FORMAT, 0];
 const PARKED: &[u8] = &[FORMAT, 1];
 const FETCH: &[u8] = &[FORMAT, 2];
@@ -35,7 +36,7 @@ const PARKED_BYTES_MAX: usize = 256 << 20;
 pub(crate) struct Wire {
     peers: Arc<dyn Peers>,
     runtime: Arc<dyn Runtime>,
-    /// By a random number, which the receiver knows.
+    /// The parked messages, keyed by a random id that is sent to the receiver.
     parked: Mutex<BTreeMap<u64, Parked>>,
 }
 

@@ -1,4 +1,4 @@
-//! Ends the calls of a leaving node, after its children have moved.
+//! Drains the calls of a leaving node, after its children have moved.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use crate::engine::mail::Mail;
 use crate::links::Link;
 use crate::node::Node;
 
-/// Ends the jobs and the calls, and then lets the leave continue. Half of its time remains at
-/// `halfway`.
+/// Drains the jobs and the calls, and then lets the leave continue. `halfway` is the moment at
+/// which half of the leave's remaining time has passed.
 pub(super) async fn end_calls(node: Node, halfway: Time) {
     let node = &node;
     let runtime = node.runtime();
@@ -18,7 +18,7 @@ pub(super) async fn end_calls(node: Node, halfway: Time) {
     node.layer().end_work(halfway);
     node.wait_for_idle_layer(halfway + half / 4).await;
     node.open_calls().close();
-    // The calls get half of the rest. The store and the peers get a further quarter.
+    // Open calls get half of the remaining time. The store and the peers get another quarter.
     let rest = (halfway + half).since(runtime.now());
     let deadline = runtime.now() + rest / 4 * 3;
     node.scheduler().until(runtime.now() + rest / 2, node.open_calls().ended()).await;

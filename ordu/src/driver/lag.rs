@@ -16,8 +16,8 @@ pub(super) struct LagMeter {
 }
 
 impl LagMeter {
-    /// The time between two measurements. A shorter lag counts as none, so a node that keeps up
-    /// gets no inputs from here.
+    /// The interval between measurements. A shorter lag is rounded to zero, so a node that keeps up
+    /// receives no `Input::Lag`.
     const RESOLUTION: Duration = Duration::from_millis(50);
 
     /// Returns the lag if it has changed. `taken` counts as a part of the queue.

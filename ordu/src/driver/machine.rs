@@ -185,7 +185,7 @@ impl MailHandler<Mail> for Machine {
                 inspect(&self.core, self.flight.as_ref());
             }
             Mail::Abort => {
-                // Send the writes of completed requests, for which the driver task had no time yet.
+                // Flush the writes of completed requests that the driver task has not sent yet.
                 self.flush();
                 self.is_aborted = true;
             }

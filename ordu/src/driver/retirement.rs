@@ -1,4 +1,4 @@
-//! Terminates shards whose kind of entity no member has any longer.
+//! Terminates the shards of entity kinds that no member supports any more.
 //!
 //! This is not a part of the entity layer, because it matters most when that layer is gone: after
 //! a release that removes the last entity, its shards would otherwise stay stranded forever.
@@ -16,7 +16,8 @@ use crate::process::supervisor::Supervisor;
 /// How often a node looks for shards whose kind no member has.
 const RETIRE_PERIOD: Duration = Duration::from_secs(10);
 
-/// How long no member must have had a kind, so that a restart of its only node keeps the shards.
+/// How long a kind must be missing from all members before its shards are terminated. The delay
+/// lets the shards survive a restart of the only node with that kind.
 const RETIRE_AFTER: Duration = Duration::from_secs(60);
 
 /// Starts the task that retires shards, unless it already runs. A node calls this when it learns

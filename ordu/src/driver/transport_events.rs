@@ -47,20 +47,21 @@ pub(crate) async fn forward_events(node: Node) {
 
 /// The inputs from the transport that wait in the queue of the state machine.
 ///
-/// The inputs wait there and not in the transport, so that new sessions and control frames can
-/// overtake bulk frames and local work. They never overtake the start or the end of a session with
-/// their own peer.
+/// Inputs wait in this queue rather than in the transport, so that new sessions and control frames
+/// can overtake bulk frames and local work. They never overtake a connect or disconnect of the same
+/// peer.
 struct TransportBacklog {
     room: Arc<Semaphore>,
-    /// For each peer, the room of the last start or end of a session that did not overtake. The
-    /// room is gone once the state machine has handled that input.
+    /// For each peer, the permit of the last connect or disconnect that was queued at normal
+    /// priority. The permit is dropped once the state machine has handled that input.
     barriers: Map<NodeId, Weak<OwnedSemaphorePermit>>,
 }
 
 impl TransportBacklog {
     const BYTES_MAX: usize = 16 << 20;
 
-    /// The cost of an input in addition to its frame. It limits the inputs to half of the queue.
+    /// The fixed cost charged for each input on top of its frame size. It limits transport inputs
+    /// to half of the engine's queue.
     const INPUT_BYTES: usize = 8 << 10;
 
     fn new() -> Self {
@@ -141,7 +142,8 @@ fn input_of(node: &Node, distrusted: &mut Set<NodeId>, event: TransportEvent) ->
                 ?from,
                 reason
             );
-            // A slow peer has refused nothing, and a refusal would end a joining node.
+            // A timeout doesn't count as a rejection, because a rejection would stop a joining
+            // node.
             let address = address.filter(|_| kind != RejectionKind::TimedOut);
             address.map(|address| Input::Rejected { address, kind, reason })
         }

@@ -1,4 +1,4 @@
-//! The mails to the state machine of a node.
+//! `Mail`: the items in the input queue of a node's state machine.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub(crate) enum Mail {
     Transport {
         input: Input,
         arrival: Time,
-        /// The room that the input takes in the queue.
+        /// The input's permit in the transport backlog, which is released when the mail is dropped.
         room: Arc<OwnedSemaphorePermit>,
     },
     Request {

@@ -1,15 +1,16 @@
-//! Runs the state machine of a node on the threads of its callers, so that a request needs no task
-//! switch. The submodules contain the way to the state machine, and what it shows to all threads.
+//! Runs a node's state machine on the threads of its callers, so that a request needs no task
+//! switch. The submodules send requests to the state machine, and publish its state to all threads.
 //!
-//! A caller adds a mail to the queue, and handles the queue itself unless another thread does so.
-//! Only one task, the *driver task*, waits for the state machine. The driver task does the work for
-//! which no caller should wait: it fires timers, sends changes to peers, and stops the node.
+//! A caller adds an input, called a *mail*, to the queue, and then drains the queue itself unless
+//! another thread is already doing so. Only one task, the *driver task*, ever blocks on the state
+//! machine's lock. It does the work that no caller should wait for: firing timers, sending changes
+//! to peers, and stopping the node.
 //!
-//! The driver task shares its thread with the transport, so it works in short turns. Urgent mails,
-//! such as heartbeats, overtake the others.
+//! The driver task shares its thread with the transport, so it works in short time slices. Urgent
+//! mails, such as heartbeats, overtake the others.
 //!
-//! By default, the driver task and the transport have a thread of their own. A turn lasts 2 ms.
-//! `driver/transport_events.rs` decides which frames are urgent.
+//! By default, the driver task and the transport run on a dedicated thread. A time slice lasts 2
+//! ms. `driver/transport_events.rs` decides which frames are urgent.
 
 pub(crate) mod lifecycle;
 pub(crate) mod mail;
@@ -55,11 +56,10 @@ pub(crate) trait MailHandler<M>: Send {
 
 /// The queue of a state machine, and the lock that lets one thread at a time handle the queue.
 ///
-/// No mail is left behind. Assume that a caller adds a mail and then fails to lock the state
-/// machine. The thread that holds the lock looks at the queue once more after it has released the
-/// lock. If that thread sees the mail, it continues. If it looked before the mail was added, it had
-/// also released the lock before. Then the caller failed because of a later thread, to which the
-/// same applies. A thread that does not look again notifies the driver task, which does.
+/// No mail gets stuck in the queue, because a thread that releases the lock either checks the queue
+/// again or notifies the driver task, which does. Suppose that a caller adds a mail and then fails
+/// to take the lock. The thread that holds the lock at that moment releases it after the mail was
+/// added, so the check that follows cannot miss the mail.
 pub(crate) struct Engine<M> {
     runtime: Arc<dyn Runtime>,
     /// `None` once the node has stopped.
@@ -121,11 +121,11 @@ impl<M> Engine<M> {
     /// Maximum number of mails that the driver task handles before it flushes.
     const DRIVER_TASK_MAILS_MAX: usize = 256;
 
-    /// The time after which the driver task takes no further mail before it flushes and yields.
+    /// The driver task's time slice, after which it stops taking mails, flushes and yields.
     const DRIVER_TASK_TURN: Duration = Duration::from_millis(2);
 
-    /// Maximum number of urgent mails in the queue. The driver task handles more in one turn, so a
-    /// flood of them does not starve the other mails.
+    /// Maximum number of urgent mails in the queue. This is lower than `DRIVER_TASK_MAILS_MAX`, so
+    /// a flood of urgent mails does not starve the others.
     const URGENT_MAX: usize = 64;
 
     /// Creates an engine without a state machine. Mails wait until the [start](Self::start).
@@ -173,8 +173,8 @@ impl<M> Engine<M> {
         }
     }
 
-    /// Like [`Engine::post`], but `mail` overtakes all mails that are not urgent, unless too many
-    /// are. Returns whether it does.
+    /// Like [`Engine::post`], but queues `mail` ahead of all non-urgent mails, unless `URGENT_MAX`
+    /// urgent ones are already waiting. Returns whether it was queued ahead.
     pub(crate) fn post_urgent(&self, mail: M) -> bool {
         let mut queue = lock(&self.queue);
         let Some(Queue { mails, urgent }) = queue.as_mut() else { return false };
@@ -235,7 +235,7 @@ impl<M> Engine<M> {
 
     /// Returns `false` if the node has stopped.
     fn push(&self, mail: M) -> bool {
-        // A rejected mail is dropped after the lock, because its destructor can run user code.
+        // A rejected mail is dropped after unlocking, because its destructor can run user code.
         let mut queue = lock(&self.queue);
         let Some(Queue { mails, .. }) = queue.as_mut() else { return false };
         mails.push_back(mail);
@@ -353,7 +353,7 @@ impl<M> DriverTask<M> {
         let Running { handler, panic, .. } = ended;
         if let Some(panic) = panic {
             drop(handler);
-            // The panic ends this task and not that of a caller, which only handled the queue.
+            // Resume the panic here, rather than in a caller that happened to drain the queue.
             resume_unwind(panic);
         }
         handler.finish().await;

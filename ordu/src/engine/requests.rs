@@ -19,8 +19,8 @@ use crate::engine::lifecycle::Lifecycle;
 use crate::engine::mail::{Launch, Mail};
 use crate::telemetry::spans;
 
-/// How often a caller looks for an answer that another thread is about to give. This takes a few
-/// microseconds, less than a task switch.
+/// How many times a caller spins for an answer that another thread is about to send. The spinning
+/// takes a few microseconds, which is less than a task switch.
 const SPINS_MAX: usize = 64;
 
 /// Sends commands and questions to the state machine, and waits for the answers.

@@ -2,9 +2,9 @@
 //!
 //! The calls that a process makes while it handles a call inherit its deadline.
 //!
-//! A process handles one message at a time. If it calls itself while it handles a message, or calls
-//! a process that calls it in turn, none of them can ever reply. Therefore, each call contains the
-//! processes that wait for it, and the first call in a circle fails at once.
+//! A process handles one message at a time, so it would deadlock if it called itself, directly or
+//! through other processes. To detect this, each call carries the list of processes that are
+//! waiting for it, and a call that would close a cycle fails at once.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -19,8 +19,8 @@ use ordu_core::{CallError, MemberKey, Name, ProcessId, Time};
 use crate::instance::gate::Gate;
 
 thread_local! {
-    /// The process that runs the method that this thread polls at the moment. A call does not
-    /// receive this process as an argument, because user code makes the call.
+    /// The process whose method this thread is polling. It cannot be passed to calls as an
+    /// argument, because user code makes those calls.
     static CURRENT: RefCell<Option<Caller>> = const { RefCell::new(None) };
 }
 

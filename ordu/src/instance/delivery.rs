@@ -50,7 +50,7 @@ pub(crate) type Rejected = Box<(CallFailure, Delivery)>;
 /// The reply of a local process, or the failure with the message if that is unread.
 pub(crate) type LocalAnswer = Result<Box<dyn AnyData>, Box<(CallFailure, Option<Message>)>>;
 
-/// The only way to answer a call. If this value is dropped, the call fails.
+/// The handle for answering a call. Dropping it without an answer fails the call.
 pub(crate) struct ReplyCell {
     /// The caller; `None` once the call is answered.
     to: Option<ReplyTo>,
@@ -92,7 +92,7 @@ impl ReplyCell {
     }
 
     pub(crate) fn reply(mut self, reply: Box<dyn AnyData>) {
-        // The cell keeps its caller during the encoding, which can panic.
+        // Encoding can panic, so keep the caller in the cell, where `drop` can still fail the call.
         if let Some(ReplyTo::Remote { link, call }) = &self.to {
             link.reply(*call, encode_reply(&*reply).as_deref().map_err(Clone::clone));
         }

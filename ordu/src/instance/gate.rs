@@ -1,4 +1,5 @@
-//! Collects what a turn of an entity sends. The machine of its shard lets it pass after the commit.
+//! Buffers what an entity sends during a turn. The shard's state machine releases these effects
+//! after the turn has committed.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -18,7 +19,7 @@ pub(crate) struct Effect {
 }
 
 impl Effect {
-    /// No publication waits, so all of them can keep their order.
+    /// The receiver shared by all publications. They never wait, so they can all stay in order.
     pub(crate) const GROUPS: Receiver = Receiver(0);
 
     pub(crate) fn receiver(&self) -> Receiver {

@@ -1,7 +1,7 @@
 //! What a moving child takes to its next process: its state, and its unread one-way messages.
 //!
-//! The state machine carries both as one state. Calls do not travel, because their callers repeat
-//! them.
+//! The state machine treats both as one opaque state. Calls are not included, because their callers
+//! retry them.
 
 use ordu_core::internal::{decode_state, encode_onto};
 use ordu_core::limits::STATE_BYTES_MAX;
@@ -33,8 +33,8 @@ impl HandoverPayload {
         unread.message.bytes().len() + OVERHEAD_BYTES
     }
 
-    /// Drops the last messages until the handover payload is within the limit of a state, so that
-    /// they do not cost the state. Returns their number.
+    /// Drops the newest messages until the payload fits the size limit for states, so that the
+    /// state is not lost because of them. Returns how many were dropped.
     pub(super) fn drop_excess(&mut self) -> usize {
         let mut bytes = self.state.as_ref().map_or(0, |state| state.len());
         let fitting = self.messages.iter().take_while(|message| {
@@ -55,7 +55,8 @@ impl HandoverPayload {
         Some(Blob::from(bytes))
     }
 
-    /// Bytes that are no valid handover payload count as a state, which the process then refuses.
+    /// Bytes that are not a valid handover payload are treated as a state, which the process
+    /// rejects.
     pub(crate) fn decode(bytes: Blob) -> Self {
         let parts = split(&bytes).and_then(|(_, rest)| decode_state(rest).ok());
         let (state, messages) = parts.unwrap_or((Some(bytes), Vec::new()));
@@ -72,8 +73,8 @@ impl HandoverPayload {
         self.state.take()
     }
 
-    /// Takes the messages in their order, each for a process of `kind` or with the reason why that
-    /// kind refuses it.
+    /// Takes the messages in order. Each becomes a delivery to a process of `kind`, or the reason
+    /// why that kind rejects it.
     pub(super) fn take_messages(&mut self, kind: &Kind) -> Vec<Result<Delivery, CallFailure>> {
         let accept = |bytes: Blob| {
             let message = Message::Encoded(bytes.into());

@@ -1,7 +1,8 @@
-//! Answers questions about a process: inspections, and those of senders for room.
+//! Answers **questions**, which are built-in requests about a process: inspections, and senders'
+//! requests for mailbox capacity.
 //!
-//! A question travels like a call. It begins with the byte 255, with which no encoded kind begins.
-//! Therefore, no message of a user looks like a question.
+//! A question is sent like a call, but starts with the byte 255. No encoded kind starts with that
+//! byte, so a user's message is never mistaken for a question.
 //!
 //! `ASK_MAILBOX` gets a [`MailboxLoad`], and `ASK_STATE` a `Result<String, NoState>`.
 //! `ASK_CAPACITY` gets `()` once the earlier messages fill at most an eighth of the mailbox.
@@ -59,7 +60,7 @@ impl Delivery {
     }
 }
 
-/// The questions of peers for room.
+/// The pending requests for mailbox capacity from remote senders.
 #[derive(Default)]
 pub(super) struct WaitingSenders(Vec<WaitingSender>);
 

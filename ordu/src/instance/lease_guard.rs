@@ -53,8 +53,9 @@ impl InstanceState {
             || self.lease.has_passed(runtime)
     }
 
-    /// Records a request to stop. The grace period of a conflict's loser begins with its next poll,
-    /// so that an idle process does not lose its state because other processes occupy all threads.
+    /// Records a request to stop. For the loser of a conflict, the grace period starts only at its
+    /// next poll. Otherwise an idle process could lose its state just because other processes
+    /// occupy all threads.
     pub(super) fn record_stop(&mut self, reason: &StopReason, runtime: &dyn Runtime) {
         let is_loser = matches!(reason, StopReason::Conflict(_));
         self.told_at = (is_loser && self.stop_by.is_none()).then(|| runtime.now());

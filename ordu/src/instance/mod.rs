@@ -75,7 +75,7 @@ pub(crate) struct Instance {
     counters: Arc<Counters>,
     mailbox_capacity: usize,
     process: ProcessId,
-    /// It contains no state.
+    /// The output that started the process, with its `state` taken out. `None` if unsupervised.
     start: Option<Start>,
     kind: Arc<Kind>,
     state: Mutex<InstanceState>,
@@ -95,8 +95,8 @@ pub(crate) struct Instance {
     deadline_changed: Notify,
 }
 
-/// The part of an [`Instance`] that changes. Each message changes the first fields, which therefore
-/// lie beside the lock.
+/// The mutable state of an [`Instance`]. Every message touches the first fields, so `repr(C)` keeps
+/// them next to the lock in memory.
 #[derive(Default)]
 #[repr(C)]
 struct InstanceState {
@@ -196,8 +196,8 @@ impl Instance {
     /// Maximum number of items that a process takes before it yields to the runtime.
     const STREAK_MAX: u32 = 64;
 
-    /// How often a process yields again after its time slice, while the runtime has a backlog. One
-    /// yield lets only about 60 other tasks run, which is too few to refuse a flood of calls.
+    /// The maximum number of extra yields after a time slice, while the runtime has a backlog. One
+    /// yield lets only about 60 other tasks run, which is too few to reject a flood of calls.
     const EXTRA_YIELDS_MAX: u8 = 16;
 
     /// Maximum capacity of an empty message queue.
@@ -328,7 +328,8 @@ impl Instance {
         self.start.as_ref().map_or_else(Blob::default, |start| start.args.clone())
     }
 
-    /// Returns the number of messages at which the mailbox has room for the senders on peers.
+    /// Returns the low watermark: the mailbox length at which remote senders get their credits
+    /// back.
     fn low_mark(&self) -> usize {
         self.mailbox_capacity / 8
     }
@@ -354,7 +355,7 @@ impl Instance {
         for call in calls {
             drop(catch(|| call.refuse(CallFailure::NoProcess)));
         }
-        // A subscriber that goes away misses nothing.
+        // A subscriber's unread publications don't count as lost.
         unread.retain(|_| !self.kind.is_subscriber());
         let watchers = std::mem::take(&mut last.watchers);
         let departure = last.departure.filter(|_| last.phase == ProcessPhase::Running);
@@ -796,7 +797,7 @@ impl Instance {
                 }
                 Some(next) => return Poll::Ready(next),
                 None => {
-                    // The destructor of the earlier waker can drop a task, so it follows the lock.
+                    // Drop the old waker after unlocking, because its destructor can drop a task.
                     let earlier = state.reader.replace(context.waker().clone());
                     drop(state);
                     drop(earlier);

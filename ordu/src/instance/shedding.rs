@@ -1,9 +1,9 @@
-//! Refuses the calls that have waited too long to be answered in time, by the rule of
-//! [`latest_start`].
+//! Load shedding: rejects calls that have waited too long to be answered before their deadline.
+//! [`latest_start`] defines the cutoff.
 //!
-//! The inbox checks each call when its turn comes. That can be too late for the caller, because a
-//! method can hang, and a call can wait behind others with longer timeouts. So while calls wait, a
-//! task **scans** the inbox shortly before the next deadline.
+//! The inbox checks each call when it reaches the front of the queue. That can be too late for the
+//! caller, because a method can hang, or the call can be queued behind others with longer timeouts.
+//! So while calls are waiting, a task also **scans** the inbox shortly before the next deadline.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
@@ -18,8 +18,8 @@ use crate::instance::{Instance, InstanceState, UserCode};
 use crate::util::locks::lock;
 use crate::util::panics::catch;
 
-/// How long a service time counts after its last run. Without this limit, a method that was slow
-/// once could be refused forever, because only a run corrects its time.
+/// How long a method's measured service time stays valid after its last run. Only a run updates the
+/// measurement, so without an expiry, a method that was slow once could be rejected forever.
 const SERVICE_TIME_LIFETIME: Duration = Duration::from_secs(30);
 
 /// A scan is delayed past a call's latest start by 1/64 of its timeout, so that one scan catches
@@ -29,13 +29,14 @@ const SCANS_PER_TIMEOUT: u32 = 64;
 /// The maximum interval between scans, so that the task ends soon after its process becomes idle.
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// Each run of a method with this service time is measured.
+/// A method that is at least this slow is timed on every call, even if no other message is waiting.
 const SLOW_METHOD: Duration = Duration::from_millis(1);
 
 /// What an inbox knows about its load.
 #[derive(Default)]
 pub(super) struct Load {
-    /// Whether the next message has waited behind no other. Such a call always runs.
+    /// Whether the next message arrived with no other message ahead of it. Such a call is never
+    /// shed.
     is_next_exempt: bool,
     /// When the running method began, if it handles a call.
     call_began: Option<Time>,
@@ -119,7 +120,7 @@ impl Instance {
         let UserCode::Method(method) = state.code else { return None };
         state.code = UserCode::Idle;
         let began = state.load.call_began.take()?;
-        // A lone run is worth a reading of the clock only if it can correct a slow service time.
+        // If no message is waiting, read the clock only if that could correct a slow service time.
         if state.messages.is_empty() && state.load.typical_time(method, began) < SLOW_METHOD {
             return None;
         }
@@ -163,7 +164,7 @@ impl Instance {
         drop(catch(|| call.refuse(CallFailure::Overloaded)));
     }
 
-    /// Treats the calls in the inbox as waiting, because other messages now stand before them.
+    /// Ends the first call's exemption from shedding, because messages were inserted ahead of it.
     pub(super) fn end_exemption(self: &Arc<Self>, mut state: MutexGuard<'_, InstanceState>) {
         if std::mem::take(&mut state.load.is_next_exempt) {
             self.scan_by(state, Time::ZERO);
@@ -200,8 +201,8 @@ impl Instance {
         }
     }
 
-    /// Refuses the late calls, and returns whether others still wait. Takes time in proportion to
-    /// the messages.
+    /// Rejects the late calls, and returns whether others still wait. Takes O(n) time for n
+    /// messages.
     fn scan(&self) -> bool {
         let now = self.runtime().now();
         let mut state = lock(&self.state);

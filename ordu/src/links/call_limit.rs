@@ -12,13 +12,15 @@ use ordu_core::Time;
 
 use crate::util::locks::lock;
 
-/// How long a limit lasts. The open calls may be long polls, which make no capacity.
+/// How long a limit lasts after the last refusal. It must expire, because the open calls may be
+/// long polls that keep holding their permits.
 const LIMIT_LIFETIME: Duration = Duration::from_millis(500);
 
-/// Fewer refusals in a row are no flood. A short timeout alone can get a call refused.
+/// The number of refusals in quick succession that activates the limit. A few refusals don't
+/// indicate a flood, because a short timeout alone can get a call refused.
 const REFUSALS_MIN: usize = 16;
 
-/// Fewer open calls are no flood either.
+/// The lower bound of the limit, because fewer open calls than this are not a flood.
 const LIMIT_MIN: usize = 64;
 
 /// The open calls from this node to one process.

@@ -44,7 +44,7 @@ pub(crate) struct Credit {
     all: Credits,
     process: ProcessId,
     left: Semaphore,
-    /// The number of messages since the last question.
+    /// The number of messages sent since the last request for capacity.
     batch: AtomicUsize,
     is_full: Notify,
     calls: CallLimit,

@@ -1,8 +1,9 @@
-//! The last call of a leaving node to each peer.
+//! The `GoAway` handshake, with which a leaving node drains its session with each peer.
 //!
-//! The announcement of a departure can overtake messages, and ends their session. So the node first
-//! sends a `GoAway`. The peer then begins no more calls or sends to the node, and answers once its
-//! open calls have ended. Frames keep their order, so the answer proves that none is in flight.
+//! A node's leave announcement ends the session, and can overtake messages that are still in
+//! flight. So the node first sends a `GoAway`. The peer then starts no new calls or sends to the
+//! node, and answers once its open calls have finished. Frames arrive in order, so the answer
+//! proves that no message is still in flight.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 //! Each pair of nodes has one session, on every transport. The default transport carries its
 //! messages on a second connection, which runs on the threads of the processes.
 //!
-//! While the link between two members is broken, their session is a tunnel through a third one.
-//! `Sessions` puts the core's `Relay` between the transport and the rest of the node. So both
-//! planes use a tunnel like any session.
+//! While the direct link between two members is broken, their session is tunnelled through a third
+//! member. `Sessions` puts the core's `Relay` between the transport and the rest of the node, so
+//! the control plane and the data plane use a tunnel like any other session.
 
 mod call_limit;
 pub(crate) mod credit;
@@ -37,7 +37,7 @@ use crate::links::sessions::Sessions;
 use crate::telemetry::counters::{FrameCounter, Traffic};
 use crate::util::locks::{lock, read, write};
 
-/// No further answer waits behind a bundle once the waiting frames have this size.
+/// The size limit for frames that are buffered behind a bundle while the session's queue is full.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
 const FULL_QUEUE_BACKOFF: Duration = Duration::from_millis(1);
@@ -201,7 +201,7 @@ impl Links {
         link.ok_or_else(|| CallError::Unreachable { node: process.node().clone() })
     }
 
-    /// Repeats `send` until there is a session with room in its queue, or until `deadline`.
+    /// Retries `send` until there is a session with room in its queue, or until `deadline`.
     pub(crate) async fn with_capacity<T>(
         &self,
         deadline: Time,
@@ -249,13 +249,14 @@ struct LinkState {
     peer: Peer<Waiter>,
     /// The one-way messages that are not in the queue of the session yet.
     bundle: Bundle,
-    /// The frame of a bundle that found the queue full, and the answers behind it. The task that
-    /// flushes the bundle sends them all, and no other bundle begins before that.
+    /// A bundle's frame that did not fit into the session's queue, followed by the replies waiting
+    /// behind it. The task that flushes the bundle sends them all, and no new bundle starts until
+    /// then.
     held: VecDeque<Blob>,
     held_bytes: usize,
     /// The number of one-way messages in `bundle` or `held`.
     unsent: u64,
-    /// The sum of `unsent` at the ends of all sessions.
+    /// The total number of one-way messages that were still unsent when a session ended.
     dropped: u64,
     /// The number of [`Waiter::Call`]s in `peer`.
     calls: usize,
@@ -350,7 +351,7 @@ impl Link {
         Ok(sent?.map(|()| open))
     }
 
-    /// Calls a service of the peer itself, also if the view has it as down. Needs a session.
+    /// Calls a node-level service of the peer, even if the view shows it as down. Needs a session.
     pub(crate) fn call_node(
         self: &Arc<Self>,
         number: u64,
@@ -429,7 +430,7 @@ impl Link {
         !mem::replace(&mut lock(&self.state).owes_gap, true)
     }
 
-    /// Tells the subscribers on the peer that a publication was not sent, by an empty one.
+    /// Sends an empty publication, which tells the peer's subscribers that they have missed one.
     pub(crate) fn report_gap(&self, to: MemberKey, group: &(Scope, Name)) -> Sent<()> {
         let mut state = lock(&self.state);
         let sent = if state.peer.is_connected() {

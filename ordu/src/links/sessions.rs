@@ -111,7 +111,7 @@ impl Sessions {
 
 pub(crate) struct SessionEvents<'a> {
     sessions: &'a Sessions,
-    /// Outlasts other wakes, because a transport can lose an event if its future is dropped.
+    /// Kept across other wakeups, because `Transport::next` may lose an event if it is cancelled.
     arrival: Option<BoxFuture<'a, Option<TransportEvent>>>,
     timer: Option<(Time, BoxFuture<'static, ()>)>,
     /// Whether only an event of the transport can give the relay work.

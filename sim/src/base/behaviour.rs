@@ -44,12 +44,12 @@ pub enum Replies {
     None,
     /// They reply with the message.
     Echo,
-    /// They add the number in the message, in decimal, to a sum, and reply with the sum. It begins
-    /// with the number in their arguments. They return it as their state when they stop, and merge
-    /// the sum of a conflict loser by adding it.
+    /// They add the decimal number in each message to a running sum, and reply with the sum. The
+    /// sum starts at the number in their arguments. They return the sum as their state when they
+    /// stop, and merge the sum of a conflict loser by adding it.
     Count,
-    /// Their state has as many bytes as their arguments say, in decimal. They reply with its
-    /// length, and append the state of a conflict loser.
+    /// Their arguments give the size of their state in bytes, as a decimal number. They reply with
+    /// the current size, and merge the state of a conflict loser by appending it.
     Ballast,
 }
 
@@ -81,8 +81,7 @@ impl Behaviour {
         Self { lifetime: Some((lifetime, Some("it crashed".into()))), ..Self::ok() }
     }
 
-    /// Returns a process with failing starts: those with these numbers, counted from 1 for each
-    /// child.
+    /// Returns a process whose start fails on the given attempts, counted from 1 for each child.
     pub fn fails_on(starts: &[u64]) -> Self {
         Self { start: Starting::FailsOn(starts.to_vec()), ..Self::ok() }
     }

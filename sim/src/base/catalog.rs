@@ -44,12 +44,13 @@ macro_rules! catalog {
 
 pub(crate) use catalog;
 
-/// An error for a text that names no profile, or no protocol.
+/// The error returned when a string is not the name of a known profile or protocol.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("unknown {0}")]
 pub struct UnknownName(String);
 
-/// Returns the one of `all` that is displayed as `text`. `what` names their kind in the error.
+/// Returns the value in `all` that is displayed as `text`. `what` describes the values in the error
+/// message, for example "profile".
 pub(crate) fn find<T: Copy + Display>(what: &str, text: &str, all: &[T]) -> Result<T, UnknownName> {
     all.iter().copied().find(|value| value.to_string() == text).ok_or_else(|| {
         let known = Vec::from_iter(all.iter().map(T::to_string)).join(", ");

@@ -14,7 +14,7 @@ const MILLION: u128 = 1_000_000;
 /// Invariant: the monotonic clock never goes back. A new rate applies from the current reading on.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
-    /// The start of the current rate, in true time. Before it, the clock stands still.
+    /// The true time at which the current rate takes effect. Until then, the clock is stopped.
     since: Time,
     /// The reading at `since`.
     reading: Time,
@@ -56,7 +56,7 @@ impl Clock {
         self.since = until;
     }
 
-    /// Continues at `now`, if the clock stands still.
+    /// Resumes the clock at `now`, if it is stopped.
     pub(crate) fn continue_at(&mut self, now: Time) {
         self.since = self.since.min(now);
     }
@@ -68,7 +68,8 @@ impl Clock {
         self.wall_offsets_ms = (least.min(offset_ms), most.max(offset_ms));
     }
 
-    /// Returns the largest difference between two errors that the wall clocks have had so far.
+    /// Returns the difference between the highest and the lowest offset from true time that any of
+    /// the wall clocks has had so far.
     pub(crate) fn wall_spread<'a>(clocks: impl Iterator<Item = &'a Self>) -> Duration {
         let (least, most) = clocks.fold((0, 0), |(least, most), clock| {
             (clock.wall_offsets_ms.0.min(least), clock.wall_offsets_ms.1.max(most))

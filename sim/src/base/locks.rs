@@ -1,4 +1,4 @@
-//! Locks that outlive the panics by which runs fail.
+//! Locking that ignores poisoning, because a failed run ends in a panic.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

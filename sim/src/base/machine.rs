@@ -5,7 +5,7 @@ use ordu_core::{Config, Input, Node, Output, Time, TimerKind};
 /// A state machine with the interface of [`Node`].
 ///
 /// A world usually drives nodes. Tests of the simulator replace them with a node that has a known
-/// bug, or with a minimal state machine. The timeout is by default that of [`Machine::node`].
+/// bug, or with a minimal state machine. By default, `poll_timeout` delegates to [`Machine::node`].
 pub trait Machine: Send {
     /// Handles one input at the time `now`.
     fn handle(&mut self, now: Time, input: Input);

@@ -49,7 +49,8 @@ impl MessagesArriveOnceInOrder {
         }
     }
 
-    /// Records that `from` sends the message `id` to `process`, or to any processes, on `to`.
+    /// Records that `from` sends the message `id` to `process` on the machine `to`. If `process` is
+    /// `None`, any process on `to` may receive the message.
     pub(crate) fn handle_sent(
         &mut self,
         from: Host,

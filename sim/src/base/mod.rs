@@ -1,4 +1,7 @@
-//! The vocabulary of both tiers: machines, clocks, networks, seeds, traces and verdicts.
+//! Basic simulation types: machines, clocks, networks, seeds, traces and verdicts.
+//!
+//! The simulator has two tiers, which both build on this module: a world drives state machines with
+//! model processes, and the kit runs complete nodes with real processes.
 
 #[cfg(feature = "world")]
 pub(crate) mod behaviour;

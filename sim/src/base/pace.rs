@@ -10,9 +10,9 @@ const INPUT_COST: Duration = Duration::from_micros(100);
 /// The processing speed of a machine.
 ///
 /// A slowed machine spends time on every frame, every timer, and every poll of a process. Its
-/// output leaves later by that time, and further input waits in a queue. The machine drops frames
-/// while 4,096 inputs wait. It handles requests of its own callers at once, but stays busy for as
-/// long afterwards.
+/// output is delayed by that time, and further inputs wait in a queue. The machine drops frames
+/// while 4,096 inputs are queued. Requests from local callers are handled immediately, but keep the
+/// machine busy afterwards for as long as any other input.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Pace {
     pub(crate) per_input: Duration,
@@ -52,13 +52,13 @@ impl Pace {
     }
 
     /// Returns this pace for a machine on which control frames, such as heartbeats, overtake the
-    /// other inputs in the queue. The node of the crate `ordu` works so.
+    /// other inputs in the queue, as they do in the `ordu` crate.
     pub const fn control_first(self) -> Self {
         Self { is_control_first: true, ..self }
     }
 
-    /// Returns this pace for a machine that tells its node how long the frames wait, with
-    /// [`Input::Lag`](ordu_core::Input::Lag). The node of the crate `ordu` works so.
+    /// Returns this pace for a machine that reports the queueing delay of frames to its node with
+    /// [`Input::Lag`](ordu_core::Input::Lag), as the `ordu` crate does.
     pub const fn reporting_lag(self) -> Self {
         Self { reports_lag: true, ..self }
     }

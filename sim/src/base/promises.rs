@@ -5,7 +5,8 @@ use crate::base::verdict::Class::{self, Bounds, Liveness, NonDeterminism, Panic,
 /// A promise that runs are checked against.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Promise {
-    /// `S` and a number for what must always hold, `L` and a number for what must hold eventually.
+    /// The id, such as `S8` or `L3`. An `S` promise must always hold, and an `L` promise must hold
+    /// eventually.
     pub id: &'static str,
     /// The promise as a sentence.
     pub statement: &'static str,
@@ -23,7 +24,8 @@ pub fn promises() -> &'static [Promise] {
     PROMISES
 }
 
-/// Returns the class of the promise `id`. What a test or a plan demands itself counts as safety.
+/// Returns the class of the promise `id`. An id that is not in the table, such as a test's or a
+/// plan's own requirement, counts as safety.
 pub(crate) fn class_of(id: &str) -> Class {
     PROMISES.iter().find(|promise| promise.id == id).map_or(Safety, |promise| promise.class)
 }

@@ -7,7 +7,8 @@ use std::str::FromStr;
 /// The environment variable that selects a single seed for every test.
 pub const SEED_VARIABLE: &str = "ORDU_SEED";
 
-/// The environment variable for the first seed of a test; 0 by default. Each soak sets another one.
+/// The environment variable for the first seed of a test; 0 by default. Each soak run sets a
+/// different value.
 pub const SEED_BASE_VARIABLE: &str = "ORDU_SEED_BASE";
 
 /// The environment variable that multiplies the number of seeds of a test. The factor can be a

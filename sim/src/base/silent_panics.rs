@@ -11,7 +11,8 @@ thread_local! {
     static LAST: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Calls `work`, and returns the message and the location of its panic. No panic in it prints.
+/// Calls `work` without printing its panics. If it panics, returns the panic's message and location
+/// as the error.
 pub(crate) fn catch<R>(work: impl FnOnce() -> R) -> Result<R, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -35,7 +36,7 @@ pub(crate) fn catch<R>(work: impl FnOnce() -> R) -> Result<R, String> {
     result.map_err(|_| take_last().unwrap_or_default())
 }
 
-/// Returns the last panic of this thread within [`catch`], also if other code has caught it.
+/// Returns this thread's last panic within [`catch`], even if other code caught that panic.
 pub(crate) fn take_last() -> Option<String> {
     LAST.take()
 }

@@ -1,4 +1,5 @@
-//! Explains the panics of code that no simulation can run.
+//! Explains panics caused by operations that a simulation does not support, such as opening a real
+//! socket or spawning a thread.
 
 use std::backtrace::Backtrace;
 
@@ -11,23 +12,24 @@ const THREAD: &str = "a simulation has no threads, and so no `spawn_blocking`, n
 /// Parts of the paths of the standard library and of downloaded crates.
 const FOREIGN_PATHS: [&str; 4] = ["/rustc/", "/rustlib/", "/registry/src/", "/git/checkouts/"];
 
-/// Returns the remedy for the current panic, with the line of the user's code that has led to it.
+/// Returns advice on fixing the current panic, along with the line of user code that caused it.
 /// Returns `None` for an ordinary panic.
 pub(crate) fn explain(message: &str, file: &str) -> Option<String> {
     let remedy = if message.contains("but IO is disabled") {
         SOCKET
     } else if file.contains("std/src/sys/") && file.contains("thread") {
-        // Madsim fails a call of the system, and the standard library asserts its success.
+        // Madsim makes a system call fail, and the standard library asserts that it succeeded.
         THREAD
     } else {
         return None;
     };
     let trace = Backtrace::force_capture().to_string();
     let is_foreign = |place: &&str| FOREIGN_PATHS.iter().any(|part| place.contains(part));
-    // The frames up to the panic belong to its hook.
+    // Skip the innermost frames, which belong to the panic hook.
     let callers = trace.lines().skip_while(|line| !line.contains("core::panicking::"));
     let mut places = callers.filter_map(|line| line.trim().strip_prefix("at "));
-    // The C library can have debug information although the program has none.
+    // Accept only Rust files: the C library may have debug information even if the program has
+    // none.
     let place = places.find(|place| place.contains(".rs:") && !is_foreign(place));
     Some(format!("{remedy} ({})", place.unwrap_or("the line needs debug information")))
 }

@@ -15,9 +15,9 @@ pub(super) struct Checker {
     running: BTreeSet<Run>,
     /// The latest process of each exclusive child that has handled a message.
     holders: BTreeMap<String, Run>,
-    /// The final states that have reached no process, and of which no loss was reported.
+    /// Final states that have neither been handed to another process nor reported as lost.
     moving: BTreeMap<Run, State>,
-    /// The processes of which a lost state was reported before they had stopped.
+    /// Processes whose state was reported as lost before they stopped.
     given_up: BTreeSet<Run>,
     order: MessagesArriveOnceInOrder,
     /// The caller of each call, by the number that it adds.

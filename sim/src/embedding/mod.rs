@@ -98,7 +98,7 @@ impl ShellSimulation {
         Ok(())
     }
 
-    /// Returns `first`, with another violation if a second run differs from it.
+    /// Runs `plan` again and returns `first`, marked as nondeterministic if the logs differ.
     fn repeat(&self, plan: &Plan, mut first: ShellTrial) -> ShellTrial {
         if let Some((a, b)) = first_difference(&first.log, &self.trial(plan).log) {
             let reason = format!("two runs of one seed differ:\n{a}\n{b}");
@@ -118,7 +118,7 @@ impl ShellSimulation {
     }
 }
 
-/// What remains of one run.
+/// The outcome of one run.
 struct ShellTrial {
     violation: Option<Violation>,
     log: Vec<String>,

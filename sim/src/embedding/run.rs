@@ -70,7 +70,8 @@ fn stops_first_node(action: &Action) -> bool {
 }
 
 pub(super) async fn run(plan: &Plan, machines: Machines, log: &Log) -> Result<(), Violation> {
-    // Such a plan, which shrinking can produce, could lose its children in a right shell too.
+    // Shrinking can produce a plan that stops `n1`. Skip it, because even a correct shell could
+    // then lose its children.
     if plan.steps.iter().any(|step| stops_first_node(&step.action)) {
         return Ok(());
     }

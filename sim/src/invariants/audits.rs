@@ -1,4 +1,5 @@
-//! The promises that need no record: an audit of the nodes and their views checks each.
+//! Promises that can be checked without any history, by auditing the current state and view of each
+//! node.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
@@ -57,7 +58,7 @@ pub(super) fn one_claim_per_name(world: &WorldState) -> CheckResult {
     Ok(())
 }
 
-/// Reports two claims on one name. The claims on a name are adjacent.
+/// Fails if two processes claim the same name. Claims on the same name must be adjacent in `names`.
 fn duplicate<S: PartialEq, N: PartialEq + Display, P: Display>(
     names: impl Iterator<Item = (S, N, P)>,
 ) -> CheckResult {

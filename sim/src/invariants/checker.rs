@@ -28,7 +28,7 @@ pub(crate) struct Checker {
     pub(crate) leases: ProcessLeases,
     voter_sets: VoterSets,
     messages: MessagesArriveOnceInOrder,
-    /// The marks that have shown in outputs.
+    /// The marks that the outputs of the nodes have reached so far.
     marks: BTreeSet<Mark>,
     /// Whether a node has ever considered a running member down. A child can then run twice.
     has_split: bool,
@@ -104,8 +104,9 @@ impl Checker {
 
     /// Checks S50 after a merge: a counter has not counted more than it was sent.
     ///
-    /// Only runs with faults at single messages check this promise, until the first split. After a
-    /// split, two processes can have started from the same state.
+    /// The check applies only to runs that tamper with individual messages, and only until a node
+    /// considers a running member down. After such a split, two processes can have started from the
+    /// same state, and merging them counts that state twice.
     pub(crate) fn handle_merge(&self, world: &WorldState, host: Host, number: u64) {
         let Some(child) = world.processes.child_of(host, number) else { return };
         let is_checked = world.tampering.has_faults() && !self.has_split;
@@ -137,7 +138,7 @@ impl Checker {
     /// Checks the deadlines of requests and calls, and the whole world if an audit is due.
     pub(crate) fn handle_time(&mut self, world: &mut WorldState) {
         let WorldState { requests, messages, hosts, timeline, .. } = world;
-        // The timeout of a leave restarts with each progress.
+        // The timeout of a leave is reset whenever the leave makes progress.
         let extended = |host, command: &Command| {
             let running = hosts[&host].node().filter(|_| matches!(command, Command::Leave))?;
             running.machine().node()?.leave_deadline()
@@ -182,9 +183,10 @@ impl Checker {
     /// Returns a function that tells whether voters may have forgotten a lease granted at a given
     /// time.
     ///
-    /// A voter forgets its promises when it restarts, and a down voter may restart. A new voter
-    /// does not know the promises made before it joined. Tokens then depend on the wall clocks, and
-    /// may only fall if these have differed by a lease.
+    /// A voter forgets its promises when it restarts, and a voter that is down may restart. A new
+    /// voter does not know the promises made before it joined. In these cases, fencing tokens
+    /// depend on the wall clocks, so a token may decrease, but only if the clocks have differed by
+    /// at least one lease duration.
     fn may_forget(&self, world: &WorldState, host: Host) -> impl Fn(Time) -> bool + use<> {
         let voters = world.host(host).config().voters.as_ref();
         let is_voter = |host: &Host| {
@@ -201,7 +203,7 @@ impl Checker {
         move |given| last_loss.is_some_and(|at| given <= at + lease + lease / 10)
     }
 
-    /// Runs `check` with each invariant, unless `host` runs another state machine than a node.
+    /// Runs `check` with each invariant. Does nothing if the state machine on `host` is not a node.
     fn check_node(
         &mut self,
         world: &WorldState,

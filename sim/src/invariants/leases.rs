@@ -13,7 +13,7 @@ use ordu_core::{ChildId, FencingToken, Lease, MemberId, Node, Scope, Start, Time
 use crate::base::host::Host;
 use crate::state::WorldState;
 
-/// Its methods panic if they find a broken promise.
+/// The leases of all running processes. The methods panic if they find a broken promise.
 #[derive(Debug, Default)]
 pub(crate) struct ProcessLeases {
     held: BTreeMap<(Host, u64), HeldLease>,

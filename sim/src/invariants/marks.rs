@@ -1,7 +1,9 @@
 //! Sometimes-assertions: states that runs must reach now and then.
 //!
-//! A run without a conflict does not test conflicts. Each mark is a state that some promise is
-//! about. A soak reports the marks that it missed, and fails if it must reach all of them.
+//! A run can pass simply because nothing interesting happened: without a conflict, for example, it
+//! says nothing about conflict resolution. Each mark is therefore a state that some promise is
+//! about. A soak reports the marks that no run reached, and can be configured to fail if there are
+//! any.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -60,7 +62,7 @@ catalog! {
         EntriesRequested = "entries-requested",
         /// A loser sent its state to the winner.
         LoserStateSent = "loser-state-sent",
-        /// A name was registered through another node than that of its process.
+        /// A name was registered through a node other than the one that runs its process.
         Forwarded = "forwarded",
     }
 }
@@ -87,7 +89,8 @@ impl Marks {
         Mark::ALL.into_iter().filter(|&mark| self.count(mark) == 0)
     }
 
-    /// Returns the marks that the run of `world` reached, with those `reached` in its outputs.
+    /// Returns the marks that the run of `world` reached, including those in `reached`, which were
+    /// collected from the outputs of its nodes.
     pub(crate) fn of(world: &WorldState, mut reached: BTreeSet<Mark>) -> Self {
         reached.extend(of_runs(world));
         reached.extend(of_conflicts(world));

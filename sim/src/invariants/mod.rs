@@ -89,7 +89,7 @@ pub(crate) trait Invariant: Send {
     }
 }
 
-/// An invariant without a record, which only audits.
+/// A stateless invariant, which only implements `audit`.
 struct Audit(fn(&WorldState) -> CheckResult);
 
 impl Invariant for Audit {
@@ -141,7 +141,7 @@ fn all_invariants() -> Vec<Watch> {
     ]
 }
 
-/// A record for each machine, which begins anew with each incarnation of its node.
+/// A record for each machine that is reset whenever its node restarts.
 #[derive(Default)]
 struct PerIncarnation<T>(BTreeMap<Host, (u64, T)>);
 
@@ -155,7 +155,7 @@ impl<T: Default> PerIncarnation<T> {
         record
     }
 
-    /// Returns the last record of `node`, which can be of an incarnation that has stopped.
+    /// Returns the latest record of `node`, even if that incarnation has stopped.
     fn last(&mut self, node: &NodeId) -> Option<&mut T> {
         self.0.get_mut(&Host::of(node)?).map(|(_, record)| record)
     }

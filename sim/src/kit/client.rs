@@ -1,4 +1,4 @@
-//! What the closures of users get to see: their machine, and the values that a run shares.
+//! The context passed to user closures: their machine, and the values shared within a run.
 
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
@@ -46,13 +46,13 @@ impl Testbed {
         self.host
     }
 
-    /// Returns the way to the outside service `T`. Each run has one, which begins as its default.
+    /// Returns a handle to the fake service `T`. Each run has one, created with `T::default()`.
     pub fn fake<T: Service>(&self) -> Fake<T> {
         self.values.fake()
     }
 
-    /// Returns the one `T` of this run, such as the notes of its clients. No fault touches it.
-    /// Clients and expectations see the same value.
+    /// Returns this run's shared `T`, for example to record what clients have seen. Clients and
+    /// expectations get the same value, and faults never affect it.
     pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         self.values.get()
     }
@@ -112,13 +112,13 @@ impl Client {
         self.machine.freezes.load(Ordering::Relaxed)
     }
 
-    /// Returns the node of this machine, which gives the ordinary handles.
+    /// Returns this machine's node, which you use just as in production.
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// Returns a text that no other run of a client has, for an
-    /// [idempotency key](ordu::EntityCall::idempotency_key).
+    /// Returns a string that is unique to this client run, for use as an [idempotency
+    /// key](ordu::EntityCall::idempotency_key).
     pub fn id(&self) -> String {
         format!("{:x}", self.seed)
     }
@@ -129,7 +129,7 @@ impl Client {
     ///
     /// Panics if `limit` is 0.
     pub fn below(&self, limit: u64) -> u64 {
-        assert!(0 < limit, "no number is below 0");
+        assert!(0 < limit, "`Client::below` needs a limit greater than 0");
         locked(&self.random).below(limit)
     }
 
@@ -138,7 +138,7 @@ impl Client {
         madsim::time::sleep(duration).await;
     }
 
-    /// Returns the way to the service that [`Testbed::fake`] describes.
+    /// Returns a handle to the fake service `T`; see [`Testbed::fake`].
     pub fn fake<T: Service>(&self) -> Fake<T> {
         self.values.fake()
     }

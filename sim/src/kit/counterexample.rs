@@ -1,4 +1,4 @@
-//! A failed run, as a person reads it.
+//! The human-readable report of a failed run.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::kit::story::{self, Event};
 use crate::plan::Plan;
 use crate::plan::shrink::FailedRun;
 
-/// How many events a report shows of the beginning, and how many of the end.
+/// A report shows this many events from the start of a run, and as many from the end.
 const EVENTS_SHOWN: usize = 30;
 
 /// The shortest run found that fails a simulation. `Display` and `Debug` print the whole report.
@@ -27,7 +27,8 @@ pub struct Counterexample {
 }
 
 impl Counterexample {
-    /// `failure` is what has remained of `drawn`.
+    /// `drawn` is the original plan, and `failure` is the run to report, which may have been
+    /// shrunk.
     pub(crate) fn of_log(drawn: &Plan, failure: FailedRun<Vec<String>>) -> Self {
         Self {
             seed: drawn.seed,
@@ -52,7 +53,7 @@ impl Counterexample {
         self.seed
     }
 
-    /// Returns what fails in the shortest run. Its promise is the label of the expectation.
+    /// Returns the violation in the shortest run. Its `promise` is the failed expectation's label.
     pub fn violation(&self) -> &Violation {
         &self.violation
     }
@@ -62,8 +63,8 @@ impl Counterexample {
         &self.plan
     }
 
-    /// Returns an HTML page with the sequence diagram of the shortest run. It needs no other file.
-    /// A [shell](crate::embedding) has none.
+    /// Returns a self-contained HTML page with a sequence diagram of the shortest run, or `None`
+    /// for the simulation of a [shell](crate::embedding).
     pub fn diagram(&self) -> Option<String> {
         let title = format!("{} fails on seed {}", self.violation.promise, self.seed);
         let explanation = format!("{}\n\nreplay with: {}", self.violation.reason, self.replay);

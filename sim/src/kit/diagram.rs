@@ -5,7 +5,7 @@ use std::fmt;
 use crate::kit::history::seconds;
 use crate::kit::story::{Event, Place, ends};
 
-/// How many events a diagram shows of the beginning, and how many of the end.
+/// A diagram shows this many events from the start of a run, and as many from the end.
 const EVENTS_SHOWN: usize = 500;
 const STYLE: &str = include_str!("diagram.css");
 

@@ -1,4 +1,4 @@
-//! What each run of a simulation must meet.
+//! The checks that every run of a simulation must pass.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -73,7 +73,7 @@ impl Expectation {
     pub fn except<P: Actor>(mut self) -> Self {
         let is_general =
             matches!(self.sort, Sort::Always(_) | Sort::Eventually(..) | Sort::Deterministic);
-        assert!(!is_general, "{self} cannot leave out a kind");
+        assert!(!is_general, "{self} does not support `except`");
         self.excepted.push(P::KIND);
         self
     }
@@ -100,7 +100,7 @@ impl Expectation {
         }
     }
 
-    /// Returns the check that must come to pass after the repair, with its time limit.
+    /// Returns the check that must eventually pass once faults are repaired, with its time limit.
     pub(super) fn goal(&self) -> Option<(MomentCheck, Duration)> {
         match self.sort.clone() {
             Sort::Eventually(holds, limit) => Some((Box::new(move |moment| holds(moment)), limit)),
@@ -142,33 +142,33 @@ impl fmt::Debug for Expectation {
 
 /// Expects that the replies and the states of each entity fit a sequential run of its own code.
 ///
-/// One value that never sleeps repeats the turns, with a new environment. It reads the same clocks
-/// and receives the same replies as the real turns. So an entity fails this check if its answers
-/// depend on anything else, such as a skipped field or its environment.
+/// The check replays the turns on a single instance that stays in memory and has a fresh
+/// environment. That instance sees the same clock readings and replies as the original turns. An
+/// entity therefore fails if its replies depend on anything else, such as its environment or a
+/// field that is not serialized.
 ///
-/// The check cannot replay a turn that depends on a [fake](crate::kit::Fake), on a task or a timer
-/// of tokio, on a random number or on the clock of the system. The check of an entity ends at such
-/// a turn, and the [summary](crate::kit::Summary::unjudged_entities) counts it.
+/// A turn cannot be replayed if it depends on a [fake](crate::kit::Fake), a tokio task or timer, a
+/// random number or the system clock. Checking of that entity stops there, and the
+/// [summary](crate::kit::Summary::unjudged_entities) counts it.
 pub fn linearizable() -> Expectation {
     Expectation::new("linearizable()", Sort::History(oracle::linearizable::check))
 }
 
-/// Expects that the first run, and one that fails, go the same way when they run again.
+/// Expects that the first run, and any failing run, behave identically when run a second time.
 ///
-/// Remove it for code that depends on a static, or on a `select!` without `biased;`. All other
-/// checks still work, but the seed of a failure may not bring it back.
+/// Remove this check if your code depends on a static, or on a `select!` without `biased;`. All
+/// other checks still work, but a failing seed may no longer reproduce its failure.
 pub fn deterministic() -> Expectation {
     Expectation::new("deterministic()", Sort::Deterministic)
 }
 
-/// Expects that a call or a send that its client repeats after an error does not change the entity
-/// again.
+/// Expects that when a client retries a failed call or send, the entity is not changed twice.
 pub fn exactly_once() -> Expectation {
     Expectation::new("exactly_once()", Sort::History(oracle::once::check))
 }
 
-/// Expects that [`eventually`] no message between entities fails. Ordu never drops such a message,
-/// so it would wait forever, and hold back the later ones of its sender.
+/// Expects that messages between entities [`eventually`] stop failing. Ordu never drops a message,
+/// so one that keeps failing would block its sender's later messages forever.
 pub fn messages_arrive() -> Expectation {
     Expectation::new("messages_arrive()", Sort::MessagesArrive(EVENTUALLY_WITHIN))
 }
@@ -184,9 +184,11 @@ fn no_failed_message(excepted: Vec<&'static str>) -> MomentCheck {
     })
 }
 
-/// Expects that each job has its outcome five minutes after the repair of all faults. A job that
-/// starts in the second half of that time does not count, because correct code can keep starting
-/// jobs. A longer job needs [`within`](Expectation::within) or [`except`](Expectation::except).
+/// Expects that every job finishes within five minutes after all faults are repaired.
+///
+/// Jobs that start in the second half of that period are ignored, because a correct application may
+/// keep starting new ones. For longer jobs, use [`within`](Expectation::within) or
+/// [`except`](Expectation::except).
 pub fn jobs_end() -> Expectation {
     Expectation::new("jobs_end()", Sort::JobsEnd(JOBS_END_WITHIN))
 }
@@ -211,25 +213,30 @@ fn no_old_job(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
         let entity = &job.entity;
         let name = &job.name;
         let attempts = job.attempts;
-        Err(format!("the job {name:?} of {entity} is open (attempts: {attempts}, {trouble})"))
+        Err(format!(
+            "the job {name:?} of {entity} has not finished (attempts: {attempts}, {trouble})"
+        ))
     })
 }
 
-/// Expects that no job, turn or client changes a [fake](crate::kit::Fake) twice by repeating a
+/// Expects that no job, turn or client changes a [fake](crate::kit::Fake) twice by retrying a
 /// request.
 ///
-/// A request repeats one with the same text if that one has failed, or belongs to an earlier run of
-/// the same job, call, message or timer. The check does not see the requests of spawned tasks.
+/// A request counts as a retry if an earlier request with the same description either failed, or
+/// was made by an earlier attempt of the same job, call, message or timer. Requests from spawned
+/// tasks are not checked.
 pub fn effects_once() -> Expectation {
     Expectation::new("effects_once()", Sort::History(oracle::effects::check))
 }
 
-/// Expects that each merge of a child keeps each message of both sides, and keeps it once.
+/// Expects that merging two copies of a child keeps the effect of each message exactly once.
 ///
-/// A message is lost if it would change the merged state, but leaves no trace in it. That is
-/// allowed if one process reaches the merged state by handling all messages: those of one side
-/// first, or all in the order of time. To merge the loser again must change nothing. A crash loses
-/// the state of a child without a merge, so it does not fail this check.
+/// A message counts as lost if the merge gives the same result with and without it, although
+/// handling it after the merge would change the state. This is allowed if a single process could
+/// reach the merged state by handling all messages, either one copy's first or in time order.
+///
+/// The merge must also be idempotent: merging the loser's state again must change nothing. State
+/// lost in a crash does not fail this check, because no merge is involved.
 ///
 /// A turn of a child may depend on its own I/O or tasks, and then cannot be replayed. The
 /// [summary](crate::kit::Summary::unjudged_merges) counts the merges with such a turn.
@@ -237,8 +244,8 @@ pub fn lossless_merges() -> Expectation {
     Expectation::new("lossless_merges()", Sort::History(oracle::merges::check))
 }
 
-/// Expects that two machines do not both run one child once they have reached each other for 20 s,
-/// without a freeze and without loss.
+/// Expects that a duplicate child is resolved once its two machines have been connected for 20 s,
+/// without freezes or packet loss.
 pub fn at_most_one_per_side() -> Expectation {
     Expectation::new("at_most_one_per_side()", Sort::OnePerSide(ONE_PER_SIDE_WITHIN))
 }

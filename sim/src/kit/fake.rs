@@ -1,4 +1,4 @@
-//! Fakes of outside services, and the unreliable way to them.
+//! Fake external services, reached over an unreliable connection.
 
 use std::any::type_name;
 use std::fmt;
@@ -16,7 +16,7 @@ use crate::plan::ServiceCondition;
 use crate::plan::dice::log_uniform;
 use crate::shell::spawn;
 
-/// The shortest and the longest time of the way to a sound service, and of the way back.
+/// The range of one-way latencies to and from a healthy service.
 const WAY_MS: (u64, u64) = (2, 250);
 /// The time that a stalled request takes to arrive.
 const STALL_MS: (u64, u64) = (1_000, 30_000);
@@ -24,13 +24,15 @@ const STALL_MS: (u64, u64) = (1_000, 30_000);
 /// How long a request hangs before it fails. That exceeds the default timeout of a turn.
 const HANG: Duration = Duration::from_secs(65);
 
-/// The state of an outside service, such as the books of a payment provider. Each type with these
-/// traits is one. A request has an **effect** if the state differs after it.
+/// The state of an external service, such as a payment provider's ledger.
+///
+/// Implemented for every type that has the supertraits. A request has an **effect** if it changes
+/// the state.
 pub trait Service: Clone + Default + PartialEq + Send + 'static {}
 
 impl<T: Clone + Default + PartialEq + Send + 'static> Service for T {}
 
-/// The way to the one `T` of a run, from [`Testbed::fake`](crate::kit::Testbed::fake).
+/// A handle to a run's fake service `T`, returned by [`Testbed::fake`](crate::kit::Testbed::fake).
 ///
 /// A request and its answer each take up to 250 ms. Under
 /// [faults](crate::kit::RandomFault::ServiceFaults), requests also take much longer, overtake each
@@ -55,7 +57,7 @@ pub(super) struct ServiceState<T>(Mutex<T>);
 /// What all fakes of a run share.
 #[derive(Default)]
 pub(super) struct Gateway {
-    /// Stays empty for the oracle, which cannot repeat a request.
+    /// Unset during the oracle's replays, because requests cannot be replayed.
     witness: OnceLock<Witness>,
     condition: Mutex<ServiceCondition>,
     travelling: AtomicUsize,
@@ -74,8 +76,8 @@ impl<T: Service> Fake<T> {
         Self { state, gateway }
     }
 
-    /// Sends a request, which runs `handle` when it arrives. It travels on if its caller gives up
-    /// or dies.
+    /// Sends a request, which runs `handle` when it arrives. The request stays in flight even if
+    /// the caller is cancelled or crashes.
     ///
     /// `what` names the effect, such as `charge 900 cents for order 7`. Reports show it, and
     /// [`effects_once`](crate::kit::effects_once) compares it. Leave idempotency keys out of it, so

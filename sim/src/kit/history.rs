@@ -12,7 +12,7 @@ use rmpv::decode::read_value;
 
 use crate::base::host::Host;
 
-/// The longest text of a value.
+/// Reports truncate values to this many characters.
 const VALUE_CHARS_MAX: usize = 160;
 
 /// The kind and the key of an entity.
@@ -22,12 +22,12 @@ pub(super) type EntityId = (String, Name);
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Tick {
     pub(super) order: i64,
-    /// The time of the plan.
+    /// The time since the plan started.
     pub(super) at: Time,
 }
 
-/// The records of a run, each list in the order of the beginnings. They refer to each other by
-/// their positions.
+/// The records of a run. Each list is sorted by start time, and records refer to each other by
+/// index.
 #[derive(Default)]
 pub(super) struct History {
     pub(super) turns: Vec<TurnRecord>,
@@ -36,7 +36,7 @@ pub(super) struct History {
     pub(super) merges: Vec<MergeRecord>,
     pub(super) attempts: Vec<AttemptRecord>,
     pub(super) requests: Vec<RequestRecord>,
-    /// The true time at which the plan begins.
+    /// The simulator's clock time when the plan starts.
     pub(super) zero: Time,
     /// Faults, and errors of clients.
     pub(super) notes: Vec<(Tick, String)>,
@@ -52,7 +52,7 @@ pub(super) struct TurnRecord {
     pub(super) entity: Option<EntityId>,
     pub(super) work: Work,
     pub(super) cause: Cause,
-    /// Gives the ids of its new collections.
+    /// Determines the ids of the collections that the turn creates.
     pub(super) seed: TurnSeed,
     /// What the turn has read from its clock.
     pub(super) readings: Vec<Reading>,
@@ -61,13 +61,13 @@ pub(super) struct TurnRecord {
     pub(super) reply: Option<Blob>,
     /// The name of the timer for which it runs.
     pub(super) timer: Option<String>,
-    /// What it does with timers and jobs, as clauses.
+    /// Descriptions of the turn's timer and job operations, for reports.
     pub(super) orders: Vec<String>,
-    /// Why it has no effect.
+    /// Why the turn was rolled back, if it was.
     pub(super) discarded: Option<String>,
     /// The state that the turn has added to a commit, with its shard, epoch and sequence.
     pub(super) staged: Option<(Option<Blob>, StagedCommit)>,
-    /// Only the end of a run sets it.
+    /// Not set until the run has ended.
     pub(super) has_committed: bool,
 }
 
@@ -118,7 +118,7 @@ pub(super) struct CallRecord {
     pub(super) message: Blob,
     pub(super) id: Option<Name>,
     pub(super) is_send: bool,
-    /// The requests as which it has gone to an entity. A send of a turn has none.
+    /// The requests that carried this call to an entity. Empty for a send made by a turn.
     pub(super) requests: Vec<Cause>,
     /// The reply of an entity, as it has arrived.
     pub(super) reply: Option<(Tick, Blob)>,
@@ -136,7 +136,8 @@ pub(super) struct ChildRecord {
     pub(super) name: Option<Name>,
     pub(super) args: Blob,
     pub(super) state: Option<Blob>,
-    /// The turns that have made its state, also those of earlier processes and of losers.
+    /// The turns that produced this state, including those inherited from earlier processes or
+    /// merged from the losers of conflicts.
     pub(super) lineage: Vec<usize>,
     /// The hash of each state so far, with the length that the lineage had then.
     pub(super) versions: Vec<(u64, usize)>,

@@ -29,15 +29,17 @@
 //!     .run();
 //! ```
 //!
-//! The process is its own oracle. Each simulation expects [`linearizable`], [`exactly_once`],
+//! You don't need to write a model of your code: the kit replays your own methods outside the
+//! cluster and compares the results. Every simulation checks [`linearizable`], [`exactly_once`],
 //! [`effects_once`], [`messages_arrive`], [`jobs_end`], [`deterministic`], [`lossless_merges`] and
-//! [`at_most_one_per_side`], unless it runs [without](Simulation::without) one of them. It also
-//! fails if code panics, if a node cannot decode a value, if a call reuses an id or finds its
-//! method gone, or if a turn or a job makes a write that Ordu refuses as unsafe. What the code is
-//! meant to do needs [`always`] or [`eventually`].
+//! [`at_most_one_per_side`], unless you run it [without](Simulation::without) one of them.
 //!
-//! Code can use the timers and the tasks of tokio, the clocks of the system, and random numbers.
-//! Sockets and threads do not work, so an outside service needs a [`Fake`].
+//! A simulation also fails if code panics, if a node cannot decode a value, if a call reuses an id
+//! or names a method that no longer exists, or if a turn or a job makes a write that Ordu rejects
+//! as unsafe. To check your application's own rules, add [`always`] or [`eventually`].
+//!
+//! Simulated code can use tokio's timers and tasks, the system clocks, and random numbers. Sockets
+//! and threads do not work, so replace each external service with a [`Fake`].
 
 mod client;
 mod counterexample;

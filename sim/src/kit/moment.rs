@@ -39,8 +39,8 @@ impl Moment<'_> {
         self.witness.now()
     }
 
-    /// Returns the nodes that run, also frozen ones. Omits those that a run under
-    /// [stress](crate::kit::Simulation::stress) has cut off for good.
+    /// Returns the running nodes, including frozen ones. Omits nodes that a
+    /// [stress](crate::kit::Simulation::stress) run has permanently isolated.
     pub fn nodes(&self) -> BTreeMap<Host, Node> {
         let hosts = self.cluster.up().into_iter().filter(|host| !self.isolated.contains(host));
         hosts.filter_map(|host| Some((host, self.cluster.started(host)?))).collect()
@@ -51,7 +51,7 @@ impl Moment<'_> {
         self.values.fake().state()
     }
 
-    /// Returns the machine of each process that runs the child `name`, also of a frozen one.
+    /// Returns the machine of each process that runs the child `name`, including frozen machines.
     pub fn running(&self, name: &str) -> Vec<Host> {
         self.live(|process| is_named(process, name).then_some(process.host))
     }
@@ -64,7 +64,9 @@ impl Moment<'_> {
     pub fn child<P: Process>(&self, name: &str) -> Result<P, String> {
         match &self.live(|process| process.state.clone().filter(|_| is_named(process, name)))[..] {
             [state] => Ok(self.decode(state)),
-            states => Err(format!("{} processes run {name:?} with a state", states.len())),
+            states => {
+                Err(format!("expected one process with state for {name:?}, found {}", states.len()))
+            }
         }
     }
 
@@ -73,8 +75,7 @@ impl Moment<'_> {
         self.values.get()
     }
 
-    /// Returns each pair of machines that are not frozen and run the same child, with that child in
-    /// words.
+    /// Returns each pair of unfrozen machines that run the same child, with a description of it.
     pub(super) fn duplicates(&self, excepted: &[&str]) -> Vec<(Host, Host, String)> {
         let counts = |process: &ChildRecord| {
             self.cluster.status(process.host) == Status::Up
@@ -92,7 +93,7 @@ impl Moment<'_> {
         pairs
     }
 
-    /// Returns whether a message waits, a job has no outcome, or a request travels to a fake.
+    /// Returns whether a message or a job is pending, or a request to a fake is in flight.
     pub(super) fn has_open_work(&self) -> bool {
         self.values.get::<Gateway>().is_busy() || self.store.has_open_work()
     }

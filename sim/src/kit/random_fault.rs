@@ -10,10 +10,10 @@ use crate::plan::{
     StoreCondition,
 };
 
-/// The longest time by which a fault follows the start of a client that it aims at. A call to an
-/// entity takes about half of it.
+/// A fault aimed at a client starts within this time after the client does. A call to an entity
+/// takes about half as long.
 const AIM_MS: u64 = 16;
-/// The fewest and the most runs of clients in an overload, and the time in which they begin.
+/// An overload starts a number of clients in this range, all within `BURST_MS`.
 const BURST_RUNS: (u64, u64) = (25, 200);
 const BURST_MS: u64 = 100;
 /// The longest outage, as a multiple of the duration of the run.
@@ -30,7 +30,7 @@ pub enum RandomFault {
     Partitions,
     /// A node is killed, or its machine loses its power. It returns within 60 s.
     Crashes,
-    /// A node leaves the cluster in order, and returns within 30 s.
+    /// A node shuts down gracefully, and returns within 30 s.
     Leaves,
     /// A machine freezes for 0.05 to 15 s.
     Freezes,
@@ -46,8 +46,8 @@ pub enum RandomFault {
     ServiceFaults,
     /// In one run of five, 25 to 200 clients begin within 100 ms, while the store is slow.
     Overload,
-    /// In one run of four, a node runs on with a lasting fault. It loses one link, all links or its
-    /// way to the store, or that way is slow, or its clock is an hour ahead.
+    /// In one run of four, a node keeps running with a persistent fault: it loses one link or all
+    /// links, its store connection is broken or slow, or its clock is an hour ahead.
     SickNodes,
     /// In one run of ten, the fakes, the store or a node fail shortly before the last client. The
     /// repair comes up to 30 times the [duration](crate::kit::Simulation::duration) later.
@@ -82,7 +82,8 @@ impl RandomFault {
         .into_iter()
     }
 
-    /// Returns the episodes of which a fault is one. A kind with a schedule of its own has none.
+    /// Returns the episodes to choose from for this kind. The list is empty for kinds that
+    /// `add_scheduled` handles.
     fn episodes(self) -> &'static [FaultKind] {
         match self {
             Self::Partitions => &[FaultKind::Cut],
@@ -107,7 +108,7 @@ impl RandomFault {
     }
 }
 
-/// Draws faults for `plan`, on average one per `every_ms`. Its steps so far are those of clients.
+/// Generates faults, on average one per `every_ms`, for a `plan` that already has its clients.
 ///
 /// Each run omits some of the kinds, so that the others can have their full effect. Source: Groce
 /// et al., "Swarm Testing", ISSTA 2012.
@@ -125,7 +126,8 @@ pub(super) fn draw(
     let mut episodes = Episodes::new(plan.setup.hosts, plan.profile, plan.setup.tuning);
     let mut at_ms = random.below(2 * every_ms);
     while at_ms < plan.ends_ms && !swarm.is_empty() {
-        // Most faults would miss the few milliseconds of a call.
+        // A call lasts only a few milliseconds, so a randomly timed fault would usually miss it.
+        // Aim two faults in three at the start of the next client.
         let next = plan.steps.iter().map(|step| step.at_ms).find(|next| at_ms <= *next);
         let aimed = next.filter(|_| random.below(3) != 0).map(|ms| ms + random.below(AIM_MS));
         let kind = match one_of(&swarm, random).episodes() {
@@ -149,7 +151,7 @@ pub(super) fn add_scheduled(
         return plan;
     }
     let mut schedule = Schedule { plan };
-    // A selection of few kinds has each of them more often.
+    // If only a few kinds are selected, each of them occurs more often.
     let occurs = |kind, one_in: u64, random: &mut Random| {
         kinds.contains(&kind) && random.below(one_in.min(kinds.len() as u64)) == 0
     };
@@ -254,7 +256,8 @@ impl Schedule {
         self.add_lasting(at_ms, one_of(&faults, random));
     }
 
-    /// Few clients follow its start, because each of them may retry until the repair.
+    /// Adds a long outage. It starts late so that few clients run into it, because each of them may
+    /// keep retrying until the repair.
     fn add_outage(&mut self, random: &mut Random) {
         let faults = [
             Fault::Services(ServiceCondition::Down),
@@ -280,7 +283,7 @@ impl Schedule {
             step.at_ms < at_ms || !matches!(&step.action, Action::Fault(later) if ends_it(later))
         });
         let mut times = vec![at_ms];
-        // A fault of the whole store must still end for the other nodes.
+        // Later store-wide steps must stay for the other nodes, so reapply this fault after each.
         if matches!(fault, Fault::Store(Some(_), _)) {
             let resets = self.plan.steps.iter().filter(|step| {
                 at_ms < step.at_ms && matches!(step.action, Action::Fault(Fault::Store(None, _)))

@@ -15,7 +15,7 @@ pub(super) struct Release {
     pub(super) has_entities: bool,
 }
 
-/// A kind without its type.
+/// A type-erased kind of process or entity.
 pub(super) trait KindCode: Send + Sync {
     fn install(&self, builder: NodeBuilder, testbed: &Testbed) -> NodeBuilder;
 

@@ -44,7 +44,7 @@ const STABLE_FOR: Duration = Duration::from_secs(10);
 pub(super) type ClientCode<C = Client> =
     Arc<dyn Fn(C) -> LocalBoxFuture<'static, Result<(), Box<dyn Error>>> + Send + Sync>;
 
-/// All that a user has put into a simulation, apart from its plans.
+/// The user's code and settings, which are the same for every plan.
 #[derive(Clone, Default)]
 pub(super) struct Program {
     pub(super) releases: Vec<Release>,
@@ -61,7 +61,7 @@ pub(super) struct Program {
     pub(super) tokio_tick: Duration,
 }
 
-/// What remains of one run.
+/// The outcome of one run.
 pub(super) struct Trial {
     pub(super) violation: Option<Violation>,
     pub(super) history: History,
@@ -77,7 +77,7 @@ impl Trial {
     }
 }
 
-/// What the machines of a run share with it.
+/// State shared between the runner and the simulated machines.
 #[derive(Clone, Default)]
 struct Fixtures {
     witness: Witness,
@@ -254,16 +254,17 @@ impl<'a> KitRun<'a> {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(reason)) => break reason,
                 Err(_) if self.now() < deadline => {}
-                Err(_) => break format!("it has not ended after {FINAL_CHECK_TIMEOUT:?}"),
+                Err(_) => break format!("the check did not finish within {FINAL_CHECK_TIMEOUT:?}"),
             }
         };
         Err(Violation::new(Class::Liveness, "finally()", reason, self.fixtures.witness.now()))
     }
 
-    /// Waits until `core` is whole, its clients have ended, and all goals hold for a while.
+    /// Waits until the nodes in `core` see each other, their clients have finished, and all goals
+    /// have held for `STABLE_FOR`.
     ///
-    /// It also waits for a moment without messages and jobs, but only for [`PATIENCE`], because
-    /// correct code can have some forever.
+    /// It also waits for pending messages and jobs to drain, but gives up on that after
+    /// [`PATIENCE`], because a correct application may always have some pending.
     async fn settle(
         &mut self,
         core: &[Host],
@@ -283,12 +284,16 @@ impl<'a> KitRun<'a> {
             let moment = self.moment();
             let mut failures = Vec::new();
             if !self.cluster.know_each_other(core) {
-                failures.push(("\"the cluster heals\"", "some nodes stay apart".into(), PATIENCE));
+                failures.push((
+                    "\"the cluster heals\"",
+                    "some nodes still do not see each other as alive".into(),
+                    PATIENCE,
+                ));
             }
             if core.iter().any(|host| self.machines[host].is_busy()) {
                 failures.push((
                     "\"clients end\"",
-                    "a client or a leave still runs".into(),
+                    "a client or a graceful shutdown is still running".into(),
                     PATIENCE,
                 ));
             }
@@ -306,7 +311,7 @@ impl<'a> KitRun<'a> {
                 }
                 since = now;
             }
-            // Goals read all entities, so a long wait for them looks less often.
+            // Checking a goal can read every entity, so back off as the wait gets longer.
             let waited = if since == now { now.since(repaired) } else { Duration::ZERO };
             pause = (waited / 16).clamp(GOAL_INTERVAL, GOAL_INTERVAL_MAX);
         }
@@ -342,7 +347,7 @@ impl<'a> KitRun<'a> {
             self.cluster.spawn_on(host, async move || {
                 let _running = running;
                 if let Err(error) = node.leave().await {
-                    witness.note(format!("the leave of {host} fails: {error}"));
+                    witness.note(format!("{host} fails to leave the cluster: {error}"));
                 }
             });
         }
@@ -369,7 +374,7 @@ impl<'a> KitRun<'a> {
                 let witness = self.fixtures.witness.clone();
                 self.cluster.spawn_on(host, async move || {
                     if let Err(error) = witness.follow(host, code(client)).await {
-                        witness.note(format!("on_start() on {host} ends with: {error}"));
+                        witness.note(format!("on_start() on {host} returns an error: {error}"));
                     }
                 });
             }
@@ -390,7 +395,7 @@ impl<'a> KitRun<'a> {
             let result = witness.follow(host, run).await;
             // The story already shows each error of a call.
             if let Some(error) = result.err().filter(|error| !is_failed_call(&**error)) {
-                witness.note(format!("client {number} on {host} ends with: {error}"));
+                witness.note(format!("client {number} on {host} returns an error: {error}"));
             }
             drop(running);
         });
@@ -410,7 +415,8 @@ async fn with_impatience(
         }
         Some(Impatience::Cancels { after_ms }) => {
             let limited = madsim::time::timeout(Duration::from_millis(after_ms), client).await;
-            limited.map_err(|_| format!("the simulation drops it after {after_ms} ms"))?
+            limited
+                .map_err(|_| format!("the simulation cancelled the client after {after_ms} ms"))?
         }
     }
 }
@@ -499,7 +505,8 @@ impl Tier for KitRun<'_> {
         self.cluster.repair_links();
     }
 
-    /// No clock goes back, or the timers of a fast one would be an hour away.
+    /// Moves the wall clock forward to the largest offset so far. Setting a fast clock back instead
+    /// would leave the timers that it scheduled up to an hour in the future.
     fn repair_host(&mut self, host: Host) {
         self.cluster.inject(&Fault::WallOffset(host, self.wall_offset_ms));
     }

@@ -1,4 +1,4 @@
-//! The definition of a simulation, and its runs on many seeds.
+//! The `Simulation` builder, which generates and runs one plan per seed.
 
 use std::error::Error;
 use std::fmt;
@@ -35,15 +35,15 @@ use crate::shell::simulation::first_difference;
 const SHRINK_RUNS: usize = 300;
 /// The number of seeds that run twice under stress.
 const STRESS_REPEATS: usize = 20;
-/// The most runs of one client in a plan.
+/// The maximum number of times that one client may run in a plan.
 const RUNS_MAX: u64 = 10_000;
 
 /// A simulation of your own processes on a cluster with faults.
 ///
-/// Each run forms the cluster. Then clients call and faults occur, for one minute of virtual time.
-/// Then all faults are repaired, and dead nodes start again. Messages and jobs get some minutes to
-/// end. The run ends once the cluster has been whole for 10 s after that. Entities have
-/// 6 shards, and by default a [store](Self::store) in memory that takes 4 ms.
+/// Each run forms a cluster, and then runs clients and injects faults for one minute of virtual
+/// time. Afterwards it repairs all faults, restarts dead nodes, and gives pending messages and jobs
+/// a few minutes to finish. The run ends once the cluster has stayed healthy for another 10 s.
+/// Entities use 6 shards and, by default, an in-memory [store](Self::store) with 4 ms of latency.
 ///
 /// The closures run on other threads. They must depend only on their arguments.
 #[must_use = "nothing runs before `run` or `check`"]
@@ -130,11 +130,12 @@ impl Simulation {
         self
     }
 
-    /// Runs `code` after each start of a node, as your `main` does: to ensure a child, or to set a
-    /// schedule. On the first nodes, it begins together with the clients and the faults.
+    /// Runs `code` each time a node starts, as your `main` would, for example to ensure a child or
+    /// set a schedule. On the initial nodes, it starts at the same time as the clients and faults.
     ///
-    /// The code may run for as long as its machine. An error only ends it, and a panic fails the
-    /// simulation. After [`next_release`](Self::next_release), it runs only on upgraded nodes.
+    /// The code may keep running until its machine dies. An error just ends the code, whereas a
+    /// panic fails the simulation. Code added after [`next_release`](Self::next_release) runs only
+    /// on upgraded nodes.
     pub fn on_start(
         mut self,
         code: impl AsyncFn(Client) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
@@ -144,8 +145,8 @@ impl Simulation {
         self
     }
 
-    /// Runs `check` once the repaired cluster is whole and all clients have ended. It gets a client
-    /// of each running node, and replaces an earlier check.
+    /// Runs `check` once the cluster has recovered and all clients have finished. The check
+    /// receives one client per running node. Calling this method again replaces the check.
     ///
     /// An error fails the simulation, and so does a check that takes more than ten minutes. The
     /// time limits of [`eventually`](crate::kit::eventually) begin after it.
@@ -164,8 +165,8 @@ impl Simulation {
         self
     }
 
-    /// Sets how often each machine fires the timers of tokio. A timer is late by up to this time
-    /// and a millisecond. A longer tick makes the runs faster. Default: 10 ms. Minimum: 1 ms.
+    /// Sets how often each machine fires tokio's timers. A timer can be late by one tick plus a
+    /// millisecond. A longer tick makes the runs faster. Default: 10 ms. Minimum: 1 ms.
     pub fn tokio_tick(mut self, tick: Duration) -> Self {
         self.program.tokio_tick = tick;
         self
@@ -173,17 +174,21 @@ impl Simulation {
 
     /// Replaces the random [faults](Self::faults) by those with which Ordu tests itself.
     ///
-    /// Each run draws its network, its timeouts, small limits such as that of children on a node,
-    /// and how many of the machines beyond three it uses. Nodes have the label `zone`, `0` or `1`.
-    /// They also crash together, in loops and during a leave, and some stay dead or cut off after
-    /// the repair. Clocks, fakes and the store do not fail. The first 20 seeds run twice.
+    /// Each run randomizes the network, the timeouts, limits such as the number of children per
+    /// node, and how many machines beyond the first three it uses. Each node has a `zone` label of
+    /// `0` or `1`. Nodes also crash simultaneously, repeatedly and during a graceful shutdown, and
+    /// some stay dead or partitioned after the repair. Clocks, fakes and the store do not fail. The
+    /// first 20 seeds run twice.
     pub fn stress(mut self) -> Self {
         self.program.has_stress = true;
         self.faults([])
     }
 
-    /// Begins the next release, with all kinds, settings and clients so far. A later kind replaces
-    /// the one with its name. A later client runs only on nodes with this release or a newer one.
+    /// Starts defining the next release of your application, to test a rolling upgrade.
+    ///
+    /// The release inherits all kinds, settings and clients added so far. A kind added after this
+    /// call replaces the kind of the same name. A client added after this call runs only on nodes
+    /// with this release or a newer one.
     ///
     /// Each run upgrades its nodes one by one, during the faults. Half of the runs then roll back.
     pub fn next_release(mut self) -> Self {
@@ -192,12 +197,12 @@ impl Simulation {
         self
     }
 
-    /// Lets no run roll back, for a release that cannot.
+    /// Disables rollbacks. Use this for a release that cannot be rolled back.
     pub fn without_rollback(self) -> Self {
         Self { may_roll_back: false, ..self }
     }
 
-    /// Selects the kinds of random faults. Each run draws some of them. Default: all.
+    /// Selects the kinds of random faults. Each run uses a random subset of them. Default: all.
     pub fn faults(self, kinds: impl IntoIterator<Item = RandomFault>) -> Self {
         Self { random_faults: kinds.into_iter().collect(), ..self }
     }
@@ -255,13 +260,13 @@ impl Simulation {
     pub fn run(self) -> Summary {
         let announce = |seed, violation: &Violation| {
             let Violation { promise, reason, .. } = violation;
-            let wait = "The search for a shorter schedule can take minutes. \
-                        `.without_shrinking()` skips it.";
+            let wait = "Searching for a shorter schedule, which can take minutes. \
+                        Add `.without_shrinking()` to skip this.";
             _ = writeln!(io::stderr(), "Seed {seed} breaks `{promise}`: {reason}\n{wait}");
         };
         let counterexample = match self.search(&announce) {
             Ok(summary) => {
-                // The harness of tests hides only the output of the macros.
+                // Write to stderr directly, because the test harness would capture `eprintln!`.
                 _ = writeln!(io::stderr(), "{summary}");
                 return summary;
             }
@@ -299,7 +304,7 @@ impl Simulation {
         &self,
         before_shrinking: &dyn Fn(u64, &Violation),
     ) -> Result<Summary, Box<Counterexample>> {
-        assert!(0 < self.seeds, "a simulation needs a seed");
+        assert!(0 < self.seeds, "a simulation needs at least one seed");
         let repeats = if self.program.has_stress { STRESS_REPEATS } else { 1 };
         let mut summary = Summary::default();
         for seed in seeds(self.seeds) {
@@ -336,7 +341,8 @@ impl Simulation {
 
     fn shrink(&self, mut failure: FailedRun<History>) -> FailedRun<History> {
         let attempt = |plan| self.trial(&plan).into_failure(plan);
-        // A long outage makes each further run slow, and few failures need it.
+        // A long outage slows down every shrinking run, and few failures depend on one, so first
+        // try the plan without it.
         if ms(self.duration) < failure.plan.ends_ms {
             let mut short = Plan { ends_ms: ms(self.duration), ..failure.plan.clone() };
             short.steps.retain(|step| step.at_ms < short.ends_ms);
@@ -359,10 +365,10 @@ impl Simulation {
         let found = views.iter().find_map(|view| first_difference(&view(first), &view(&second)));
         let Some((a, b)) = found else { return Ok(()) };
         let reason = format!(
-            "two runs differ. The first difference is:\n  first run:  {a}\n  second run: {b}\n\
+            "two runs of this seed differ, first at:\n  first run:  {a}\n  second run: {b}\n\
              A process or a client depends on something outside the simulation, such as a static, \
-             a file or `rand` before 0.9. Or a `select!` lacks `biased;`. To go on with runs that \
-             a seed cannot repeat, add `.without(deterministic())`."
+             a file or `rand` before 0.9. Or a `select!` lacks `biased;`. To accept runs that a \
+             seed cannot reproduce, add `.without(deterministic())`."
         );
         let violation =
             Violation::new(Class::NonDeterminism, deterministic().label(), reason, Time::ZERO);
@@ -370,7 +376,7 @@ impl Simulation {
         Err(Box::new(Counterexample::of_history(plan, failure)))
     }
 
-    /// Serves the page on the shortest run. Returns only after it has printed an error.
+    /// Serves a console replay of the shrunk run. Returns only on an error, after printing it.
     #[cfg(feature = "console")]
     fn serve_console(&self, counterexample: &Counterexample) {
         let witness = Witness::recording();
@@ -387,7 +393,7 @@ impl Simulation {
     #[track_caller]
     fn plan(&self, seed: u64) -> Plan {
         assert!(2 <= self.machines, "a simulation needs at least 2 machines");
-        assert!(!self.intervals.is_empty(), "a simulation needs a client");
+        assert!(!self.intervals.is_empty(), "a simulation needs a client; add `.client(..)`");
         let mut random = Random::new(seed ^ 0x0072_6163_6b65);
         let mut plan = self.plan_without_clients(seed);
         for (client, interval) in (1..).zip(&self.intervals) {
@@ -414,10 +420,14 @@ impl Simulation {
         plan = random_fault::add_scheduled(&self.random_faults, every_ms, plan, &mut random);
         plan.steps.retain(|step| step.at_ms < plan.ends_ms);
         for step in &self.scheduled_faults {
-            assert!(step.at_ms < ms(self.duration), "\"{}\" comes after the end", step.action);
+            assert!(
+                step.at_ms < ms(self.duration),
+                "\"{}\" is scheduled too late; increase `.duration(..)`",
+                step.action
+            );
             assert!(
                 self.supports(&step.action),
-                "a simulation lacks the fault \"{}\"",
+                "this simulation does not support the fault \"{}\"",
                 step.action
             );
             plan.steps.push(step.clone());
@@ -501,7 +511,7 @@ fn story_lines(trial: &Trial) -> Vec<String> {
     story::events(&trial.history).iter().map(ToString::to_string).collect()
 }
 
-/// Returns the path of the file, which has the name of the test and the seed.
+/// Writes the diagram to a file named after the test and the seed, and returns its path.
 fn write_diagram(counterexample: &Counterexample) -> io::Result<PathBuf> {
     let test = std::thread::current().name().unwrap_or("simulation").replace("::", "-");
     let name = format!("{test}-{}.html", counterexample.seed());

@@ -61,7 +61,7 @@ impl Committed {
         has_committed(&self.content(), commit)
     }
 
-    /// Returns whether a message waits, or a job has no outcome.
+    /// Returns whether any message or job is still pending.
     pub(super) fn has_open_work(&self) -> bool {
         self.rows()
             .iter()
@@ -88,7 +88,7 @@ pub(super) fn with_tiny_shard_bounds(builder: NodeBuilder, seed: u64) -> NodeBui
     with_shard_bounds(builder, Bounds::tiny(seed))
 }
 
-/// A [`Storage`] without its type.
+/// A type-erased [`Storage`].
 pub(super) struct RunStore {
     storage: Arc<dyn Storage>,
     /// Gives a starting node its store.

@@ -17,7 +17,7 @@ use crate::kit::history::{
 pub(super) struct Event {
     at: Tick,
     place: Place,
-    /// The words before `text`, which a diagram shows by the place.
+    /// The prefix of `text` in a report. A diagram omits it, because `place` shows the same.
     subject: String,
     text: String,
     is_failure: bool,
@@ -98,7 +98,7 @@ pub(super) fn ends<T>(items: &[T], count: usize) -> (&[T], usize, &[T]) {
     (first, skipped, &rest[skipped..])
 }
 
-/// Returns `None` if the call of the turn already says all.
+/// Returns `None` for a child's turn or a read, which the call's event already describes.
 fn turn_event(turn: &TurnRecord, before: Option<&Blob>) -> Option<Event> {
     let entity = show_entity(turn.entity.as_ref()?);
     let host = turn.host;
@@ -140,7 +140,8 @@ fn call_event(history: &History, call: &CallRecord) -> Event {
         at: call.began,
         place: Place::Between { from, to: call.to.clone() },
         subject: format!("{caller} {} {}: ", call.verb(), call.to),
-        text: call.summary() + if is_dropped { " is dropped with its turn" } else { "" },
+        text: call.summary()
+            + if is_dropped { " is discarded because its turn does not commit" } else { "" },
         is_failure: is_dropped || !matches!(call.outcome, Some((_, Ok(_)))),
     }
 }
@@ -172,6 +173,6 @@ fn request_events(history: &History, request: &RequestRecord) -> Vec<Event> {
         is_failure: request.reply.is_none(),
     };
     let Some(arrived) = request.arrived else { return vec![begin] };
-    let verb = if request.has_effect { "changes by" } else { "stays the same after" };
+    let verb = if request.has_effect { "is changed by" } else { "is not changed by" };
     vec![begin, Event::of(service.clone(), arrived, format!("{verb}: {what}"))]
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::kit::runner::Trial;
 
-/// Counts of all runs of a simulation that has passed. They show whether it has tested anything.
+/// Totals over all runs of a passing simulation. Use them to see how much it really tested.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Summary {
     runs: usize,
@@ -25,8 +25,8 @@ impl Summary {
         self.runs
     }
 
-    /// Returns the number of runs in which no fault hit anything: no call, request or operation of
-    /// the store failed, and no child or entity had to start in another process.
+    /// Returns the number of runs in which faults had no effect: no call, request or store
+    /// operation failed, and no child or entity had to restart in another process.
     pub fn unharmed_runs(&self) -> usize {
         self.unharmed_runs
     }
@@ -51,14 +51,14 @@ impl Summary {
         self.merges
     }
 
-    /// Returns the number of merges in which [`lossless_merges`](crate::kit::lossless_merges) could
-    /// miss a loss, because it cannot repeat them or one of their turns.
+    /// Returns the number of merges that [`lossless_merges`](crate::kit::lossless_merges) could not
+    /// fully check, because it could not replay the merge or one of the turns before it.
     pub fn unjudged_merges(&self) -> usize {
         self.unjudged_merges
     }
 
     /// Returns the number of entities, over all runs, with a turn that
-    /// [`linearizable`](crate::kit::linearizable) cannot repeat.
+    /// [`linearizable`](crate::kit::linearizable) could not replay.
     pub fn unjudged_entities(&self) -> usize {
         self.unjudged_entities
     }
@@ -118,15 +118,15 @@ impl fmt::Display for Summary {
             write!(f, ", outside effects: {effects}, failed requests: {failed_requests}")?;
         }
         if 0 < unjudged_entities {
-            write!(f, "; linearizable() could not judge {unjudged_entities} of the entities")?;
+            write!(f, "; linearizable() could not check {unjudged_entities} of the entities")?;
         }
         if 0 < unjudged_merges {
-            write!(f, "; lossless_merges() could not judge {unjudged_merges} of the merges")?;
+            write!(f, "; lossless_merges() could not check {unjudged_merges} of the merges")?;
         }
         match unharmed_runs {
             0 => Ok(()),
-            _ if unharmed_runs == runs => f.write_str("; no fault hit anything"),
-            _ => write!(f, "; in {unharmed_runs} of the runs no fault hit anything"),
+            _ if unharmed_runs == runs => f.write_str("; faults had no effect in any run"),
+            _ => write!(f, "; faults had no effect in {unharmed_runs} of the runs"),
         }
     }
 }

@@ -43,7 +43,7 @@ struct Testimony {
     current: Option<usize>,
     /// The impatient clients, by their activity.
     short_timeouts: BTreeMap<usize, ShortTimeout>,
-    /// The true time at which the plan begins.
+    /// The simulator's clock time when the plan starts.
     zero: Option<Time>,
     last: Tick,
     /// The first error that no fault can cause, with the label of its check.
@@ -66,7 +66,7 @@ enum Topic {
     Turn(usize),
     Call(usize),
     Process(usize),
-    /// The history has ended.
+    /// The history is finished, so later facts about this activity are ignored.
     Closed,
 }
 
@@ -94,7 +94,8 @@ impl Witness {
         locked(&self.0).zero = Some(zero);
     }
 
-    /// Returns the time of the plan; after the simulation, that of its last record.
+    /// Returns the time since the plan started. Once the simulation has ended, returns the time of
+    /// the last record.
     pub(super) fn now(&self) -> Time {
         locked(&self.0).tick().at
     }
@@ -105,7 +106,7 @@ impl Witness {
         testimony.history.notes.push((now, text));
     }
 
-    /// Runs a client, so that its calls have one caller.
+    /// Runs a client, and attributes every call made while polling it to that client.
     pub(super) async fn follow<T>(&self, host: Host, client: impl Future<Output = T>) -> T {
         let mut client = pin!(client);
         let number = locked(&self.0).add(Topic::Client(host));
@@ -118,7 +119,7 @@ impl Witness {
         .await
     }
 
-    /// Gives `timeout` to the call that the current client makes after so many `earlier_calls`.
+    /// Applies `timeout` to one call of the current client, after skipping `earlier_calls` calls.
     pub(super) fn shorten_timeout(&self, earlier_calls: u64, timeout: Duration) {
         let mut testimony = locked(&self.0);
         let client = testimony.current.expect("the witness follows this client");
@@ -166,7 +167,7 @@ impl Witness {
     fn update_request(&self, number: usize, update: impl FnOnce(&mut RequestRecord, Tick)) {
         let mut testimony = locked(&self.0);
         let now = testimony.tick();
-        // A request can outlast the history.
+        // The history may already have been taken by `finish`.
         if let Some(request) = testimony.history.requests.get_mut(number) {
             update(request, now);
         }
@@ -266,7 +267,7 @@ impl Testimony {
         Topic::Turn(turns.len() - 1)
     }
 
-    /// Returns what makes the next call. If that is a turn, adds the call to it.
+    /// Returns the caller of the call about to be recorded. If it is a turn, links the call to it.
     fn attribute_next_call(&mut self) -> Caller {
         let (caller, _) = self.caller();
         if let Caller::Turn(turn) = caller {
@@ -439,8 +440,10 @@ impl Observer for NodeWitness {
                 });
                 calls[call].outcome = Some((now, outcome));
                 if is_mistake {
-                    let reason =
-                        format!("no fault explains this error:\n{}", calls[call].describe());
+                    let reason = format!(
+                        "this error was not caused by a fault:\n{}",
+                        calls[call].describe()
+                    );
                     testimony.mistake.get_or_insert(("\"all calls are valid\"", reason));
                 }
             }

@@ -1,4 +1,4 @@
-//! The page of the console, on the dumps of real or simulated nodes.
+//! Replays the flight dumps of real or simulated nodes in the web console.
 
 mod incident;
 mod player;
@@ -33,7 +33,8 @@ impl Page {
     ///
     /// # Errors
     ///
-    /// Fails if there is no file, if a dump cannot be replayed, or if no dump contains a name.
+    /// Fails if `files` is empty, if a dump cannot be replayed, or if one of the given names
+    /// appears in no dump.
     pub fn open(
         files: &[PathBuf],
         supervisors: &[String],
@@ -74,7 +75,7 @@ impl Page {
     ///
     /// # Errors
     ///
-    /// Fails if the address is in use or is not one of loopback, or if `announce` fails.
+    /// Fails if the address is in use or is not a loopback address, or if `announce` fails.
     pub fn serve(
         self,
         address: Option<SocketAddr>,

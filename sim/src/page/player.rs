@@ -1,4 +1,4 @@
-//! Lets the time of an incident pass, and answers the requests of the console.
+//! Plays back an incident, and answers the console's requests.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::page::incident::Incident;
 
-/// The real time between two advances. A machine that needs longer plays more slowly.
+/// The real time between playback ticks. Playback slows down if a tick takes longer than this.
 const TICK_MS: u32 = 100;
 /// The range of speeds. It limits the work of one tick.
 const SPEED_MIN: f64 = 0.01;
@@ -33,11 +33,11 @@ pub(super) struct Player {
     signals: Arc<Signals>,
 }
 
-/// What others can learn of a player without waiting for its lock.
+/// Player state that can be read without taking the player's lock.
 #[derive(Default)]
 struct Signals {
     version: AtomicU64,
-    /// Signals that time may have to continue.
+    /// Notified by each control request, because playback may have to resume.
     controlled: Notify,
 }
 
@@ -47,7 +47,7 @@ impl Player {
         Self { incident, scopes, speed: 1.0, is_paused: true, signals: Arc::default() }
     }
 
-    /// Lets the time of one tick pass. Returns whether time continues.
+    /// Advances playback by one tick. Returns whether it is still playing.
     fn tick(&mut self) -> bool {
         if !self.is_paused {
             let time = self.incident.now() + (self.speed * f64::from(TICK_MS)).round() as u64;
@@ -125,7 +125,7 @@ impl Playback {
         Self { signals: Arc::clone(&player.signals), player: Arc::new(Mutex::new(player)) }
     }
 
-    /// Lets time pass. While time stands still, no timer runs.
+    /// Drives playback. No timer runs while the player is paused.
     pub(super) async fn run(&self) -> Infallible {
         let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS.into()));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,4 +1,4 @@
-//! The replay of one dump, which can go to any time.
+//! A seekable replay of one dump.
 
 use std::collections::BTreeSet;
 use std::error::Error;

@@ -20,8 +20,11 @@ pub(crate) trait Directory {
 }
 
 impl ClientRequest {
-    /// Returns the command, and the plan's number of the child or process that it starts, or else
-    /// 0. Returns `None` for a message, and if `host` does not know what the request refers to.
+    /// Converts the request into a command for the node on `host`.
+    ///
+    /// Also returns the plan's number for the child or process that the command starts, or 0 if it
+    /// starts none. Returns `None` if the request is a message rather than a command, or if `host`
+    /// does not know what the request refers to.
     pub(crate) fn command(&self, host: Host, known: &impl Directory) -> Option<(Command, u32)> {
         let scope = scope();
         let command = match self {

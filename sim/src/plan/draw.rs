@@ -1,8 +1,9 @@
-//! Draws a plan from a seed: the kinds of faults, their rates, and the requests.
+//! Generates a random plan from a seed: the kinds of faults, their rates, and the requests.
 //!
-//! Every seed draws a subset of the fault kinds, and a rate for each over two orders of magnitude.
-//! This finds bugs that appear only without some other fault as well as those that need several.
-//! Source: Groce et al., "Swarm Testing", ISSTA 2012.
+//! One kind of fault can hide a bug that another would expose, so enabling all faults in every run
+//! would miss bugs. Instead, each seed enables a random subset of the fault kinds, with rates that
+//! vary over two orders of magnitude. This finds bugs that need some fault to be absent, as well as
+//! those that need several faults together. Source: Groce et al., "Swarm Testing", ISSTA 2012.
 
 use ordu_core::internal::Random;
 use ordu_core::placement::Placement;
@@ -20,7 +21,7 @@ use crate::plan::{
     Tuning, ZONE, ZONES,
 };
 
-/// The duration of the faults of a run. A whole run takes about ten minutes.
+/// How long a run injects faults. A whole run takes about ten minutes of virtual time.
 const FAULTS_MS: u64 = 8 * 60 * 1_000;
 /// The shortest and the longest mean time between two faults of a kind.
 const GAP_MS: (u64, u64) = (4_000, 250_000);
@@ -58,11 +59,12 @@ const RECREATED: [(&str, &str, Restart); 3] = [
     ("life-1", "slow-stop", Restart::Permanent),
     ("life-2", "ends-after-8s", Restart::Transient),
 ];
-/// The first number of these children, and of rival processes. Others have lower numbers.
+/// Where the plan's numbers for the `RECREATED` children and for rival processes begin. All other
+/// children and processes have lower numbers.
 const RECREATED_FROM: u32 = 1_000_000;
-/// The shortest and the longest mean time between two bursts of requests for these children.
+/// The range of the mean time between two bursts of requests for the `RECREATED` children.
 const BURST_GAP_MS: (u64, u64) = (2_000, 30_000);
-/// The kind of the children that are started once.
+/// The kind of the children that `ChildAdmin::Once` starts.
 const ONCE: &str = "counter";
 
 pub(super) fn draw(seed: u64, profile: Option<Profile>) -> Plan {
@@ -249,7 +251,8 @@ impl PlanBuilder {
         host_below(self.hosts, &mut self.random)
     }
 
-    /// Draws the core that must converge: mostly all machines, otherwise a majority or a few.
+    /// Chooses the machines that must converge after the faults (all, a majority, all but one, or a
+    /// random number of them), and what happens to the others.
     fn draw_ending(&mut self) -> Ending {
         let all: Vec<Host> = (1..=self.hosts).map(Host::new).collect();
         if self.profile == Profile::NoFaults {
@@ -294,7 +297,7 @@ struct Clients {
     /// The approximate number of children at a time.
     population: u64,
     children: Vec<u32>,
-    /// The children that were started once.
+    /// The children that were started with `ChildAdmin::Once`.
     once: Vec<u32>,
     child: u32,
     processes: u32,

@@ -199,8 +199,9 @@ impl Episodes {
         }
     }
 
-    /// Each direction has its own lag and its own times, so that news reaches a node by a detour
-    /// long before it arrives on the direct link.
+    /// Delays the bulk frames on some links of `host`. Each direction gets its own lag, start and
+    /// duration, so that an update can reach a node through a third node long before it arrives on
+    /// the direct link.
     fn bulk_lag(&mut self, at_ms: u64, host: Host, other: Host, random: &mut Random) {
         let peers = (1..=self.hosts).map(Host::new).filter(|peer| *peer != host);
         for (from, to) in peers.flat_map(|peer| [(host, peer), (peer, host)]) {

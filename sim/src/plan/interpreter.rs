@@ -1,4 +1,4 @@
-//! Executes plans. It decides what each step means, and which steps are possible.
+//! The plan interpreter, which decides what each step means and skips the impossible ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,28 +18,29 @@ pub(crate) enum Status {
     Dead,
 }
 
-/// A cluster on which plans run: one of state machines, or one of complete nodes.
+/// A simulated cluster that can run plans, made of either state machines or complete nodes.
 pub(crate) trait Tier {
     fn now(&self) -> Time;
 
     fn status(&self, host: Host) -> Status;
 
-    /// Lets time pass, and returns the promise that breaks meanwhile.
+    /// Advances time to `at`. Fails if a promise is broken along the way.
     async fn pass_until(&mut self, at: Time) -> Result<(), Violation>;
 
-    /// Causes a fault that is possible now, and that does not consist of other faults.
+    /// Injects a fault. The interpreter has already checked that the fault is possible, and has
+    /// expanded composite faults such as `Fault::Restart`.
     fn inject(&mut self, fault: &Fault);
 
     /// Sends a request to a node that is up.
     fn request(&mut self, host: Host, request: &ClientRequest);
 
-    /// Ends the faults that all machines share.
+    /// Ends the faults that are not specific to one machine, such as network partitions.
     fn repair_links(&mut self);
 
     /// Ends the faults of a machine that is not frozen.
     fn repair_host(&mut self, host: Host);
 
-    /// Cuts `others` off from `core` for good.
+    /// Permanently partitions `others` from `core`.
     fn isolate(&mut self, core: &[Host], others: &[Host]);
 }
 
@@ -49,7 +50,7 @@ pub(crate) struct Interpreter {
     cuts: Vec<Topology>,
     /// The links whose bulk frames lag, each with its lag in milliseconds.
     bulk_lags: BTreeMap<(Host, Host), u64>,
-    /// When the last frame arrives that an earlier lag has held back.
+    /// The time by which all frames delayed by earlier bulk lags have arrived.
     drained_at: Time,
 }
 
@@ -69,7 +70,8 @@ impl Interpreter {
         }
         let last_ms = plan.steps.last().map_or(0, |step| step.at_ms);
         tier.pass_until(zero + Duration::from_millis(plan.ends_ms.max(last_ms))).await?;
-        // Frames that still lag would be a fault after the repair.
+        // End the lags and let the delayed frames drain first. Otherwise their late arrival would
+        // be another fault after the repair.
         for (from, to) in Vec::from_iter(interpreter.bulk_lags.keys().copied()) {
             interpreter.set_bulk_lag(from, to, 0, tier);
         }

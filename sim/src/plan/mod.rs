@@ -1,4 +1,5 @@
-//! The plan of a run: drawn from a seed, stored in a file, and shrunk step by step.
+//! The plan of a run: a list of timed faults and requests that can be generated from a seed, stored
+//! in a file, and shrunk.
 //!
 //! A plan contains everything that a run depends on, and it stays valid if steps are removed. A run
 //! skips a step that is impossible when its time comes, for example because the machine is down.
@@ -56,11 +57,10 @@ pub struct Plan {
     pub setup: Setup,
     /// The requests and faults, sorted by time.
     pub steps: Vec<Step>,
-    /// The faults of single messages.
+    /// The faults that hit individual messages.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tampers: Vec<TamperedMessage>,
-    /// The time from which on messages are counted for `tampers`, in milliseconds after the cluster
-    /// has formed.
+    /// When to start counting messages for `tampers`, in milliseconds after the cluster has formed.
     #[serde(default)]
     pub tampers_ms: u64,
     /// The time at which the faults end, in milliseconds after the cluster has formed.
@@ -109,7 +109,7 @@ pub struct Setup {
     pub gains_ppm: Vec<i32>,
     /// The configuration of every node.
     pub tuning: Tuning,
-    /// The kinds of children that single machines do not support.
+    /// The kinds of children that particular machines cannot run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsupported: Vec<(Host, String)>,
 }
@@ -161,7 +161,7 @@ pub enum ClientRequest {
         child: u32,
         /// The kind of its model process.
         kind: String,
-        /// After which ends the child starts again.
+        /// The restart policy of the child.
         restart: Restart,
         /// The name of the child, if it has one.
         name: Option<String>,
@@ -207,7 +207,7 @@ pub enum ClientRequest {
         /// The child's number in the plan.
         child: u32,
     },
-    /// Sends another request about a child.
+    /// Sends one of the less common requests about a child.
     ChildAdmin(ChildAdmin),
     /// Makes the node leave the cluster.
     Leave,
@@ -224,23 +224,24 @@ pub enum ClientRequest {
         client: usize,
         /// The seed of its random choices.
         seed: u64,
-        /// How this run gives up early, if it does.
+        /// How the client gives up early on this occasion, if it does.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         impatience: Option<Impatience>,
     },
 }
 
-/// How a client of a user's simulation stops waiting, while its node and its calls run on.
+/// How a client of a user's simulation gives up waiting. Its node keeps running, and so do the
+/// calls that it has already made.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Impatience {
-    /// One of its calls has a short timeout. The client gets the error, and can go on.
+    /// One of the client's calls has a short timeout. The client gets the error, and can continue.
     TimesOut {
-        /// How many calls of the client come before that one.
+        /// The number of calls that the client makes before the call with the short timeout.
         earlier_calls: u64,
         /// The timeout in milliseconds.
         after_ms: u64,
     },
-    /// Its future is dropped, like an HTTP handler whose connection has closed.
+    /// The client's future is dropped, like an HTTP handler whose connection has closed.
     Cancels {
         /// The milliseconds since the start of the client.
         after_ms: u64,
@@ -258,7 +259,7 @@ impl ClientRequest {
 pub enum ChildAdmin {
     /// Starts a child once, however often and on however many nodes this is requested.
     Once {
-        /// The child's number in the plan, from which its name follows.
+        /// The child's number in the plan, from which its name is derived.
         child: u32,
         /// The kind of its model process.
         kind: String,
@@ -388,8 +389,8 @@ pub enum Fault {
     SetNetwork(Network),
     /// Restores the initial behaviour of all links.
     ResetNetwork,
-    /// Makes the bulk frames from the first machine to the second, such as journal entries and
-    /// calls, lag behind its heartbeats by so many milliseconds. A lag of 0 ends the fault.
+    /// Delays bulk frames, such as journal entries and calls, from the first machine to the second
+    /// by the given number of milliseconds. Heartbeats are not delayed. A lag of 0 ends the fault.
     BulkLag(Host, Host, u64),
     /// Ends the session between two machines.
     BreakSession(Host, Host),
@@ -425,12 +426,13 @@ pub enum ServiceCondition {
     Fine,
     /// Each request fails without an effect.
     Down,
-    /// Each request takes up to so many milliseconds longer.
+    /// Each request is delayed by up to the given number of milliseconds.
     Slow(u64),
     /// Each request takes effect, but its caller sees an error.
     Mute,
-    /// Of eight requests, one is lost, and one loses its answer. Two stall for up to 30 s, and one
-    /// of these fails at once.
+    /// Half of the requests go wrong, in one of four equally likely ways: the request is lost; its
+    /// reply is lost; it stalls for up to 30 s; or the caller sees an error, but the request still
+    /// takes effect after such a stall.
     Flaky,
 }
 
@@ -441,7 +443,7 @@ pub enum StoreCondition {
     Fine,
     /// Each operation fails without an effect.
     Down,
-    /// Each operation takes so many milliseconds.
+    /// Each operation takes the given number of milliseconds.
     Slow(u64),
     /// Each operation takes effect, but its caller sees an error.
     Mute,
@@ -460,7 +462,7 @@ pub struct Ending {
     pub others: Fate,
 }
 
-/// The state of the machines outside the core.
+/// What happens after the faults to the machines that are not in `Ending::core`.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub enum Fate {
     /// They recover, too, but stopped nodes stay down.
@@ -469,7 +471,7 @@ pub enum Fate {
     Crash,
     /// They stay partitioned.
     Cut,
-    /// They recover, but a link of each fails and recovers for ever.
+    /// They recover, but each has one link that keeps failing and recovering.
     Flap,
 }
 

@@ -1,4 +1,4 @@
-//! The kinds of runs, and their choice for a soak.
+//! Profiles, which select the kind of run, and how a soak assigns them to its seeds.
 
 use std::fmt;
 use std::str::FromStr;

@@ -58,8 +58,9 @@ impl Plan {
     }
 }
 
-/// Calls `visit` with each machine that `action` refers to. If it returns `false`, the machine
-/// leaves its list. Returns `false` if the action cannot do without such a machine.
+/// Calls `visit` with each machine that `action` refers to, and removes the machines that `visit`
+/// rejects from the action's lists. Returns `false` if the whole action must be dropped because it
+/// needs a rejected machine.
 fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) -> bool {
     let fault = match action {
         Action::ClientRequest { host, .. } => return visit(host),

@@ -1,8 +1,9 @@
 //! Shrinks failures to fewer steps, machines and kinds of faults.
 //!
-//! A candidate counts if it breaks the same promise, at any time. Without a step, the random
-//! choices of the others change, so each candidate runs under several seeds. Source of the step
-//! reduction: Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", TSE 2002.
+//! A smaller candidate plan is accepted if it breaks the same promise, no matter when. Removing a
+//! step changes the random choices in the rest of the run, which can hide the failure by chance, so
+//! each candidate is tried with several seeds. Source of the step reduction: Zeller and
+//! Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", TSE 2002.
 
 use crate::base::host::Host;
 use crate::base::network::Network;
@@ -15,7 +16,7 @@ const SEEDS: u64 = 3;
 /// it.
 const AFTER_MS: u64 = 1_000;
 
-/// A plan that breaks a promise, with what else its tier keeps of the run.
+/// A plan that breaks a promise, along with a tier-specific record of the run.
 pub(crate) struct FailedRun<T> {
     pub(crate) plan: Plan,
     pub(crate) violation: Violation,
@@ -50,7 +51,8 @@ struct Shrinking<'r, T> {
 }
 
 impl<T> Shrinking<'_, T> {
-    /// Changes the best plan if it then still fails in the same way, and returns whether it does.
+    /// Applies `change` to the best plan so far, and keeps the result if it still breaks the same
+    /// promise. Returns whether the change was kept.
     fn try_change(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
         let mut candidate = self.best.plan.clone();
         change(&mut candidate);
@@ -78,7 +80,7 @@ impl<T> Shrinking<'_, T> {
 
     fn drop_later_steps(&mut self) {
         let at_ms = self.best.violation.at_us / 1_000 + AFTER_MS;
-        // Liveness is checked at the end.
+        // Liveness is only checked at the end of a run, so those plans cannot be truncated.
         if self.best.violation.class != Class::Liveness && at_ms < self.best.plan.ends_ms {
             self.try_change(|plan| {
                 plan.steps.retain(|step| step.at_ms <= at_ms);

@@ -14,9 +14,9 @@ use crate::plan::{ChildAdmin, ClientRequest, Fault, Plan, ProcessRef, Profile, S
 
 /// How long messages are counted after the last step of a protocol, in milliseconds.
 const WINDOW_MS: u64 = 600;
-/// The same for a protocol in which nodes have to reconnect first.
+/// Replaces `WINDOW_MS` for a protocol in which nodes have to reconnect first.
 const MEETING_MS: u64 = 4_000;
-/// The same for a protocol that renews a lease twice.
+/// Replaces `WINDOW_MS` for a protocol that renews a lease twice.
 const RENEWING_MS: u64 = 2_200;
 
 /// The machine on which the ring places the child of [`Protocol::OneMove`].
@@ -69,7 +69,8 @@ impl Protocol {
         plan
     }
 
-    /// Voters grant leases after six seconds, so children under leases start then.
+    /// Returns the steps of the protocol. Children that need a lease start at six seconds, by which
+    /// time the voters grant leases.
     fn steps(self) -> Vec<Step> {
         let ask = Step::request;
         let start = |at_ms, host, child, name| {

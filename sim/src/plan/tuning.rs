@@ -15,7 +15,7 @@ use crate::plan::dice::one_of;
 
 /// The configuration of every node of a run, with times in milliseconds.
 ///
-/// Plans draw small limits, so that runs reach them.
+/// Random plans choose small limits, so that a run actually hits them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Tuning {
     /// [`Config::failure_timeout`].
@@ -128,18 +128,19 @@ impl Tuning {
         }
     }
 
-    /// Returns this tuning with limits drawn from `seed`. Each limit often keeps its value.
+    /// Returns this tuning with random limits derived from `seed`. Each limit has a good chance of
+    /// staying unchanged.
     ///
-    /// Each limit has a generator of its own, so a new limit does not change what else a seed
-    /// draws.
+    /// Each group of limits has its own random generator, so adding a group does not change the
+    /// other values that a seed produces.
     pub(crate) fn with_random_limits(mut self, seed: u64) -> Self {
-        // One batch of writes needs several deltas.
+        // Small deltas, so that one batch of writes needs several of them.
         let random = &mut Random::new(seed ^ 0x11b1_7ed0);
         if random.below(2) != 0 {
             self.delta_entries_max = one_of(&[1, 2, 7, DELTA_ENTRIES_MAX], random);
             self.max_delta_bytes = one_of(&[1, 100, 1_000, DELTA_BYTES_MAX], random);
         }
-        // Most children run on another node than the preferred one, or not at all.
+        // Low capacity, so that most children cannot run on their preferred node, or at all.
         let random = &mut Random::new(seed ^ 0xf111_ed00);
         if random.below(4) == 0 {
             self.max_children = Some(one_of(&[1, 3, 10, 20], random));

@@ -1,4 +1,4 @@
-//! Steps in words.
+//! Human-readable descriptions of the steps of a plan.
 
 use std::fmt;
 

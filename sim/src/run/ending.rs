@@ -1,4 +1,4 @@
-//! The end of a run: a core of machines is repaired and must converge.
+//! The last phase of a run, in which the repaired machines (the "core") must converge.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +35,8 @@ pub(super) struct Finale<'a> {
 }
 
 impl Finale<'_> {
-    /// Checks that the repaired `hosts` converge, and sets how long they took.
+    /// Checks that the repaired `hosts` converge, and stores how long that took in
+    /// `converged_after`.
     pub(super) fn check(mut self, hosts: BTreeSet<Host>, converged_after: &mut Option<Duration>) {
         let Ending { core, others } = &self.plan.ending;
         let flaps = |host: &Host| *others == Fate::Flap && !core.contains(host);
@@ -136,8 +137,8 @@ impl Finale<'_> {
         self.world.run_for(TERMINATION_TIMEOUT);
     }
 
-    /// Makes a node leave, and write once more after it has announced that. The leave must still
-    /// complete promptly.
+    /// Checks that a graceful leave completes promptly, even if the node writes once more after
+    /// announcing that it is leaving.
     fn check_leave(&mut self, core: &mut Core) {
         let number = usize::try_from(self.plan.seed).unwrap_or_default();
         let Some(&host) = core.hosts.iter().nth(number % core.hosts.len()) else { return };
@@ -151,7 +152,8 @@ impl Finale<'_> {
             let reason = format!("{host} has converged, but cannot register a name: {error}");
             self.world.violate("L3", reason);
         }
-        // A voter that the majority needs waits for other voters, and then reports the loss.
+        // If the voters would lose their majority without this node, it waits for other voters and
+        // then reports `LeasesExpire`.
         let is_needed = self.world.node(host).and_then(Node::voter_set).is_some_and(|voters| {
             let up = core.hosts.iter().filter(|host| voters.nodes.contains(&host.id()));
             voters.nodes.contains(&host.id()) && up.count() == voters.nodes.len() / 2 + 1
@@ -166,7 +168,7 @@ impl Finale<'_> {
             world.reply(leave).is_some() || !keeps_state && children.all(|run| run.host != host)
         };
         if !self.world.run_until(CONVERGENCE_TIMEOUT, is_emptied) {
-            // Each move has restarted the timeout of the leave.
+            // Each move resets the timeout of the leave, so wait a full timeout from the last move.
             let mut events = self.world.events()[earlier_events..].iter();
             let last = events
                 .rfind(|(_, of, event)| *of == host && matches!(event, Event::StateMoved { .. }));

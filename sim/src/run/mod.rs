@@ -1,9 +1,9 @@
 //! Runs a plan, from the start of the cluster to the verdict.
 //!
-//! Every run has the same phases. The cluster forms on a good network. The faults and requests of
-//! the plan follow, and every safety promise is checked at every step. At the end, a core of
-//! machines is repaired, and the others keep the plan's final fault. The core must converge in
-//! time, stay converged, and have nothing left to send.
+//! Every run has the same phases. First the cluster forms on a healthy network. Then the plan's
+//! faults and requests are applied, and every safety promise is checked at every step. At the end,
+//! a subset of the machines, called the core, is repaired, while the others keep the plan's final
+//! fault. The core must converge in time, stay converged, and have nothing left to send.
 
 mod digests;
 mod ending;
@@ -108,7 +108,8 @@ pub(crate) fn run_watched(plan: &Plan, listener: Option<Listener>) -> (Report, W
     (report, world)
 }
 
-/// Completes the work of an interpreter on a world, which never waits and fails only by panics.
+/// Runs an interpreter's future to completion with a single poll. That is enough because a world
+/// never returns `Pending`, and reports failures by panicking.
 pub(crate) fn at_once<T>(work: impl Future<Output = Result<T, Violation>>) -> T {
     let Poll::Ready(Ok(output)) = pin!(work).poll(&mut Context::from_waker(Waker::noop())) else {
         unreachable!("a world neither waits nor returns an error")

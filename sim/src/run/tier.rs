@@ -1,4 +1,4 @@
-//! A world as a tier on which plans run.
+//! Implements `Tier` for a world, so that the interpreter can run plans on it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,9 +29,9 @@ pub(crate) struct PlanRun {
     pub(crate) world: World,
     children: BTreeMap<u32, ChildId>,
     processes: BTreeMap<u32, ProcessId>,
-    /// The starts without an answer.
+    /// The start requests that are waiting for a reply, each with the child's number in the plan.
     starts: Vec<(u32, RequestHandle)>,
-    /// The faults of single messages that are not armed yet, with their time.
+    /// The faults for individual messages, and when to arm them. `None` once they are armed.
     tampers: Option<(Time, Vec<TamperedMessage>)>,
 }
 
@@ -42,9 +42,9 @@ impl PlanRun {
             .listener(listener)
             .kind("fails-later", Behaviour::fails_on(&[2, 3, 5]))
             .kind("ends-after-8s", Behaviour::ends_after(Duration::from_secs(8)))
-            // Its methods outlast the grace period of 5 s.
+            // Models a process whose methods outlast the grace period of 5 s.
             .kind("busy", Behaviour::counter().stopping_in(Duration::from_secs(7)))
-            // It ignores requests to stop, so it can finish during a move.
+            // Models a task that ignores stop requests, and so can finish during a move.
             .kind("task", Behaviour::ends_after(Duration::from_secs(12)).stopping_in(Duration::MAX))
             .configure(move |host, config| {
                 let (key, zone) = zone_label(host);
@@ -69,7 +69,7 @@ impl PlanRun {
         Self { world, children, processes, starts: Vec::new(), tampers: None }
     }
 
-    /// Waits until the nodes have found each other. The time of `plan` begins then.
+    /// Waits until the nodes have found each other. All times in `plan` count from that moment.
     pub(crate) fn form_cluster(&mut self, plan: &Plan) {
         self.world.form_cluster(FORMATION_TIMEOUT);
         let armed_at = self.world.now() + Duration::from_millis(plan.tampers_ms);
@@ -159,7 +159,7 @@ impl Tier for PlanRun {
             Fault::SetPace(host, pace) => world.set_pace(*host, *pace),
             Fault::CrashChild(child) => self.end_child(*child, Some("it was told to crash")),
             Fault::FinishChild(child) => self.end_child(*child, None),
-            // A world has no store and one release.
+            // A world does not simulate stores, deployments or outside services.
             Fault::Store(..) | Fault::EraseDisk(_) | Fault::Deploy(..) | Fault::Services(_) => {}
             Fault::Restart(_) | Fault::Disconnect(_) | Fault::ResetNetwork => {
                 unreachable!("{fault:?} consists of other faults")

@@ -1,4 +1,4 @@
-//! Looks for failures among many plans, and makes them small and readable.
+//! Runs many plans in search of failures, and shrinks and explains those that it finds.
 
 mod enumerate;
 pub mod explain;

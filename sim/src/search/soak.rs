@@ -1,4 +1,4 @@
-//! Runs many seeds, in sequence and in parallel.
+//! Soak testing: runs a range of seeds on several threads, and sums up the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -57,9 +57,9 @@ pub struct Cluster {
     frozen: BTreeSet<Host>,
     /// The machines that run a user's shell. They are never in `up`.
     embedded: BTreeSet<Host>,
-    /// Only its cuts and its lags count.
+    /// Used only to track which links are cut or lagging.
     links: Links,
-    /// For each direction, when the last frame arrives that an earlier lag has held back.
+    /// For each direction, the arrival time of the last frame delayed by an earlier lag.
     drained_at: BTreeMap<(Host, Host), Time>,
     delay: Duration,
     /// If set, each link draws its own delay up to this one, in place of `delay`.
@@ -487,8 +487,8 @@ impl Cluster {
         locked(&self.site.machines).leaving.contains(&host)
     }
 
-    /// Causes a fault of a machine, of links or of the store. Only logs one that madsim or the
-    /// medium lacks. `Restart`, `Disconnect` and `ResetNetwork` work only in a plan.
+    /// Injects a machine, link or store fault. A fault that madsim or the medium does not support
+    /// is only logged. `Restart`, `Disconnect` and `ResetNetwork` work only in a plan.
     ///
     /// Of a network, only the delay, the jitter and the loss apply. On [`Medium::Tcp`] loss only
     /// adds delay. On [`Medium::Mem`] every frame has the longest delay, and loss removes frames.
@@ -625,7 +625,8 @@ impl Tier for Cluster {
 }
 
 impl Drop for Cluster {
-    /// Madsim keeps the site beyond the simulation, and the nodes must not outlive their clock.
+    /// Drops the nodes now: madsim keeps `Site` alive after the simulation, and the nodes must not
+    /// outlive their clock.
     fn drop(&mut self) {
         locked(&self.site.machines).nodes.clear();
         locked(&self.site.machines).bridges.clear();
@@ -669,7 +670,8 @@ impl Machine {
             let _entered = self.tokio.as_ref().map(TokioBridge::enter);
             describe(name, builder).transport(transport)
         };
-        // A start fails without its store, which would be the same as a later start.
+        // Suspend store faults during startup. They would fail the start, which is no different
+        // from starting the node later.
         locked(&self.site.machines).starting.insert(host);
         self.site.apply_store_condition(host);
         let node = builder.runtime(self.runtime()).start().await;

@@ -13,7 +13,7 @@ use crate::plan::StoreCondition;
 use crate::shell::runtime::MadsimRuntime;
 use crate::shell::storage::Storage;
 
-/// The time of the way to the store in memory, and of the way back.
+/// The default one-way latency to and from the in-memory store.
 const USUAL_DELAY: Duration = Duration::from_millis(2);
 
 /// A [`MemoryStore`] that all machines reach like a database server. Clones share it.

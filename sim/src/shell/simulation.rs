@@ -108,7 +108,7 @@ pub(crate) fn first_difference(first: &[String], second: &[String]) -> Option<(S
 
 /// The thread must not have run a simulation before.
 fn run_on_this_thread<T>(seed: u64, log: &Log, body: impl AsyncFnOnce() -> T) -> T {
-    // Its own seed comes from the id of the thread.
+    // By default, `fastrand` seeds itself from the thread id.
     fastrand::seed(seed);
     let mut runtime = Runtime::with_seed_and_config(seed, Config::default());
     runtime.set_time_limit(SIMULATED_TIME_MAX);

@@ -1,7 +1,8 @@
 //! Lets code on a simulated machine use the timers and the tasks of the real tokio.
 //!
-//! Tokio reads its time from the standard library, and so follows the clock of madsim. It does not
-//! tell when its next timer is due. So the bridge drives it in ticks, as turmoil does.
+//! Tokio reads the time through the standard library, so it follows madsim's clock. However, it
+//! does not expose when its next timer is due, so the bridge drives it at fixed ticks, as turmoil
+//! does.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -43,7 +44,8 @@ impl TokioBridge {
         self.handle.enter()
     }
 
-    /// Lets `task` find this runtime. The result must be a whole task of madsim, on this machine.
+    /// Makes `task` enter this runtime on every poll. The result must be the top-level future of a
+    /// madsim task on this machine.
     pub(crate) fn wrap<F: Future + Unpin>(&self, task: F) -> BridgedTask<F> {
         BridgedTask { bridge: self.clone(), task: Some(task) }
     }
@@ -88,7 +90,7 @@ impl<F: Future + Unpin> Future for BridgedTask<F> {
 }
 
 impl<F> Drop for BridgedTask<F> {
-    /// A destructor can spawn a task.
+    /// Drops the task inside the runtime's context, because its destructors may spawn tasks.
     fn drop(&mut self) {
         let _entered = self.bridge.enter();
         self.task = None;

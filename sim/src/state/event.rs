@@ -49,8 +49,8 @@ pub(crate) enum Event {
         from: Host,
         frame: Vec<u8>,
     },
-    /// A process starts or ends, unless that was cancelled. A stop has no state yet, and counts as
-    /// a loss of the state if the grace period is too short.
+    /// A process starts or ends, unless a later `round` has cancelled this event. For a stop, the
+    /// state is filled in only when the event fires, and is lost if the grace period was too short.
     Process {
         number: u64,
         round: u64,

@@ -1,4 +1,5 @@
-//! An index of the machines that have work, so that an event costs the same in any cluster.
+//! An index of the machines with pending work, so that the event loop need not scan all machines
+//! for each event.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -17,16 +17,15 @@ use crate::state::event::{Event, ScheduledEvent};
 use crate::state::recording::Recording;
 use crate::state::timeline::Timeline;
 
-/// The limit of outputs for one input, in addition to [`OUTPUTS_PER_CHILD_MAX`].
+/// The base limit on the number of outputs per input. [`OUTPUTS_PER_CHILD_MAX`] raises it.
 const OUTPUTS_MAX: usize = 1_000;
-/// The limit of outputs for one input and each child.
+/// The additional outputs that one input may cause for each child in the cluster.
 const OUTPUTS_PER_CHILD_MAX: usize = 16;
-/// The limit of timeouts of one node at one point in time.
+/// How often a node's timer may fire at the same instant before the node counts as stuck in a loop.
 const WAKES_MAX: u32 = 100;
 /// The age at which a node's reading of the wall clock is renewed before its next input.
 const WALL_AGE_MAX: Duration = Duration::from_millis(50);
-/// The number of frames that wait at a slow machine before it drops further ones, as with full
-/// buffers.
+/// The queue length at which a slow machine starts to drop frames, as if its buffers were full.
 const QUEUE_MAX: usize = 4_096;
 
 pub(crate) type Hosts = BTreeMap<Host, HostState>;
@@ -51,7 +50,7 @@ pub(crate) struct HostState {
     disk_idle_at: Time,
 }
 
-/// One incarnation of a node. It stays after an exit, until the next kill or start.
+/// One incarnation of a node. It is kept after the node exits, until the next kill or start.
 pub(crate) struct RunningNode {
     machine: Box<dyn Machine>,
     /// Carries the messages of the processes, and contains the view of the node's readers.
@@ -168,7 +167,7 @@ impl HostState {
         self.update_wake();
     }
 
-    /// Removes the node, and all that waits for it.
+    /// Removes the node, and discards its queued events.
     pub(crate) fn stop(&mut self, now: Time, is_crashed: bool) {
         self.thaw(now);
         self.node = None;
@@ -191,7 +190,7 @@ impl HostState {
         self.clock.stop_until(now, until);
     }
 
-    /// Returns whether the machine is still suspended, although its suspension has ended.
+    /// Returns whether the machine is suspended and due to wake up.
     pub(crate) fn has_slept_enough(&self, now: Time) -> bool {
         self.asleep_until.is_some_and(|until| until <= now)
     }
@@ -299,7 +298,8 @@ impl HostState {
         Some(self.clock.wall(now))
     }
 
-    /// Returns how long the oldest frame has waited, if the node must learn that.
+    /// Returns the current lag (how long the oldest queued frame has waited) if it differs from the
+    /// value last reported to the node. The lag is zero unless the machine's pace reports it.
     pub(crate) fn renew_lag(&mut self, now: Time) -> Option<Duration> {
         let frames =
             self.waiting.iter().filter(|(_, due)| matches!(due.event, Event::Frame { .. }));
@@ -313,8 +313,8 @@ impl HostState {
         let host = self.host;
         let now = timeline.now();
         let local = self.clock.local(now);
-        // A node with tiny batches needs more timeouts for the same backlog, because each one makes
-        // fewer than the usual 512 steps.
+        // A node with tiny batches needs more timeouts to clear the same backlog, because each
+        // timeout does fewer than the usual 512 steps of work.
         let wakes_max = WAKES_MAX as usize * 512_usize.div_ceil(self.config().tuning.batch_max);
         let running = self.running();
         let (at, wakes) = running.timeout_count;
@@ -329,8 +329,8 @@ impl HostState {
         (is_router_due, timeout.is_some_and(|(at, _)| at <= local))
     }
 
-    /// Passes `input` to the node, and returns its outputs. Their limit grows with the number of
-    /// `children` in the cluster.
+    /// Passes `input` to the node, and returns its outputs. The allowed number of outputs grows
+    /// with the number of `children` in the cluster.
     pub(crate) fn handle(
         &mut self,
         input: &Input,

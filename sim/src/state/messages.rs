@@ -14,7 +14,7 @@ pub(crate) type Messages = Requests<(Time, RouterInput<u64>), MessageResult>;
 /// The first id of a message. Smaller numbers are ids of requests to state machines.
 pub(crate) const FIRST_ID: u64 = 1 << 32;
 
-/// Longer than any run. A monitor has no deadline.
+/// A timeout longer than any run, because a monitor has no deadline.
 pub(crate) const MONITOR_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// The result of a message or monitor.

@@ -1,9 +1,10 @@
-//! The parts of a world, and the questions that tests and invariants ask of them.
+//! The state of a world, and the queries that tests and invariants run against it.
 //!
-//! Each part owns its state, and knows nothing of the world, which routes between them.
+//! The state is split into parts that each own their data. The parts do not depend on `World`,
+//! which passes events between them.
 //!
 //! The parts are `Timeline`, `HostState`, `Sessions`, `Processes`, `Requests` and `Oracle`.
-//! `WorldState` answers the questions.
+//! `WorldState` holds them all, and provides the queries.
 
 pub(crate) mod event;
 mod event_queue;
@@ -42,8 +43,8 @@ use crate::state::requests::{RequestHandle, Requests};
 use crate::state::sessions::{Sessions, Transport};
 use crate::state::timeline::Timeline;
 
-/// All that can be read of a [`World`](crate::World): its time, the views of its nodes, and its
-/// processes. A world dereferences to it.
+/// The read-only interface of a [`World`](crate::World): its time, the views of its nodes, and its
+/// processes. `World` dereferences to this type.
 pub struct WorldState {
     pub(crate) timeline: Timeline,
     pub(crate) hosts: Hosts,
@@ -59,7 +60,7 @@ pub struct WorldState {
     deaths: Vec<(Host, Time)>,
 }
 
-/// Questions of tests.
+/// Queries for tests.
 impl WorldState {
     /// Returns the seed.
     pub fn seed(&self) -> u64 {
@@ -135,7 +136,7 @@ impl WorldState {
         &self.view(host).members
     }
 
-    /// Returns the status of `of`, as readers on `host` see it; `None` if it is no member.
+    /// Returns the status of `of`, as readers on `host` see it; `None` if it is not a member.
     pub fn status(&self, host: Host, of: Host) -> Option<MemberStatus> {
         self.members(host).get(&of.id()).map(|member| member.status)
     }
@@ -194,7 +195,7 @@ impl WorldState {
         self.timeline.control_count
     }
 
-    /// Returns whether the cluster had no changes and all its links are those of a LAN.
+    /// Returns whether no fault or repair has been applied, and all links behave like a LAN.
     pub(crate) fn is_faultless(&self) -> bool {
         self.faults() == 0 && self.is_lan()
     }
@@ -263,7 +264,7 @@ impl WorldState {
     }
 }
 
-/// Questions of the simulator itself.
+/// Queries for the simulator itself.
 impl WorldState {
     pub(crate) fn new(
         timeline: Timeline,
@@ -315,12 +316,12 @@ impl WorldState {
         })
     }
 
-    /// Returns the true time of each end of a node.
+    /// Returns the machine and the true time of every kill, crash or exit of a node so far.
     pub(crate) fn deaths(&self) -> &[(Host, Time)] {
         &self.deaths
     }
 
-    /// Returns the node of `host`, also after its exit.
+    /// Returns the node of `host`, even if it has exited.
     pub(crate) fn core_node(&self, host: Host) -> &Node {
         let node = self.running(host).machine().node();
         node.unwrap_or_else(|| self.fail(format!("{host} runs no core node")))
@@ -346,7 +347,8 @@ impl WorldState {
         self.hosts.values().all(|state| is_active(state.config()))
     }
 
-    /// A restarted node gives the same numbers to other processes.
+    /// Returns whether `process` is running. Also compares the incarnation, because a restarted
+    /// node reuses process numbers.
     pub(crate) fn runs_in_current_incarnation(&self, process: &ProcessId) -> bool {
         let own = |host| Some(self.members(host).get(process.node())?.incarnation);
         self.processes.is_running(process)
@@ -395,8 +397,8 @@ impl WorldState {
         self.transport().end_sessions(host, silent);
     }
 
-    /// Excuses the loss of all children that no machine of `core` knows: the others never
-    /// reconnect.
+    /// Tells the oracle that the machines outside `core` will never reconnect, so that it stops
+    /// expecting the children that no machine in `core` knows about.
     pub(crate) fn handle_isolation(&mut self, core: &[Host]) {
         let known = self.children_known_to(|host| core.contains(&host));
         for host in self.up().into_iter().filter(|host| !core.contains(host)) {

@@ -169,7 +169,7 @@ impl Processes {
         self.live.insert((host, number), process);
     }
 
-    /// Ends a process as if it had exited by itself. Fails the test unless it runs.
+    /// Ends a process as if it had exited by itself. Fails the test if the process is not running.
     pub(crate) fn exit(&mut self, id: &ProcessId, failure: Option<&str>, timeline: &mut Timeline) {
         let number = id.number;
         let Some(host) = Host::of(id.node()) else {
@@ -318,7 +318,8 @@ impl Processes {
         self.live.get(&(host, number)).map(|process| process.total)
     }
 
-    /// Returns whether a counter has counted more than its arguments and all messages to its child.
+    /// Returns whether a counter's total exceeds its initial value plus all the numbers delivered
+    /// to its child, which means that something was counted twice.
     pub(crate) fn has_excess(&self, host: Host, number: u64) -> bool {
         let Some(Process { start: Some(start), total, .. }) = self.live.get(&(host, number)) else {
             return false;

@@ -123,8 +123,10 @@ impl<Q: Clone + fmt::Debug, R: Clone + fmt::Debug> Requests<Q, R> {
         self.open.values().filter(|open| open.host == host).count()
     }
 
-    /// Returns a request that has missed its deadline. `extended` returns a later deadline that the
-    /// node has set itself. A node that is paused or slow, or has a slow clock, gets more time.
+    /// Returns a request that has missed its deadline, if there is one.
+    ///
+    /// `extended` returns the new deadline of a request if the node has extended it. A node that is
+    /// paused or slow, or has a slow clock, gets more time.
     pub(crate) fn find_late(
         &mut self,
         hosts: &Hosts,

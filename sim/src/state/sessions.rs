@@ -1,4 +1,5 @@
-//! Sessions between nodes. Each pair has at most one, which ends by either side or by a fault.
+//! Simulated sessions between nodes. Each pair of nodes has at most one session, which lasts until
+//! either node closes it or a fault breaks it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::state::timeline::Timeline;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node waits for the end of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pauses between failed attempts to dial.
+/// The backoff between failed connection attempts.
 const REDIAL: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(2) };
 
 /// The newest session of each pair of machines.
@@ -41,8 +42,8 @@ struct Endpoint {
     peers: BTreeMap<Host, u64>,
 }
 
-/// The sessions, with the parts that decide when their frames arrive. It only plans events, and
-/// never calls a node.
+/// The simulated transport: the sessions, plus the state that decides when their frames arrive. It
+/// only schedules events, and never calls a node.
 pub(crate) struct Transport<'a> {
     pub(super) sessions: &'a mut Sessions,
     pub(super) tampering: &'a mut Tampering,
@@ -51,7 +52,7 @@ pub(crate) struct Transport<'a> {
     pub(super) links: &'a Links,
 }
 
-/// A session, as the network knows it. Each side learns later that it has opened or ended.
+/// The true state of a session. The two nodes learn only after a delay that it has opened or ended.
 #[derive(Debug)]
 struct Session {
     number: u64,
@@ -109,8 +110,8 @@ impl Sessions {
 }
 
 impl Session {
-    /// Returns when a frame arrives at `to`. `arrival` is its time without earlier frames on
-    /// `lane`.
+    /// Returns when a frame arrives at `to`. `arrival` is when it would arrive if no earlier frame
+    /// on `lane` held it up.
     fn arrival(&mut self, to: Host, lane: (Host, Lane), arrival: Time, in_order: bool) -> Time {
         let last = self.last.entry(lane).or_default();
         let mut arrival = after(self.opened[&to], arrival);
@@ -164,7 +165,8 @@ impl Transport<'_> {
         self.attempt_after(Duration::ZERO, host, address);
     }
 
-    /// Makes one attempt to connect. Returns the address if it is the node's own, and so refused.
+    /// Makes one connection attempt. Returns the address if the attempt is refused because the node
+    /// has dialled itself.
     pub(crate) fn attempt(&mut self, host: Host, address: Address) -> Option<Address> {
         let known = Host::at(&address).filter(|target| self.hosts.contains_key(target));
         let dials = &mut self.sessions.end(host).dials;
@@ -367,7 +369,8 @@ impl Transport<'_> {
         self.close_at(self.timeline.now(), a, b);
     }
 
-    /// Tells `host` that its session with `peer` has ended, after the news of its opening.
+    /// Tells `host` that its session with `peer` has ended, but never before `host` has learned
+    /// that the session opened.
     fn close_at(&mut self, at: Time, host: Host, peer: Host) {
         let session = self.sessions.between(host, peer).expect("the session exists");
         let at = after(session.opened[&host], at);

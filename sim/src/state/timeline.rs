@@ -1,4 +1,4 @@
-//! True time, the events to come, and the trace of those that have happened.
+//! The simulation's true time, its queue of future events, and the trace of past events.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,10 +15,10 @@ use crate::base::trace::{Listener, Trace, TraceEvent};
 use crate::base::verdict::Violation;
 use crate::state::event::{Event, ScheduledEvent};
 
-/// The limit of event rounds at one point in time.
+/// How many rounds of events may run at the same instant before the run counts as an endless loop.
 const ROUNDS_MAX: u32 = 10_000;
 
-/// The course of one run. If a panic drops it, it prints the seed and the last events.
+/// The timeline of one run. Prints the seed and the last events if it is dropped during a panic.
 pub(crate) struct Timeline {
     seed: u64,
     now: Time,
@@ -31,7 +31,7 @@ pub(crate) struct Timeline {
     /// planned.
     incarnations: BTreeMap<Host, u64>,
     trace: Trace,
-    /// The number of controls, such as faults and repairs, since the setup.
+    /// The number of interventions by the test, such as faults and repairs, since the setup.
     pub(crate) control_count: u64,
     /// The broken promise that ended the run.
     violation: Cell<Option<Violation>>,
@@ -74,13 +74,14 @@ impl Timeline {
         self.trace.record(self.now, Some(host), event)
     }
 
-    /// Records a control, such as a fault or a repair, of one machine or of several.
+    /// Traces and counts an intervention, such as a fault or a repair. `host` is `None` if several
+    /// machines are affected.
     pub(crate) fn note(&mut self, host: Option<Host>, note: &str) {
         self.control_count += 1;
         self.trace.record(self.now, host, TraceEvent::Note(note.into()));
     }
 
-    /// Records an event that is not a control, such as the loss of a frame.
+    /// Traces an event that does not count as an intervention, such as a dropped message.
     pub(crate) fn remark(&mut self, host: Host, remark: &str) {
         self.record(host, TraceEvent::Note(remark.into()));
     }
@@ -139,7 +140,7 @@ impl Timeline {
         panic!("{promise}: {reason}; at {} of seed {}", self.now, self.seed)
     }
 
-    /// Takes the broken promise that ended the run. Another panic leaves none.
+    /// Takes the broken promise that ended the run. Returns `None` after an unrelated panic.
     pub(crate) fn take_violation(&self) -> Option<Violation> {
         self.violation.take()
     }

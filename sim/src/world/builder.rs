@@ -55,7 +55,7 @@ impl WorldBuilder {
         }
     }
 
-    /// Sets the delays, losses and repeats of all links; a LAN by default.
+    /// Sets the delay, loss and duplication of frames on all links. The default is a LAN.
     #[must_use]
     pub fn network(mut self, network: Network) -> Self {
         self.network = network;
@@ -143,7 +143,7 @@ impl WorldBuilder {
                 world.start(host);
             }
         }
-        // The first starts are no faults.
+        // The initial node starts do not count as faults.
         world.state.timeline.control_count = 0;
         world
     }

@@ -1,25 +1,25 @@
 //! Faults that a test can inject into a cluster, and their repairs.
 //!
-//! A new fault touches these files:
+//! To add a fault, change these files:
 //!
-//! 1. This file: a method of `World` causes it in a part of `state`, and notes it in the trace.
-//!    Scenarios need no more.
-//! 2. `plan/mod.rs`: a variant of `Fault` puts it into plans.
-//! 3. `plan/references.rs` names its machines, so that a plan can shrink.
-//! 4. `plan/episode.rs`: a `FaultKind` draws its beginning and its end. Random plans draw only the
-//!    kinds in `ALL`.
-//! 5. `run/tier.rs`: `inject` calls the method. `repair_host` or `repair_links` ends a lasting
-//!    fault after the last step.
+//! 1. This file: add a method of `World` that applies the fault to `state` and notes it in the
+//!    trace. Hand-written scenarios need nothing more.
+//! 2. `plan/mod.rs`: add a variant of `Fault`, so that plans can contain the fault.
+//! 3. `plan/references.rs`: list the machines that it refers to, so that plans can shrink.
+//! 4. `plan/episode.rs`: add a `FaultKind` that generates its beginning and its end. Random plans
+//!    use only the kinds in `ALL`.
+//! 5. `run/tier.rs`: call the method from `inject`. If the fault persists, end it in `repair_host`
+//!    or `repair_links`, which run after the last step.
 //!
-//! If it needs a running node, say so in `is_possible` (`plan/interpreter.rs`). Reports show its
-//! debug format unless `plan/words.rs` has a sentence for it.
+//! If the fault needs a running node, say so in `is_possible` (`plan/interpreter.rs`). Reports show
+//! its `Debug` output unless you add a description to `plan/words.rs`.
 //!
-//! The tier of complete nodes needs it in `Cluster::inject` (`shell/cluster.rs`) and in `KINDS`
-//! (`plan/stress.rs`). The kit refuses it until `supports` lists it (`kit/simulation.rs`), and
-//! draws it as a `RandomFault` or under stress.
+//! To run the fault on complete nodes too, add it to `Cluster::inject` (`shell/cluster.rs`) and to
+//! `KINDS` (`plan/stress.rs`). The kit rejects a fault until `supports` (`kit/simulation.rs`) lists
+//! it, and generates it either as a `RandomFault` or in stress plans.
 //!
-//! A fault that consists of other faults needs no method of `World`. Expand it in
-//! `Interpreter::apply`, and both tiers have it.
+//! A composite fault, such as a restart, needs no method of `World`. Expand it in
+//! `Interpreter::apply`, and it works on both tiers.
 
 use std::time::Duration;
 
@@ -49,8 +49,8 @@ impl World {
         self.stop_node(host, true);
     }
 
-    /// Starts the node of `host`, which must not run. It has the same id and configuration as
-    /// before, and an empty memory.
+    /// Starts the node of `host`, which must not be running. The node has the same id and
+    /// configuration as before, but none of its in-memory state.
     pub fn start(&mut self, host: Host) {
         self.note(host, "starts");
         if self.host(host).is_up() || self.host(host).is_paused() {
@@ -87,8 +87,8 @@ impl World {
         state.release_waiting(timeline);
     }
 
-    /// Suspends the machine for `duration`. In contrast to [`World::pause`], its monotonic clock
-    /// stands still meanwhile, and it continues by itself.
+    /// Suspends the machine for `duration`. Unlike [`World::pause`], this also stops its monotonic
+    /// clock, and the machine resumes by itself.
     pub fn suspend(&mut self, host: Host, duration: Duration) {
         self.note(host, format!("is suspended for {duration:?}"));
         self.assert_has_node(host);
@@ -184,20 +184,21 @@ impl World {
         self.state.links.remove_all_cuts();
     }
 
-    /// Changes the delays, losses and repeats of all links; cuts stay.
+    /// Changes the delay, loss and duplication of frames on all links. Cut links stay cut.
     pub fn set_network(&mut self, network: Network) {
         self.note(None, format!("all links: {network:?}"));
         self.state.links.set_all(network);
     }
 
-    /// Changes the delays, losses and repeats of the link between `a` and `b`, both ways.
+    /// Changes the delay, loss and duplication of frames between `a` and `b`, in both directions.
     pub fn set_link(&mut self, a: Host, b: Host, network: &Network) {
         self.note(None, format!("link {a} to {b}: {network:?}"));
         self.state.links.set(a, b, network);
         self.state.links.set(b, a, network);
     }
 
-    /// Changes the delays, losses and repeats from `from` to `to`, but not on the way back.
+    /// Changes the delay, loss and duplication of frames from `from` to `to`, in that direction
+    /// only.
     pub fn set_one_way(&mut self, from: Host, to: Host, network: &Network) {
         self.note(None, format!("way {from} to {to}: {network:?}"));
         self.state.links.set(from, to, network);
@@ -217,8 +218,8 @@ impl World {
         self.state.transport().end_session_between(a, b);
     }
 
-    /// Closes the session between `a` and `b`, if there is one, at `a` only. `b` learns nothing,
-    /// not even from an answer to later messages, until there is another session.
+    /// Closes the session between `a` and `b`, if there is one, at `a` only. `b` does not notice
+    /// until a new session opens, even if it keeps sending messages.
     pub fn half_open(&mut self, a: Host, b: Host) {
         self.note(None, format!("{a} loses its session with {b}"));
         self.state.transport().end_session_at(a, b);
@@ -242,7 +243,8 @@ impl World {
         self.state.host_mut(host).adjust_clock(|clock| clock.set_wall_offset_ms(offset_ms));
     }
 
-    /// Ends a running process by itself: with `failure`, or normally if it is `None`.
+    /// Makes a running process exit as if on its own: with `failure`, or normally if that is
+    /// `None`.
     pub fn end_process(&mut self, process: &ProcessId, failure: Option<&str>) {
         self.state.processes.exit(process, failure, &mut self.state.timeline);
     }
@@ -296,7 +298,7 @@ impl World {
         }
     }
 
-    /// Ends all cuts, and all faults of single messages.
+    /// Heals all links, and stops tampering with messages.
     pub(crate) fn repair_links(&mut self) {
         self.state.tampering.disarm();
         self.heal();

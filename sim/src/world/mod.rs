@@ -1,5 +1,5 @@
-//! A simulated cluster in one thread. Its event loop routes between the parts of its state, the
-//! nodes and the checker.
+//! A simulated cluster in one thread. Its event loop passes inputs and outputs between the nodes,
+//! the simulated network and processes, and the invariant checker.
 
 pub(crate) mod builder;
 mod faults;
@@ -150,7 +150,8 @@ impl World {
         self.checker.start_idle_check(self.now());
     }
 
-    /// Ends the count, and checks that no entry was sent again and that nodes sent few messages.
+    /// Stops counting messages, and checks that the idle nodes resent no entry and sent few
+    /// messages.
     ///
     /// # Panics
     ///
@@ -363,7 +364,8 @@ impl World {
         self.deliver_input(host, Input::Process { number, event });
     }
 
-    /// Passes an input to a node, after new readings of its lag and wall clock if they are old.
+    /// Passes an input to a node. If the node's readings of its lag and wall clock are stale, it
+    /// gets fresh ones first.
     fn deliver_input(&mut self, host: Host, input: Input) {
         let now = self.now();
         let wall = self.state.host_mut(host).renew_wall_time(now);
@@ -499,7 +501,7 @@ impl World {
             RouterOutput::Ended { tag, reason } => {
                 self.handle_result(host, tag, MessageResult::Ended(reason));
             }
-            // This network repeats and reorders frames on purpose.
+            // The simulated network duplicates and reorders frames on purpose.
             RouterOutput::OutOfOrder { .. } => (),
             RouterOutput::Dropped { number, failure } => {
                 let remark = format!("a message to process {number} was dropped: {failure}");

@@ -64,7 +64,7 @@ impl World {
         reply.unwrap_or_else(|| self.fail(format!("request {} has no answer", request_id.number())))
     }
 
-    /// Starts a child through `host`, or returns the one that has its name.
+    /// Starts a child through `host`, or returns the existing child with the same name.
     pub fn start_child(
         &mut self,
         host: Host,
@@ -100,7 +100,7 @@ impl World {
         answer!(self, host, Command::Terminate { scope: scope(), child } => Terminate).map(drop)
     }
 
-    /// Runs an unsupervised process on `host`, which is a counter.
+    /// Runs an unsupervised counter process on `host`.
     pub fn spawn(&mut self, host: Host) -> ProcessId {
         let command = Command::Spawn { precedence: Precedence::default() };
         let spawned = answer!(self, host, command => Spawn);
@@ -308,7 +308,7 @@ impl World {
         sent.clone()
     }
 
-    /// Passes a request to the router of `host`. `input` adds the tag.
+    /// Passes a request to the router of `host`. `input` builds the request from its tag.
     fn begin(
         &mut self,
         host: Host,

@@ -168,7 +168,7 @@ fn job_that_repeats_an_effect_is_found_by_random_faults() {
         "begins attempt 2 of mail(habit: \"FreshKey\")",
         "with an error: the request to Post has failed",
         "calls Post: a <letter> -> no answer",
-        "Post changes by: a <letter>",
+        "Post is changed by: a <letter>",
         "sets {letters: 2}",
     ];
     assert_contains(&report.to_string(), &parts);

@@ -146,7 +146,7 @@ fn summary_counts_the_merges_with_turns_that_cannot_be_repeated() {
     }
     let summary = carts::<Waiting>().run();
     assert!(0 < summary.merges() && summary.unjudged_merges() == summary.merges(), "{summary}");
-    assert!(summary.to_string().contains("could not judge"), "{summary}");
+    assert!(summary.to_string().contains("could not check"), "{summary}");
     assert_eq!(carts::<Cart>().run().unjudged_merges(), 0);
 }
 
@@ -189,7 +189,7 @@ fn reused_id_and_missing_method_fail() {
             .idempotency_key("same")
             .await?)
     });
-    assert_fails(reused.duration(5 * SECOND).faults([]), Class::Safety, "no fault explains");
+    assert_fails(reused.duration(5 * SECOND).faults([]), Class::Safety, "not caused by a fault");
 
     #[derive(Default, Serialize, Deserialize)]
     struct Renamed;
@@ -354,7 +354,9 @@ fn run_without_a_hit_is_reported() {
         Ok(client.node().entity::<DurableCart>(client.below(9).to_string()).add(1).await?)
     });
     let quiet = quiet.faults([]).seeds(1).at(SECOND, Fault::WallOffset(N1, 5));
-    assert!(quiet.check().expect("it passes").to_string().ends_with("no fault hit anything"));
+    assert!(
+        quiet.check().expect("it passes").to_string().ends_with("faults had no effect in any run")
+    );
     let kills =
         [N1, N2, N3].into_iter().fold(quiet, |of, host| of.at(30 * SECOND, Fault::Restart(host)));
     assert_eq!(kills.run().unharmed_runs(), 0);
@@ -424,7 +426,7 @@ fn final_check_sees_all_nodes_and_fails_by_an_error_or_by_hanging() {
         clients[0].sleep(601 * SECOND).await;
         Ok(())
     });
-    assert_fails(hanging, Class::Liveness, "has not ended after 600s");
+    assert_fails(hanging, Class::Liveness, "did not finish within 600s");
 }
 
 #[test]

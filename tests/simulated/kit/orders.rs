@@ -178,7 +178,7 @@ fn message_that_keeps_failing_is_named() {
 
 #[test]
 fn write_that_a_turn_awaits_fails() {
-    assert_fails(calm(|order| order.steal()), Class::Safety, "no fault explains");
+    assert_fails(calm(|order| order.steal()), Class::Safety, "not caused by a fault");
 }
 
 #[test]
@@ -198,5 +198,5 @@ fn assert_repeated_send_fails(shop: Simulation) {
         }
         Ok(())
     });
-    assert_fails(simulation, Class::Safety, "a repeated send has changed stock all again");
+    assert_fails(simulation, Class::Safety, "a retried send has changed stock all again");
 }

@@ -132,7 +132,7 @@ fn turns_that_read_the_system_clock_or_gamble_raise_no_alarm() {
     });
     for simulation in [desk(|desk| desk.stamp()), desk(|desk| desk.check_clocks()), gamblers] {
         let summary = simulation.run();
-        assert!(summary.to_string().contains("linearizable() could not judge"), "{summary}");
+        assert!(summary.to_string().contains("linearizable() could not check"), "{summary}");
     }
 }
 

@@ -32,8 +32,8 @@ use crate::types::NodeId;
 /// The maximum size of a node's own chain, which leaves room for the rest of the handshake.
 const CHAIN_BYTES_MAX: usize = 16 << 10;
 
-/// The maximum number of certificates after the first one. The search for a path to an authority
-/// tries them in each order, so a long forged chain would occupy the thread for seconds.
+/// The maximum number of intermediate certificates. Path building tries every ordering of them, so
+/// a long forged chain would block the thread for seconds.
 const INTERMEDIATES_MAX: usize = 3;
 
 /// A dialer must name a server. The name is neither sent nor checked.
@@ -44,7 +44,7 @@ pub struct Certificates {
     pub server: Arc<ServerConfig>,
     pub own: Arc<CertifiedKey>,
     verifier: Arc<Verifier>,
-    /// The dates of the own certificate, without regard to the rest of its chain.
+    /// The validity period of this node's certificate, ignoring the rest of its chain.
     dates: Range<DateTime>,
     /// The fingerprints of the authorities.
     authorities: Vec<String>,
@@ -119,7 +119,7 @@ impl Certificates {
         })
     }
 
-    /// Returns when the own certificate starts to be valid, and when its chain expires.
+    /// Returns when this node's certificate becomes valid, and when its chain expires.
     pub fn validity(&self) -> Range<DateTime> {
         let chain = &self.own.cert;
         // The chain can outlive one of its certificates, for example a replaced intermediate one.
@@ -199,7 +199,7 @@ fn check_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
     is_short.then_some(()).ok_or(tls::LONG_CHAIN.into())
 }
 
-/// Verifies the certificate of a peer, except for its name, which the greeting tells later.
+/// Verifies a peer's certificate. The name is checked later, when the peer's greeting arrives.
 #[derive(Debug)]
 struct Verifier {
     roots: Arc<RootCertStore>,

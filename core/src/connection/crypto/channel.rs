@@ -68,7 +68,8 @@ pub trait Channel: Send + Sync {
         Ok(())
     }
 
-    /// Returns what has authenticated the peer. The handshake must have reached the greeting.
+    /// Returns the credential that authenticated the peer. Call this only after the handshake has
+    /// reached the greeting.
     fn proof(&self) -> Proof;
 }
 
@@ -123,7 +124,7 @@ impl Channel for Plain {
     }
 }
 
-/// What has authenticated a peer.
+/// The credential that authenticated a peer.
 pub enum Proof {
     None,
     #[cfg(feature = "secret")]

@@ -35,7 +35,7 @@ enum Material {
 }
 
 impl Credentials {
-    /// Creates credentials for a change of the secret. The node dials with `current`, and accepts
+    /// Creates credentials for rotating the secret. The node dials with `current`, and accepts
     /// peers that dial with `current` or `other`.
     pub fn secrets(current: Secret, other: Secret) -> Self {
         Self(Material::Secrets(vec![current, other]))

@@ -17,7 +17,7 @@ use crate::api::transport::RejectionKind;
 use crate::connection::crypto::channel::{Channel, ChannelError, Proof};
 use crate::types::NodeId;
 
-/// The application protocol (ALPN). It keeps other TLS programs with the same authority apart.
+/// The ALPN protocol name, which keeps out other TLS services that share the certificate authority.
 pub(crate) const PROTOCOL: &[u8] = b"ordu/1";
 
 /// The error for a chain with too many intermediate certificates.

@@ -53,8 +53,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 const KIND_STEP: u8 = 1;
 const KIND_ALERT: u8 = 2;
 
-/// The alerts from this value on mean that the authentication has failed. Their other 7 bits are a
-/// hash of the name of the cluster, so that the peer can usually tell which setting differs.
+/// Alert codes from this value up mean that authentication failed. The low 7 bits are a hash of the
+/// cluster name, so the peer can usually tell a wrong cluster name from a wrong secret.
 const ALERT_NOT_AUTHENTICATED: u8 = 0x80;
 
 /// The id of a session: one random number chosen by the dialer, and one chosen by the acceptor.
@@ -142,7 +142,8 @@ struct Introduction {
 /// returns the bytes to send.
 pub struct Handshake {
     identity: Arc<Identity>,
-    /// The terms of this node, and after the greetings those that suit both nodes.
+    /// This node's own terms until the greetings are exchanged, and the negotiated terms
+    /// afterwards.
     terms: Terms,
     channel: Box<dyn Channel>,
     nonce: u64,
@@ -228,8 +229,8 @@ impl Handshake {
         core::mem::take(&mut self.output)
     }
 
-    /// Returns whether an acceptor has answered a valid first message, of TLS or of Ordu. The
-    /// caller must have taken the output. An alert is no answer.
+    /// Returns whether an acceptor has answered a valid first message, either TLS or Ordu. An alert
+    /// does not count as an answer. Call `take_output` first.
     pub fn has_answered(&self) -> bool {
         self.has_answered
     }
@@ -434,8 +435,9 @@ impl Handshake {
         self.output.extend_from_slice(message);
     }
 
-    /// Sends an alert if the peer may not detect the error itself. A peer with the same handshake
-    /// version reads only a failed authentication, because the preamble reveals the other errors.
+    /// Sends an alert if the peer might not detect the error itself. A peer with the same handshake
+    /// version only needs the alert for failed authentication, because it sees the other errors in
+    /// the preamble.
     fn fail(&mut self, error: &HandshakeError) {
         let alert = match error {
             HandshakeError::PeerHasNoSecret => 1,

@@ -31,7 +31,7 @@ pub(crate) const PLAIN_BYTES_MAX: usize = u16::MAX as usize - OVERHEAD_MAX;
 const FLAG_BULK: u8 = 1;
 const FLAG_LAST: u8 = 2;
 
-/// What one side tells the other besides frames. The value is the flags of its piece.
+/// A signal about the connection itself. The discriminant is the flags byte of its piece.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Notice {
     /// This is the last record of the session.

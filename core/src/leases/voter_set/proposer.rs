@@ -9,13 +9,13 @@ use crate::spec::{Accepted, Ballot, EPOCHS_MAX, VoterChange, VoterSet};
 use crate::types::{Backoff, Map, MemberKey, NodeId, Random, Time};
 use crate::wire::message::{Proposal, Vote, VoteAnswer};
 
-/// The interval at which a proposal is repeated to voters that have not answered.
+/// The interval at which a proposal is resent to voters that have not answered.
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// The time limit for one attempt to complete another node's unfinished change of the voter set.
 const COMPLETION_ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
-/// The pause after a rejected attempt, which gives a competing proposer time to finish.
+/// The backoff after a rejected attempt, which gives a competing proposer time to finish.
 const BACKOFF: Backoff = Backoff { min: PERIOD, max: Duration::from_secs(16) };
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -37,7 +37,7 @@ pub(crate) struct Proposer {
     random: Random,
     requests: VecDeque<(u64, VoterChange)>,
     attempt: Option<Attempt>,
-    /// The time at which to repeat the current proposal, or to start the next attempt.
+    /// The time at which to resend the current proposal, or to start the next attempt.
     pub(crate) next: Option<Time>,
     /// The highest known ballot round.
     round: u64,

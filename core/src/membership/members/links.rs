@@ -20,9 +20,9 @@ use crate::wire::message::{Heartbeat, HeartbeatRow, LinkStatus};
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct LinkReports {
-    /// The last heartbeat that was a table.
+    /// The last heartbeat that contained the full table of rows.
     table: Option<Reported>,
-    /// The last heartbeat, unless it was a table.
+    /// The latest heartbeat, if it was a short one that lists only broken links.
     broken: Option<Reported>,
 }
 
@@ -104,8 +104,11 @@ impl Members {
         links
     }
 
-    /// Returns `false` once `member` has sent a table without the incarnation `member_id`, after
-    /// the last heartbeat of that incarnation. Tables omit those that are permanently gone.
+    /// Returns whether `member` may still report the incarnation `member_id`.
+    ///
+    /// Full heartbeat tables omit retired incarnations. The result is therefore `false` once a
+    /// table from `member` omits `member_id`, provided that the table arrived after the last
+    /// heartbeat of `member_id`.
     pub(crate) fn may_mention(&self, member: &MemberId, member_id: &MemberId) -> bool {
         let table = self.record(member).and_then(|record| record.link_reports.table.as_ref());
         let heard = self.record(member_id).map_or(Time::ZERO, |record| record.heard);
@@ -123,7 +126,7 @@ impl Members {
         self.present(node).is_some_and(|record| record.link_reports.broken.is_some())
     }
 
-    /// Returns a heartbeat with all rows. The first one is that of this node.
+    /// Returns a heartbeat with all rows, starting with this node's own.
     pub(in crate::membership) fn table_heartbeat(
         &self,
         now: Time,
@@ -205,7 +208,7 @@ impl Members {
         } else {
             let reports = &by.link_reports;
             let key = of.member_id.key();
-            // A short heartbeat omits the links that work, so the last table speaks for these.
+            // A short heartbeat omits working links, so fall back to the last full table for them.
             let works = |(_, report): &(Time, LinkReport)| {
                 report.link == LinkStatus::Open
                     && u128::from(report.silent_ms) < suspect_after.as_millis()

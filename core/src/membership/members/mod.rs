@@ -127,7 +127,7 @@ impl Members {
         self.own = Some(key);
     }
 
-    /// Returns the reason if the later incarnation `member_id` cannot become a member.
+    /// Checks that the later incarnation `member_id` can become a member, and returns why if not.
     pub(super) fn check_admission(&self, member_id: &MemberId) -> Result<(), &'static str> {
         let node = member_id.node();
         let key = member_id.key();
@@ -233,8 +233,8 @@ impl Members {
         Some((address, presence))
     }
 
-    /// Handles the heartbeat `counter` in a frame that the incarnation `key` itself has sent, over
-    /// a session that began at `session_since`. Returns which of its messages to accept.
+    /// Handles the `heartbeat` counter of a frame from the incarnation `key` itself, received over
+    /// a session that began at `session_since`. Returns which of the sender's messages to accept.
     pub(super) fn handle_frame(
         &mut self,
         now: Time,
@@ -453,9 +453,9 @@ impl Members {
         2 * is_silent.iter().filter(|silent| **silent).count() > is_silent.len()
     }
 
-    /// Keeps a pause of this node, which has lasted for `gap`, from counting as silence of the
-    /// members. After a long pause, their silence counts from zero. They may have ended their
-    /// sessions because of that pause.
+    /// Discounts a pause of this node that lasted for `gap`, so that members do not appear silent
+    /// because of it. After a long pause, the failure timeout of each member that is up restarts,
+    /// because the member may have closed its session in the meantime.
     pub(super) fn resume(&mut self, now: Time, gap: Duration, is_long: bool) {
         for record in self.incarnations.values_mut() {
             let restarts = is_long && record.state.is_up();

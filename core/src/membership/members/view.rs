@@ -168,8 +168,8 @@ impl Members {
         self.present(node).is_some_and(|record| record.state.is_up())
     }
 
-    /// Returns whether `member_id` has announced that it is ready, and is not gone for good. An
-    /// announcement that this node cannot decode counts.
+    /// Returns whether `member_id` has announced that it is ready, and is not retired. A member
+    /// entry that this node cannot decode counts as such an announcement.
     pub(crate) fn is_ready(&self, member_id: &MemberId) -> bool {
         self.record(member_id).is_some_and(|record| {
             record.has_published && !record.is_bootstrapping() && record.state != Liveness::Retired
@@ -250,7 +250,7 @@ impl Members {
         self.forgotten.get(node).copied()
     }
 
-    /// Returns whether the latest incarnation of `node` is gone for good.
+    /// Returns whether the latest incarnation of `node` is retired, and so can never return.
     pub(in crate::membership) fn is_retired(&self, node: &NodeId) -> bool {
         self.present(node).is_some_and(|record| record.state == Liveness::Retired)
     }
@@ -285,7 +285,8 @@ impl Members {
         })
     }
 
-    /// Returns the standing of `node` and its last heartbeat, or `None` if it has no incarnation.
+    /// Returns how well this node knows `node`, and the time of `node`'s last heartbeat. Returns
+    /// `None` if no incarnation of `node` is known.
     pub(in crate::membership) fn familiarity(&self, node: &NodeId) -> Option<(Familiarity, Time)> {
         let record = self.present(node)?;
         let standing = match record.state {

@@ -237,7 +237,7 @@ fn forgotten_member_is_not_learned_again() {
     }
 }
 
-/// A client may create no cluster either.
+/// A client is not allowed to create a cluster either.
 #[test]
 fn forgotten_node_takes_a_new_incarnation_although_it_may_create_no_cluster() {
     let mut cluster = TestCluster::converged(1, 2);

@@ -183,7 +183,7 @@ fn different_conflict_rule_or_ring_version_is_refused() {
 fn messages_before_the_greeting_are_ignored() {
     let mut membership = joiner(&[], |_| ());
     membership.handle_connected(&id(2));
-    // n3 has not even a session.
+    // n3 does not even have a session.
     for sender in [member(2, 1), member(3, 1)] {
         let status = membership.handle_sender(sender.node(), sender.incarnation(), 1);
         assert_eq!(status, SenderStatus::Unverified);

@@ -21,10 +21,11 @@ use crate::resolution::strategies::values::Generator;
 use crate::resolution::{Origin, Precedence, Rank};
 use crate::types::{ChildId, Incarnation, MemberId, NodeId, ProcessId, Stamp, WallTime};
 
-/// The most claims in one case. The laws check all triples, so large cases find far more mistakes.
+/// The maximum number of claims in one test case. The laws check all triples, so large cases find
+/// far more bugs.
 const CLAIMS_MAX: usize = 16;
 
-/// The most shrinking steps that are spent on finding the neighbors of one user-defined precedence.
+/// The maximum number of shrinking steps spent finding values close to a user-defined precedence.
 const NEIGHBORS_MAX: usize = 128;
 
 /// Generates the ranks of 1 to 16 different processes that claim one name, in any order.

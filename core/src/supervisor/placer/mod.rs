@@ -20,7 +20,7 @@
 //! unclaimed for a fifth of the lease duration, another member that the strategy accepts may claim
 //! it.
 //!
-//! The `Contention` has the turns and the back-offs of these requests for leases.
+//! `Contention` schedules these lease requests, and their retries with backoff.
 
 mod contention;
 
@@ -107,8 +107,8 @@ impl Placer {
         self.postponed.clear();
     }
 
-    /// Schedules new checks of the children for which the placement strategy chose no member, and
-    /// of those that wait for the pace of a failover.
+    /// Schedules a retry for the children for which the placement strategy chose no member, and for
+    /// those deferred by the failover rate limit.
     pub(super) fn handle_heartbeat(&mut self, context: &Context<'_>) {
         self.due.append(&mut self.declined);
         if self.failover_pace.handle_heartbeat(context.membership.is_starved()) {
@@ -152,7 +152,8 @@ impl Placer {
             return None;
         }
         let turn = self.may_start(context, key)?;
-        // The other members learn from the journal that this node is full, so one of them claims.
+        // If this node is full, its journal tells the other members, and one of them claims the
+        // child instead.
         if is_full || !self.claim_or_assign(context, key, turn) {
             return None;
         }
@@ -182,7 +183,8 @@ impl Placer {
     /// if it cannot start.
     fn may_start(&mut self, context: &mut Context<'_>, key: ChildKey) -> Option<ClaimTurn> {
         let (child, creation) = context.children.unclaimed_child(&key);
-        // The specification that is still missing decides whether the child starts from the state.
+        // A member offers a state of an unknown generation. Wait for that generation's
+        // specification, which determines whether the child must start from the state.
         if child.has_unknown_state() {
             return None;
         }
@@ -265,7 +267,7 @@ impl Placer {
             }
             Err(reason) => {
                 self.declined.insert(key);
-                // Each write causes another call of the strategy, so only the first error counts.
+                // Record only the first error, because each write triggers the strategy again.
                 if !has_failed_here {
                     let reason = shorten_failure(&reason);
                     let to = Err(StrategyFailure { generation: creation.generation(), reason });

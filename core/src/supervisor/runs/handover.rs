@@ -66,8 +66,8 @@ impl Runs {
         context.effects.push_back(Effect::KeepNames { key: instance.key, number, generation });
     }
 
-    /// Reports all states that this node has not handed over, because its incarnation ends. A
-    /// leaving node also reports each child that has not had its turn.
+    /// Reports as lost all states that this node has not handed over when its incarnation ends. A
+    /// leaving node also reports each child whose process has not moved yet.
     pub(crate) fn discard_states(&mut self, context: &mut Context<'_>) {
         let is_unmoved = |instance: &Instance| {
             instance.own_state.is_some() || context.is_leaving && instance.phase.has_process()
@@ -110,7 +110,8 @@ impl Runs {
             && 0 < instance.failures
             && instance.state.is_none()
         {
-            // The child was only retried for its moved state, and that state is gone.
+            // This temporary child was retried only because it had a handed-over state to start
+            // from, and that state is now gone.
             context.end_if_temporary(instance.key);
             self.drop_instance(context, number, DeletionReason::Ended);
         } else {
@@ -210,8 +211,7 @@ impl Runs {
         }
     }
 
-    /// Repeats unanswered requests for chunks, and ends the transfers that take too long. Runs at
-    /// every heartbeat.
+    /// Retries unanswered chunk requests, and aborts stalled transfers. Runs at every heartbeat.
     pub(in crate::supervisor) fn check_fetches(&mut self, context: &mut Context<'_>) {
         let now = context.now;
         let interval = context.config.heartbeat_interval;
@@ -239,7 +239,7 @@ impl Runs {
         self.fetches.retry(now, interval / 2, context.effects);
     }
 
-    /// Drops each kept state that has arrived, or that a leave can no longer wait for.
+    /// Drops each kept state that was delivered, or that this leaving node can no longer wait for.
     pub(in crate::supervisor) fn check_kept_states(&mut self, context: &mut Context<'_>) {
         for (key, number) in self.kept.iter().collect::<Vec<_>>() {
             self.kept.check(context, &mut self.leave_timer, key, number);

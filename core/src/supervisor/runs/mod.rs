@@ -96,7 +96,8 @@ impl Runs {
         let failure = None;
         let creator = generation.creator();
         let config = context.config;
-        // The window covers the longest delay, and then a run that counts as a recovery.
+        // Crashes count as consecutive within this window. It covers the longest failover delay,
+        // plus a run long enough to count as a recovery.
         let window = config.max_backoff.saturating_mul(2).saturating_add(config.failure_timeout);
         let crashes = child.crashes(stamp.wall(), window);
         let includes = ThinList::default();
@@ -132,8 +133,8 @@ impl Runs {
         self.begin_run(context, number, instance);
     }
 
-    /// Starts the process `number`, which has its claim and any lease that it needs, unless its
-    /// child seems to kill its nodes and has not backed off yet.
+    /// Starts the process `number`, once it has its claim and any lease that it needs. If the child
+    /// is suspected of crashing its nodes, the start is first delayed by a backoff.
     fn start_or_delay(&mut self, context: &mut Context<'_>, number: u64, until: Option<Time>) {
         let instance = &self.instances[number];
         let must_wait = FAILING_MIN <= instance.claim.crashes
@@ -195,7 +196,7 @@ impl Runs {
     fn emit_start(&mut self, context: &mut Context<'_>, number: u64, until: Option<Time>) {
         let instance = self.instances.edit(number);
         let rank_inputs = instance.claim.rank_inputs.clone();
-        // A release may have replaced the arguments since this node claimed the child.
+        // A deploy may have replaced the arguments since this node claimed the child.
         let child = context.children.child(&instance.key);
         let creation = child.and_then(|child| child.generations.get(instance.claim.generation()));
         if let Some(creation) = creation.filter(|creation| creation.is_revised()) {
@@ -448,8 +449,8 @@ impl Runs {
     }
 }
 
-/// Returns whether a planned move has brought a child without a budget to a node where it cannot
-/// start, and its previous node can take it back.
+/// Returns whether a planned move should be rolled back: the child has no restart budget, keeps
+/// failing to start here, and can return to its previous node.
 ///
 /// Such a child is normally retried where it is. But if a node with a bad release joins, for
 /// example, rebalancing must not take healthy children out of service.
@@ -458,7 +459,8 @@ fn has_move_failed(context: &Context<'_>, instance: &Instance) -> bool {
         child.source_of_move().is_some_and(|source| {
             source != context.me.node()
                 && !child.is_given_up_by(source)
-                // A rollout gives way once no member with the new version can run the child.
+                // Ignore the rollout, which stops applying once no member with the new version can
+                // run the child.
 && matches!(child.exclusion(source, context.candidate_set), None | Some(Exclusion::Version))
         })
     };

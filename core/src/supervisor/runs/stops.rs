@@ -1,8 +1,9 @@
 //! Stops processes on this node, and releases their children.
 //!
-//! A planned move has no grace period, because nothing is wrong: the process finishes its work
-//! first. The wait ends early only if the process must also stop for another reason, or if a leave
-//! reaches its deadline. A child that finishes meanwhile ends, and does not start anywhere else.
+//! A planned move sets no deadline for the stop, because nothing has failed: the process may finish
+//! its work first. The wait is cut short only if the process must also stop for another reason, or
+//! if a leaving node reaches its deadline. If the child completes during the wait, it ends instead
+//! of moving.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -88,9 +89,11 @@ impl Runs {
         }
     }
 
-    /// Repeats the request to stop for the processes that a planned move waits for, if the move has
-    /// become urgent: `is_leave_pressing` is set, or a duplicate waits to be merged. A process may
-    /// still finish its work, but must take no more. At the deadline of a leave it is cut off.
+    /// Resends the stop request to processes whose planned move has become urgent.
+    ///
+    /// A move is urgent if `is_leave_pressing` is set, or if a duplicate process is waiting to be
+    /// merged. The process may still finish its current work, but must not accept more. Once the
+    /// leave is overdue, the process is stopped immediately.
     pub(in crate::supervisor) fn repeat_urgent_stops(
         &mut self,
         context: &mut Context<'_>,
@@ -232,7 +235,7 @@ impl Runs {
         instance.failures = 0;
         instance.failed_at = VecDeque::new();
         if self.is_awaited(number) {
-            // The restart replaces the move, which would keep the state.
+            // Cancel the move in favor of the restart, because a move would preserve the state.
             self.instances.set_phase(number, RunPhase::Stopping { then: AfterStop::Restarted });
         }
         self.stop(context, number, StopReason::Restarting, AfterStop::Restarted);
@@ -382,7 +385,7 @@ impl Runs {
         self.keep_names(context, number);
         let has_state = matches!(event, ProcessEvent::Stopped { state: Some(_), .. });
         if limit == StopLimit::CutOff && has_state {
-            // The process has saved a state before it got stuck, which needs time to move.
+            // The process saved a state before it got stuck. Extend the deadline to transfer it.
             self.leave_timer.record_progress(context.now);
         } else if limit == StopLimit::CutOff && is_active {
             self.instances.edit(number).own_state = None;

@@ -20,7 +20,7 @@ use crate::store::Key;
 /// then shrink the limit until the store's batches are too small to be efficient.
 const TARGET_DELAY: Duration = Duration::from_millis(200);
 
-/// How long a round lasts while no call ends.
+/// The length of a measurement round in which no call finishes.
 const TICK: Duration = Duration::from_millis(100);
 
 /// The highest latency that counts as the baseline of an idle cluster. Without this cap, two
@@ -63,7 +63,7 @@ const SAMPLES_MAX: usize = 1_024;
 /// number of waiting calls.
 #[derive(Debug)]
 pub struct Admission<T> {
-    /// The limit and the open calls are sums of weights.
+    /// The concurrency limit. Like `open`, it is measured in units of weight rather than in calls.
     limit: usize,
     open: usize,
     /// The delay of a call in an idle cluster.
@@ -98,8 +98,8 @@ impl<T> Default for Admission<T> {
 }
 
 impl<T> Admission<T> {
-    /// Opens a call with a message of the size `bytes`, if it need not wait. Each open call must
-    /// [finish](Self::finish) with the same size.
+    /// Admits a call with a message of size `bytes`, unless it would have to wait. Every admitted
+    /// call must later be passed to [finish](Self::finish) with the same size.
     pub fn try_admit(&mut self, bytes: usize) -> bool {
         let has_capacity = self.open < self.limit && self.waiting.is_empty();
         if has_capacity {
@@ -134,7 +134,7 @@ impl<T> Admission<T> {
         Some((self.waiting.push(kind, key, caller, weight), latest_start(now, deadline, expected)))
     }
 
-    /// Removes a waiting call. Returns `None` if it has been admitted meanwhile.
+    /// Removes a waiting call. Returns `None` if the call has already been admitted.
     pub fn cancel(&mut self, position: QueuePosition) -> Option<T> {
         self.waiting.remove(position).map(|(caller, _)| caller)
     }
@@ -200,11 +200,12 @@ impl<T> Admission<T> {
         let Round { most_open, most_open_before, has_waiters, .. } = self.round;
         let gradient = self.target().div_duration_f64(delay);
         let (used, ideal) = if 1.0 < gradient {
-            // These calls began a round ago, so their delay does not show the last increase yet.
-            // Large steps therefore aim below the target, and only the headroom goes beyond that.
+            // The measured calls began a round ago, so their delay does not reflect the last
+            // increase of the limit yet. To avoid overshooting, the multiplicative increase aims
+            // below the target delay, and only the small additive increase goes further.
             let cautious = self.target().saturating_sub(TARGET_DELAY / 2).div_duration_f64(delay);
             let proven = most_open.min(most_open_before) as f64 * cautious;
-            // The headroom lets nodes converge to equal shares.
+            // The additive term lets competing nodes converge to equal shares.
             (most_open as f64, proven.max(most_open as f64) + self.limit.isqrt() as f64)
         } else {
             // Keep lowering the limit until the queue is gone, or the delay turns out to be the

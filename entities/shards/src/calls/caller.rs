@@ -23,14 +23,16 @@ const FULL_BACKOFF_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct CallIds {
     last: u64,
-    /// The hash of the key, and the number.
+    /// The open calls, as pairs of the entity key's hash and the call number.
     open: Set<(u32, u64)>,
 }
 
 impl CallIds {
-    /// Opens a call to `key` with a number of at least `min`. `origin` must differ between all
-    /// nodes, and between the runs of one node. Numbers follow the `wall` clock only to stay above
-    /// most low watermarks.
+    /// Allocates the id of a new call to `key`, with a call number of at least `min`.
+    ///
+    /// `origin` must be unique to this run of this node. Call numbers are derived from the `wall`
+    /// clock so that they usually start above the entity's low watermark, but correctness does not
+    /// depend on the clock.
     pub fn open(&mut self, origin: u64, key: &Key, wall: WallTime, min: u64) -> EntityCallId {
         // No correct shard reports a higher watermark.
         let min = min.min(EntityCallId::ceiling(wall));
@@ -56,16 +58,16 @@ pub struct Retries {
     key: Name,
     began: Time,
     deadline: Time,
-    /// Until when an overloaded entity is tried again.
+    /// The time after which the call stops retrying an overloaded entity.
     overload_deadline: Time,
     random: Random,
     /// Whether an attempt may have taken effect.
     is_in_doubt: bool,
-    /// What the shard has said about its store.
+    /// The last store error that the shard reported.
     store_error: Option<String>,
 }
 
-/// What follows an attempt.
+/// What the caller should do after an attempt.
 #[derive(Debug, Eq, PartialEq)]
 pub enum Next {
     /// The call has succeeded with this [reply](Response::Reply).
@@ -76,9 +78,9 @@ pub enum Next {
     Fail(EntityError),
     /// Find the owner of the shard again, and send it the request.
     Retry {
-        /// When to do that.
+        /// When to send the retry.
         at: Time,
-        /// What to change first. Without it, the request must stay the same.
+        /// How to change the request before retrying. If `None`, it must be resent unchanged.
         correction: Option<Correction>,
     },
 }
@@ -95,7 +97,8 @@ pub enum Correction {
 }
 
 impl Retries {
-    /// Begins a call to the entity `key` of `kind`. `seed` spreads the pauses of concurrent calls.
+    /// Begins a call to the entity `key` of `kind`. `seed` drives the backoff jitter, so that
+    /// concurrent calls do not retry in lockstep.
     pub fn new(kind: Cow<'static, str>, key: Name, began: Time, deadline: Time, seed: u64) -> Self {
         let random = Random::new(seed);
         Self {
@@ -148,7 +151,8 @@ impl Retries {
             Response::TooLate | Response::MailboxFull => {
                 self.wait_for_capacity(now, self.refused(CallFailure::Overloaded))
             }
-            // Under a new number, an attempt that has taken effect would do so again (rule 4).
+            // An earlier attempt may have taken effect, so retrying under a new call number could
+            // run the call twice (rule 4).
             Response::BelowWatermark(_) if self.is_in_doubt => {
                 self.fail(in_doubt("the entity has forgotten it"))
             }
@@ -192,7 +196,8 @@ impl Retries {
         }
     }
 
-    /// Ends a call that has run out of time. If the store has taken that time, it is the cause.
+    /// Fails a call that has run out of time. If the shard reported a store error, that error is
+    /// returned as the cause instead of `error`.
     fn give_up(&self, error: EntityError) -> Next {
         let store_error = self.store_error.clone();
         self.fail(

@@ -18,14 +18,17 @@ use crate::rows::{EntityGeneration, reply_row};
 /// How long an entity remembers a calling node after that node's last call.
 const ORIGIN_WINDOW: Duration = Duration::from_secs(600);
 
-/// A larger reply gets a row of its own, because each later turn writes the whole table again.
+/// Replies above this size are stored in a separate row, because every later turn rewrites the
+/// whole dedup table.
 const INLINE_REPLY_BYTES_MAX: usize = 4 << 10;
 
-/// The calls that have taken effect. Forgetting a call raises a low watermark, below which the
-/// entity refuses all calls. So the clock decides only how long a call can be retried.
+/// An entity's recent calls that have taken effect, with their replies.
+///
+/// Forgetting a call raises a low watermark, and the entity rejects all call numbers below it. A
+/// wrong clock can therefore change how long a call can be retried, but cannot make it run twice.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DedupTable {
-    /// Applies to the nodes that `origins` lacks.
+    /// The low watermark for calling nodes that have no entry in `origins`.
     low_watermark: u64,
     /// The latest caller is last.
     origins: Vec<CallsOfOrigin>,
@@ -156,7 +159,7 @@ impl DedupTable {
         self.origins.iter().map(|origin| origin.expiry).max()
     }
 
-    /// Returns the low watermark that can replace the whole table.
+    /// Returns a low watermark that covers every call in the table, so the table can be dropped.
     pub(crate) fn high_watermark(&self) -> u64 {
         self.origins.iter().map(CallsOfOrigin::high_watermark).fold(self.low_watermark, u64::max)
     }
@@ -179,7 +182,7 @@ impl CallsOfOrigin {
     }
 }
 
-/// Drops all but the last replies that fit into one message together.
+/// Keeps the newest replies up to the total size of one message, and drops the older ones.
 fn keep_latest_replies<'a>(replies: impl DoubleEndedIterator<Item = &'a mut Option<KeptReply>>) {
     let mut bytes = 0;
     for reply in replies.rev() {

@@ -78,9 +78,10 @@ pub enum NotRunCause {
          use a new key"
     )]
     IdempotencyKeyReused,
-    /// A turn has awaited a call that can change another entity. That change would survive a
-    /// rollback, and happen twice if the turn ran again, so the turn fails too. The later reply of
-    /// an entity also gets this error.
+    /// A turn awaited a call that can change another entity.
+    ///
+    /// That change would survive a rollback, and happen twice if the turn ran again, so the turn
+    /// fails too. Code that computes a deferred reply after its turn also gets this error.
     #[error(
         "a turn cannot await `{method}`, which can change a {kind:?}; use `cx.send` or `cx.ask`"
     )]

@@ -13,7 +13,7 @@ use crate::store::Key;
 
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
-    /// By the hash of the kind. None is empty.
+    /// The non-empty queues, keyed by the hash of their kind.
     kinds: BTreeMap<u64, KindQueue<T>>,
     last_served_kind: u64,
     last_sequence_number: u64,
@@ -21,7 +21,7 @@ pub(crate) struct FairQueue<T> {
 
 #[derive(Debug)]
 struct KindQueue<T> {
-    /// The round of the last call that was served. A call takes as many rounds as it weighs.
+    /// The virtual time: the round of the last call served. A call of weight `n` takes `n` rounds.
     round: u64,
     calls: BTreeMap<QueuePosition, (T, usize)>,
     /// The sum of the weights in `calls`.

@@ -24,7 +24,7 @@ pub(crate) struct IdempotencyKey {
 pub(crate) struct KeyedCall {
     message_hash: u64,
     fingerprint: Option<u64>,
-    /// By the clock of the shard.
+    /// When the key expires, measured on the shard clock.
     expiry: WallTime,
     /// The entity's generation when the call began.
     generation: EntityGeneration,

@@ -23,11 +23,12 @@ pub struct Request {
     pub store_id: Option<u64>,
     /// The key of the entity.
     pub key: Name,
-    /// The same in each attempt.
+    /// The id of the call, which stays the same across retries.
     pub id: EntityCallId,
     /// What the entity must do.
     pub action: Action,
-    /// The attempt of a job of this entity that makes the request. The entity refuses a former one.
+    /// Set if the request comes from one of this entity's jobs. The entity rejects requests from an
+    /// attempt that has been superseded.
     pub attempt: Option<JobAttempt>,
     /// The highest [confirmed](crate::Output::Confirmed) commit of the shard that the caller knows.
     /// A shard that lacks it halts.
@@ -67,7 +68,7 @@ pub enum Action {
         /// A later message with this key is not stored.
         idempotency_key: Option<Name>,
     },
-    /// Take news of an attempt of a job. The reply is a [`JobVerdict`](crate::JobVerdict).
+    /// Report the status of a job attempt. The reply is a [`JobVerdict`](crate::JobVerdict).
     Report(JobAttempt, JobReport),
     /// Repair the stored call with this [id](crate::CallView::id), for an operator.
     /// [Tell](Response::Exists) whether there is such a call.
@@ -91,7 +92,7 @@ pub enum Repair {
 }
 
 impl Action {
-    /// Returns the bytes of a user that it carries, with their idempotency key.
+    /// Returns the user payload of the action, if any, with its idempotency key.
     pub(crate) fn message(&self) -> Option<(&Blob, Option<&Name>)> {
         match self {
             Self::Call { message, idempotency_key }
@@ -117,7 +118,7 @@ pub struct EntityCallId {
     pub origin: u64,
     /// Rises with each call of the origin.
     pub number: u64,
-    /// No call of the origin to this entity is open below this number.
+    /// The lowest number among the origin's calls to this entity that may still be open.
     pub oldest: u64,
 }
 
@@ -144,10 +145,10 @@ impl EntityCallId {
     }
 }
 
-/// The answer to a [`Request`]. [`Retries`](crate::Retries) tells what follows from it.
+/// The answer to a [`Request`]. [`Retries`](crate::Retries) decides what the caller does next.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Response {
-    /// The method has replied this, and its turn is durable.
+    /// The method's encoded reply. Its turn is durable.
     Reply(Blob),
     /// Whether the entity or the stored call of the request exists.
     Exists(bool),

@@ -28,7 +28,7 @@ pub(crate) struct CommitQueue<T> {
     first: Progress,
     /// The sequence of the last commit with writes that the store has accepted.
     confirmed: u64,
-    /// How long a batch is the first one.
+    /// The time from a batch reaching the head of the queue until its commit is confirmed.
     latency: ServiceTime,
     /// The emptied map of the last batch, whose memory the next batch reuses.
     spare: Writes,
@@ -37,14 +37,14 @@ pub(crate) struct CommitQueue<T> {
 
 struct Batch<T> {
     writes: Writes,
-    /// No read sees these before the store has them.
+    /// Outgoing messages. Unlike `writes`, they are invisible to reads until they are committed.
     messages: Vec<(RowId, Row)>,
     bytes: usize,
     grows: bool,
     held: HeldOutputs<T>,
 }
 
-/// A lone turn holds two outputs: its own end, and its response.
+/// The inline capacity fits a single turn, which holds a marker for itself and its response.
 type HeldOutputs<T> = SmallVec<[T; 2]>;
 
 type Writes = Map<(Key, Blob), Option<Row>>;
@@ -69,13 +69,14 @@ impl<const N: usize> From<[Write; N]> for WriteSet {
     }
 }
 
-/// How far the first batch has come, and since when it is the first.
+/// The state of the batch at the head of the queue, with the time at which it was announced.
 #[derive(Clone, Copy)]
 enum Progress {
     Unannounced,
     /// The batch is waiting for capacity in the store client, and further turns can still join it.
     Announced(Time),
-    /// The store may have seen it, so it cannot change, and proves nothing about a later output.
+    /// The batch is in flight. The store may already have applied it, so it must not change, and
+    /// its confirmation cannot release outputs that were produced later.
     Sent(Time),
 }
 
@@ -128,12 +129,13 @@ impl<T> CommitQueue<T> {
         writes.map(|((_, row), content)| (row.clone(), bytes(content))).collect()
     }
 
-    /// Holds `output` until the store has accepted all writes so far, in a commit after now.
+    /// Holds `output` until the store has accepted all writes staged so far, and a commit that is
+    /// sent after this call.
     pub(crate) fn hold(&mut self, output: T) {
         self.open_batch().held.push(output);
     }
 
-    /// Makes sure that a commit follows, so that a fenced owner learns of it.
+    /// Ensures that a commit is pending, even an empty one, so the owner finds out if it is fenced.
     pub(crate) fn check_epoch(&mut self) {
         if self.is_empty() {
             self.push_batch();
@@ -204,7 +206,7 @@ impl<T> CommitQueue<T> {
         held
     }
 
-    /// Removes outputs, and keeps the writes of their turns.
+    /// Removes and returns the selected outputs. The writes of their turns stay queued.
     pub(crate) fn withdraw(&mut self, select: impl Fn(&T) -> bool) -> Vec<T> {
         let mut withdrawn = Vec::new();
         for batch in &mut self.batches {
@@ -238,7 +240,7 @@ impl<T> CommitQueue<T> {
         self.bounds.batches <= self.batches.len() || WAIT_MAX <= self.waited(now)
     }
 
-    /// Returns how long the first batch has been the first.
+    /// Returns how long the oldest batch has been at the head of the queue.
     pub(crate) fn waited(&self, now: Time) -> Duration {
         match self.first {
             Progress::Unannounced => Duration::ZERO,

@@ -18,7 +18,7 @@ pub(crate) struct PinnedRows {
 struct PinnedRow {
     content: Content,
     pins: usize,
-    /// Whether it stays without a pin, because it will be needed again.
+    /// Whether to keep the row in memory while it is unpinned, because it will be needed again.
     is_cached: bool,
 }
 
@@ -60,7 +60,7 @@ impl PinnedRows {
         matches!(self.content(key, row), Some(Content::Reading(own)) if *own == sequence_number)
     }
 
-    /// Takes the latest content of a row, if it is pinned.
+    /// Updates the in-memory copy of a row, if there is one.
     pub(crate) fn set(&mut self, key: &Key, row: &Blob, bytes: Option<&Blob>) {
         self.change(key, row, |pinned| pinned.content = Content::Known(bytes.cloned()));
     }

@@ -83,7 +83,7 @@ pub(crate) struct Outgoing<'a, T> {
     pub(crate) deadline: Time,
 }
 
-/// Limits attempts in number, and slows them down after failures.
+/// Limits the number of attempts in flight, and backs off after failures.
 struct Throttle {
     in_flight_max: usize,
     in_flight: usize,
@@ -109,7 +109,7 @@ impl<T: Batched> RequestQueue<T> {
         self.new.push_back(request);
     }
 
-    /// Drops the waiting requests that have lost their purpose.
+    /// Drops the queued requests that are no longer needed.
     pub(crate) fn retain(&mut self, is_wanted: impl Fn(&T) -> bool) {
         self.new.retain(&is_wanted);
         self.failed.retain_mut(|batch| {
@@ -218,7 +218,8 @@ impl<T: Batched> RequestQueue<T> {
 
     /// Returns the first request of the queue, of the retries, and of each batch in flight.
     pub(crate) fn heads(&self) -> impl Iterator<Item = &T> {
-        // A lone bad request is retried for long, and says nothing about the others.
+        // Ignore retries unless first attempts are failing too. A single bad request can be retried
+        // for a long time, and says nothing about the delay of the others.
         let is_failing = 0 < self.first_attempts.failures_in_a_row;
         let sent = self.sent.values().map(|sent| &sent.batch);
         let batches = sent
@@ -227,14 +228,14 @@ impl<T: Batched> RequestQueue<T> {
         batches.filter_map(|batch| batch.requests.first()).chain(self.new.front())
     }
 
-    /// Counts the batches that have had no answer for [`SLOW`] since their first attempt. Requests
-    /// that only wait for their turn do not count, because an overload has those too.
+    /// Counts the batches that are still unanswered [`SLOW`] after their first attempt. Requests
+    /// that have not been sent yet do not count, because they also pile up under plain overload.
     pub(crate) fn overdue(&self, now: Time) -> usize {
         let batches = self.failed.iter().chain(self.sent.values().map(|sent| &sent.batch));
         batches.filter(|batch| SLOW <= now.since(batch.since)).count()
     }
 
-    /// Returns why a request does not finish.
+    /// Returns the error of a batch that is being retried, or else describes a slow attempt.
     pub(crate) fn last_error(&self, now: Time) -> Option<String> {
         let mut batches =
             self.failed.iter().rev().chain(self.sent.values().map(|sent| &sent.batch));

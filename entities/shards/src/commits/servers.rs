@@ -31,7 +31,7 @@ impl ServerQueues {
         }
     }
 
-    /// Takes the server of each shard number.
+    /// Updates the routing table. `servers` lists the server of each shard number.
     pub(crate) fn assign(&mut self, servers: &[u32], config: &Config) {
         self.by_number = servers.iter().map(|server| self.index_of(*server, config)).collect();
     }
@@ -65,7 +65,7 @@ impl ServerQueues {
         self.clients.iter().flat_map(StoreClient::ready_at)
     }
 
-    /// Returns the delay that all busy servers have in common.
+    /// Returns the smallest delay among the servers that have pending requests.
     pub(crate) fn delay(&self, now: Time) -> Duration {
         self.clients.iter().filter_map(|client| client.delay(now)).min().unwrap_or_default()
     }

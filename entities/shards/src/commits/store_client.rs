@@ -51,7 +51,8 @@ pub(crate) enum Completion {
         is_accepted: bool,
     },
     Accepted(Commit),
-    /// With `is_in_doubt`, an earlier attempt may have taken effect before the next owner came.
+    /// The store rejected the commit. If `is_in_doubt` is set, an earlier attempt may still have
+    /// been applied before the next owner opened the shard.
     Refused {
         is_in_doubt: bool,
     },
@@ -66,7 +67,7 @@ pub(crate) enum Scan {
     Backlog(Key),
 }
 
-/// A read, and what its epoch needs with the answer.
+/// A read request, with the context that its epoch needs to handle the result.
 pub(crate) struct PendingRead {
     pub(crate) read: Read,
     pub(crate) reader: ReadPurpose,
@@ -83,13 +84,13 @@ pub(crate) enum ReadPurpose {
     Activation,
     /// A pinned row, with the sequence number of this read.
     Pinned(u64),
-    /// The deletion with this sequence number, for the messages that it must follow.
+    /// The deletion with this sequence number, which is looking for messages that must run first.
     Deletion(u64),
     Turn {
         turn: TurnId,
         number: u64,
     },
-    /// The caller of this turn, which has ended.
+    /// The log subscriber that called this turn. The turn itself has already ended.
     Follower(TurnId),
     Cleanup,
     Inbox,
@@ -100,14 +101,15 @@ pub(crate) struct StoreClient {
     opens: RequestQueue<Pending<Open>>,
     reads: RequestQueue<Pending<PendingRead>>,
     commits: RequestQueue<Pending<Outbound>>,
-    /// The commits without writes. Reads wait for these, and must not wait for the disk.
+    /// Epoch checks, which are commits without writes. They have their own queue because read-only
+    /// calls wait for them, and should not be delayed by disk writes.
     checks: RequestQueue<Pending<Outbound>>,
     due: RequestQueue<Pending<(Scan, DueQuery)>>,
     /// The epochs with a batch to commit, and since when. A batch grows until there is capacity for
     /// it.
     announced: VecDeque<(EpochId, Time)>,
     announced_checks: VecDeque<(EpochId, Time)>,
-    /// Draws the steps of the opens.
+    /// Generates the random amount by which opening a shard raises its epoch.
     random: Random,
     is_full: bool,
 }
@@ -194,20 +196,20 @@ impl StoreClient {
         }
     }
 
-    /// Moves the announced checks that have got writes meanwhile to the commits.
+    /// Moves announced epoch checks to the commit queue if writes have since joined their batches.
     pub(crate) fn promote_checks(&mut self, is_check: impl Fn(EpochId) -> bool) {
         self.announced.extend(self.announced_checks.iter().filter(|(epoch, _)| !is_check(*epoch)));
         self.announced_checks.retain(|(epoch, _)| is_check(*epoch));
     }
 
-    /// Drops the opens and the queries for due rows of ended epochs. Such an open would fence the
-    /// next owner.
+    /// Drops the queued opens and due-index queries of epochs that have ended. Sending a stale open
+    /// would fence the shard's next owner.
     pub(crate) fn retain_epochs(&mut self, is_current: impl Fn(EpochId) -> bool) {
         self.opens.retain(|open| is_current(open.epoch));
         self.due.retain(|page| is_current(page.epoch));
     }
 
-    /// Drops the reads for which nothing waits any more, so that an outage piles up none.
+    /// Drops the reads that nothing waits for any more, so they do not pile up during an outage.
     pub(crate) fn retain_reads(&mut self, is_wanted: impl Fn(EpochId, &PendingRead) -> bool) {
         self.reads.retain(|pending| is_wanted(pending.epoch, &pending.request));
     }
@@ -334,7 +336,8 @@ impl StoreClient {
             || self.due.heads().next().is_some()
     }
 
-    /// Takes the maximum, because one locked row can hold up an operation of each type.
+    /// Counts the overdue operations. This is the maximum over the request types rather than their
+    /// sum, because a single locked row can hold up one operation of each type.
     pub(crate) fn overdue(&self, now: Time) -> usize {
         let counts = [
             self.opens.overdue(now),
@@ -346,7 +349,7 @@ impl StoreClient {
         counts.into_iter().fold(0, usize::max)
     }
 
-    /// Returns why a request does not finish.
+    /// Describes a request that is failing or slow, if there is one.
     pub(crate) fn last_error(&self, now: Time) -> Option<String> {
         self.commits
             .last_error(now)

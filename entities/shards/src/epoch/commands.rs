@@ -53,7 +53,8 @@ pub(super) fn row_to_read(
     record: &EntityRecord,
     routine: Routine,
 ) -> Option<Blob> {
-    // A hook runs at each wake, and usually finds its timers as it wants them.
+    // Hooks run every time the entity wakes or sleeps, and their timers are usually already set as
+    // they want. Reading the row first avoids a redundant write.
     let is_hook = matches!(routine, Routine::Start | Routine::Stop);
     let used = record.used();
     let (tag, name, is_needed) = match command {
@@ -69,7 +70,7 @@ pub(super) fn row_to_read(
     (is_needed && name.len() <= ENTRY_KEY_BYTES_MAX).then(|| record.generation().row(tag, name))
 }
 
-/// Returns about what `command` counts against [`TURN_BYTES_MAX`](crate::TURN_BYTES_MAX).
+/// Estimates how many bytes `command` counts against [`TURN_BYTES_MAX`](crate::TURN_BYTES_MAX).
 pub(super) fn bytes_of(command: &CallCommand, own: &Key) -> usize {
     CALL_BYTES
         + match command {
@@ -215,7 +216,8 @@ impl<'a> Planner<'a> {
 
     fn start_job(&mut self, new: NewJob) -> Result<(), RollbackCause> {
         let row = self.row(JOBS, &new.name)?;
-        // A loop that works through a queue can find different items after a restore.
+        // An entity that works through a queue can find different items after a restore from
+        // backup. Include the arguments in the identity, so that another item gets another job id.
         let item = self.is_loop.then_some(&new.call.message);
         let identity = self.identify(("job", &new.name, &new.call.method, item));
         let call = match self.current(&row)? {
@@ -265,8 +267,8 @@ impl<'a> Planner<'a> {
         Ok(self.generation.row(tag, name))
     }
 
-    /// Returns a row as the earlier commands have left it. A row that [`row_to_read`] has not asked
-    /// for either does not exist or does not matter.
+    /// Returns a row with the turn's earlier commands applied. A row that [`row_to_read`] did not
+    /// ask for either does not exist or does not matter.
     fn current(&self, row: &Blob) -> Result<Option<CallRow>, RollbackCause> {
         let key = &self.entity.key;
         if let Some(planned) = self.plan.rows.get(row) {

@@ -117,7 +117,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// A timer that could not run does not count, because it would take the permit of other shards.
+    /// Returns whether a timer is due and can run now. A blocked timer does not count, because it
+    /// would hold a permit that other shards could use.
     pub(crate) fn has_due_timer(&self, cx: &mut Context<'_, S>) -> bool {
         self.due_timers.has_ready()
             && (!cx.is_partitioned || cx.kind.timers().is_modest(self.due_timers.firing()))
@@ -193,7 +194,7 @@ impl<S: Shell> ShardEpoch<S> {
         self.advance(cx, key);
     }
 
-    /// Keeps an entity in memory for work that has come with `sequence_number`.
+    /// Activates an entity, or ends its idle period, for the work with this `sequence_number`.
     fn activate(&mut self, cx: &mut Context<'_, S>, key: &Key, sequence_number: u64) {
         if let Some(entity) = self.activations.get_mut(key) {
             return entity.end_idle(cx.kind.idle_mut());
@@ -234,7 +235,8 @@ impl<S: Shell> ShardEpoch<S> {
         let is_large_reply = bytes.as_ref().is_some_and(|bytes| REQUEST_BYTES < bytes.len())
             && idempotency_rows().contains(row);
         let next = [self.mailboxes.first(key), self.row_work.first(key)];
-        // The budget of the mailboxes has no room for large replies, so these are read again.
+        // The mailbox memory budget does not cover large replies. Drop this one for now, and read
+        // it again when its request reaches the front of the queue.
         if is_large_reply && !next.iter().flatten().any(|mail| mail.content.rows().contains(row)) {
             return self.pinned.forget(key, row);
         }
@@ -251,7 +253,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Answers the requests that can no longer be handled in time, also those of a stuck entity.
+    /// Rejects the requests that can no longer be handled in time, even if their entity is stuck.
     pub(super) fn refuse_expired(&mut self, cx: &mut Context<'_, S>) {
         while let Some((key, queued)) = self.pop_request(cx, Some(cx.now)) {
             let waits_for_store = queued.rows.iter().any(|row| !self.pinned.is_known(&key, row))
@@ -271,7 +273,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Removes a waiting request that has expired by the time `expired_by`, or any one without it.
+    /// Removes a waiting request that has expired by `expired_by`. With `None`, removes any
+    /// request.
     pub(super) fn pop_request(
         &mut self,
         cx: &mut Context<'_, S>,
@@ -294,7 +297,8 @@ impl<S: Shell> ShardEpoch<S> {
     pub(super) fn advance(&mut self, cx: &mut Context<'_, S>, key: &Key) {
         self.advance_row_work(cx, key);
         self.advance_turns(cx, key);
-        // Those steps can write a row that other work is reading, and that read then never counts.
+        // The steps above can write a row for which other work has a read in flight. The result of
+        // that read is then ignored, so the work has to be resumed from here.
         while let Some(&Mail { sequence_number, .. }) = self.row_work.first(key) {
             self.advance_row_work(cx, key);
             if self.row_work.contains(key, sequence_number) {
@@ -431,7 +435,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Gives the permit of a due job to its attempt.
+    /// Tries to start a due job. Its reserved permit is returned first, for the attempt to take.
     fn begin_due_job(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob) {
         self.starting_jobs -= 1;
         cx.kind.jobs().give_back(1);
@@ -506,7 +510,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Takes a page of the inbox, from its end, for the first deletion of an entity.
+    /// Handles a page of the backward inbox scan, in which an entity's first pending deletion looks
+    /// for the next message that it must wait for.
     pub(super) fn handle_last_messages(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: Rows) {
         let own = Some(self.name_of(key));
         let mut drain = rows.rest.map_or(Drain::Done, |rest| Drain::Before(rest.end));
@@ -583,7 +588,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Returns whether an entity may handle mail now that runs `method`.
+    /// Returns whether work that runs `method` may start now. Nothing starts while the shard is
+    /// congested or halted, and a release in progress restricts which turns do.
     fn admits(&self, cx: &mut Context<'_, S>, method: Option<Routine>, is_awake: bool) -> bool {
         if self.commits.is_congested(cx.now) || self.is_halted() {
             return false;
@@ -671,7 +677,8 @@ impl<S: Shell> ShardEpoch<S> {
         let IncomingRequest { request, method, deadline, caller, context, .. } = arrival;
         let waiter = Waiter { caller, deadline, sequence_number };
         if let Some(response) = known {
-            // The record does not tell whether rows were written without a turn (rule 3).
+            // Rows can be written without a turn, which the record's last write does not reflect.
+            // So a response that depends on rows waits for all pending commits (rule 3).
             if !rows.is_empty() && self.commits.has_work() {
                 return self.commits.hold(Held::Response(waiter, response));
             }
@@ -892,7 +899,7 @@ impl<S: Shell> ShardEpoch<S> {
         let running = Running { key: key.clone(), began: cx.now, purpose, must_run_once: false };
         self.running.insert(id, running);
         let entity = self.entity_id(key);
-        // Two runs of a node can have one seed, but never one epoch.
+        // Mix in the epoch, because two runs of a node can share a seed but never an epoch.
         let seed = cx.random.draw() ^ hash64(&self.epoch().to_be_bytes());
         let epoch = self.epoch();
         let is_paused = self.own.is_paused(key);
@@ -913,7 +920,7 @@ impl<S: Shell> ShardEpoch<S> {
     }
 }
 
-/// Returns the rows that `request` depends on, or its response if it names an impossible one.
+/// Returns the rows that `request` depends on, or a rejection if it refers to an invalid row key.
 fn rows_for(
     request: &Request,
     idempotency_key: Option<&IdempotencyKey>,

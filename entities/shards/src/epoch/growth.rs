@@ -40,7 +40,8 @@ pub(super) fn adds_data<S: Shell>(
         }
         Purpose::Call(call) if call.idempotency_key.is_some() => added += WRITE_BYTES,
         Purpose::Call(_) => (),
-        // The credit lets a timer set itself again.
+        // A one-shot timer counts as removed, so it can reschedule itself even if the store is
+        // full.
         Purpose::Timer(timer, _) => {
             if matches!(timer.role, RoleData::Timer { repeat: Repeat::Never, .. }) {
                 removed += WRITE_BYTES + key.bytes().len() + stored_bytes(timer);

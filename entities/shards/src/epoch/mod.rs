@@ -117,7 +117,7 @@ pub(crate) struct ShardEpoch<S: Shell> {
 
 #[derive(Clone, Copy)]
 enum Phase {
-    /// Leaves the shard to another owner for a while.
+    /// Waits before opening the shard, which gives a competing owner time to make progress.
     Waiting {
         until: Time,
     },
@@ -130,7 +130,7 @@ enum Phase {
     Fenced,
 }
 
-/// The record of the shard itself. No entity is read before it.
+/// The shard's own record, which must be read before any entity is loaded.
 enum OwnRecord {
     Unread,
     Reading,
@@ -164,7 +164,8 @@ struct Running<S: Shell> {
     key: Key,
     began: Time,
     purpose: Purpose<S>,
-    /// Whether its call commits even without a change: it has called out, or was rolled back.
+    /// Whether the call id must be committed even if nothing changed, so that a retry cannot run
+    /// again. This is set if the turn made an outgoing call or was rolled back.
     must_run_once: bool,
 }
 
@@ -172,7 +173,7 @@ struct Finishing<S: Shell> {
     turn: TurnId,
     value: Option<S::Value>,
     finished: Finished<S>,
-    /// The rows that it has pinned, and how many of the first ones are known.
+    /// The rows that the turn has pinned. The first `known` of them have been loaded.
     rows: Vec<Blob>,
     known: usize,
 }
@@ -186,7 +187,7 @@ enum Purpose<S: Shell> {
     Call(RunningCall<S>),
     /// Handles this timer, which has fired at this time.
     Timer(Box<CallRow>, WallTime),
-    /// Handles the first message of the inbox, which stays there meanwhile.
+    /// Handles the first message of the inbox, which stays in the inbox until the turn ends.
     Message,
     Stop,
 }
@@ -346,7 +347,7 @@ impl<S: Shell> ShardEpoch<S> {
         self.inboxes.rescan();
     }
 
-    /// Comes back later for a damaged row, which another release or an operator may fix.
+    /// Schedules a rescan to retry a damaged row, which an upgrade or an operator may fix.
     fn rescan_later(&mut self, cx: &Context<'_, S>) {
         for scanner in [&mut self.timers, &mut self.jobs, &mut self.maintenance, &mut self.watched]
         {
@@ -421,8 +422,8 @@ impl<S: Shell> ShardEpoch<S> {
         self.read(cx, key, Selection::One(Blob::default()), ReadPurpose::Activation);
     }
 
-    /// Reads rows as all staged turns have left them. If the last write of one row is among
-    /// them, its reader continues before this returns.
+    /// Reads rows with all staged writes applied. If a single row is requested and has a staged
+    /// write, the store is skipped and the result is handled before this method returns.
     fn read(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: Selection, reader: ReadPurpose) {
         assert!(self.is_open(), "rule 1: a read follows the open");
         let unconfirmed = match reader {
@@ -482,10 +483,10 @@ impl<S: Shell> ShardEpoch<S> {
     pub(crate) fn take_commit(&mut self) -> Commit {
         let own_writes = self.commits.own_writes();
         let (sequence, mut writes) = self.commits.send(&self.shard);
-        // The epoch of this shard does not cover the commits that have sent these messages (rule
-        // 6).
+        // These messages were inserted by their senders' commits, which this shard's epoch does not
+        // fence. So the store must check that the rows still exist (rule 6).
         let expected = (0..own_writes).filter(|index| is_message(&writes[*index].0.row)).collect();
-        // The first write takes the history along (rule 12).
+        // The first commit with writes also saves the shard record, with its history (rule 12).
         if let (1, [_, ..], OwnRecord::Known(own)) = (sequence, &writes[..], &self.own) {
             let own_id = self.shard.record_id(self.shard.own_key());
             if writes.iter().all(|(id, _)| *id != own_id) {
@@ -509,11 +510,12 @@ impl<S: Shell> ShardEpoch<S> {
                 self.phase = Phase::Open { epoch };
                 self.report_step(cx, None, EventKind::Opened { epoch });
             }
-            // The rows can be newer than the entities in memory (rule 1).
+            // The epoch has changed, so the rows may be newer than the entities in memory (rule 1).
             Completion::Read { page, .. } if page.epoch != self.epoch() => {
                 self.phase = Phase::Fenced
             }
-            // The rows can be older than answered turns (rule 11).
+            // The store lacks a confirmed commit, so the rows may predate acknowledged turns
+            // (rule 11).
             Completion::Read { query, page, .. } if page.last < query.after => {
                 self.phase = Phase::Fenced
             }
@@ -629,7 +631,8 @@ impl<S: Shell> ShardEpoch<S> {
         match &mut self.own {
             OwnRecord::Known(own) => {
                 let pauses = own.pauses_mut();
-                // A copy into another number of shards gives each shard the entities of several.
+                // After a copy into a store with a different shard count, the merged record can
+                // list paused entities that belong to other shards.
                 pauses.entities.retain(|key| is_entity_of(&self.shard, key));
                 if !pauses.all && pauses.resumed_at < cx.config.paused_since {
                     pauses.all = true;
@@ -674,7 +677,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Ends the epoch if it lacks `commit`. The next one finds out whether the store does too.
+    /// Ends the epoch if `commit` is missing from its history. The next epoch then checks whether
+    /// the store has really lost that commit.
     pub(crate) fn handle_seen(&mut self, commit: CommitId) {
         let OwnRecord::Known(own) = &self.own else { return self.observed.add(commit) };
         if !self.is_halted() && own.history().lacks(commit, self.end_of_history()) {
@@ -683,7 +687,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// The response passes the gate, so a loss that the shard has not noticed yet interrupts it.
+    /// Applies an operator's command. The response waits for a commit, so the caller is interrupted
+    /// if the store has lost writes that the shard has not noticed yet.
     pub(crate) fn control(&mut self, cx: &mut Context<'_, S>, control: Control, waiter: Waiter<S>) {
         let has_changed = match (&mut self.own, control) {
             (OwnRecord::Unread | OwnRecord::Reading, _) => {
@@ -721,7 +726,7 @@ impl<S: Shell> ShardEpoch<S> {
         mem::take(&mut self.observed)
     }
 
-    /// Returns the response to each request, if the epoch serves none.
+    /// Returns the rejection that every request gets while the shard is fenced or halted.
     fn refusal(&self) -> Option<Response> {
         if matches!(self.phase, Phase::Fenced) {
             return Some(Response::NotOwner);
@@ -779,7 +784,7 @@ impl<S: Shell> ShardEpoch<S> {
             match id.row.first() {
                 None => {
                     self.maintenance.set(&id.key, &id.row, due);
-                    // An entity that sleeps has stayed only for this write.
+                    // A sleeping entity was only kept in memory until this write was confirmed.
                     self.advance(cx, &id.key);
                 }
                 Some(&(DEADLINES | SEND_IDS)) => self.maintenance.set(&id.key, &id.row, due),
@@ -844,7 +849,7 @@ impl<S: Shell> ShardEpoch<S> {
                 transaction.stage();
             }
         }
-        // A deadly call would have run by now.
+        // A stored call that crashes its node would have run by now, so reset the failover count.
         if BACKOFF.max.saturating_add(cx.kind.config().turn_timeout) <= cx.now.since(self.opened_at)
         {
             self.forget_failovers();
@@ -899,7 +904,8 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Lets an idle owner learn that it is fenced. It would miss the timers of the other one.
+    /// Queues an epoch check, so that even an idle owner finds out when it is fenced. Otherwise it
+    /// would miss the timers that another owner has set.
     pub(crate) fn check_epoch(&mut self) {
         if self.is_open() {
             self.commits.check_epoch();
@@ -917,7 +923,7 @@ impl<S: Shell> ShardEpoch<S> {
         self.release.is_some()
     }
 
-    /// Brings a release forward. Returns why the epoch must [end](Self::end) now.
+    /// Advances a release in progress. If the epoch must [end](Self::end) now, returns the reason.
     pub(crate) fn poll_end(&mut self, cx: &mut Context<'_, S>) -> Option<AbortCause> {
         if matches!(self.phase, Phase::Fenced) {
             return Some(AbortCause::Fenced);

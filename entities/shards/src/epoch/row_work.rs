@@ -62,7 +62,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
             else {
                 return Ok(Response::Superseded);
             };
-            // The outcome of a job follows what the job has sent, so both have one sender.
+            // Use the entity as the sender, as the job's outcome does. Both then share one sender
+            // queue, so the outcome is handled after the job's messages.
             envelope = self.envelope(Some(record.generation()));
         }
         envelope.key_expiry = key.map(|key| self.keep_key(key, EntityGeneration::default(), None));
@@ -87,13 +88,13 @@ impl<S: Shell> Transaction<'_, '_, S> {
         bytes.map(|bytes| decode_row(bytes)).transpose()
     }
 
-    /// Removes the ids of sends once they have expired. Otherwise returns when they do.
+    /// Removes the dedup table for sends if it has expired. Otherwise returns its expiry.
     pub(super) fn expire_send_ids(&mut self) -> Result<Option<Due>, String> {
         let Some(ids) = self.send_ids()? else { return Ok(None) };
         if self.cx.wall < expiry_of(&ids).at {
             return Ok(Some(expiry_of(&ids)));
         }
-        // The watermark of the shard stands for them from now on (rule 4).
+        // From now on, the shard's low watermark rejects retries of these sends (rule 4).
         let record = self.own.raise_watermark(self.cx.now, ids.high_watermark());
         self.write_own(record);
         self.write([SEND_IDS].into(), None);
@@ -132,8 +133,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
         Ok(None)
     }
 
-    /// Ends the probation of a call that has outlasted it. A job is still running then, and is
-    /// cleared.
+    /// Ends a probation whose time is up. A job that is still running at this point is no longer a
+    /// suspect, so its crash count is reset.
     pub(super) fn end_long_probation(&mut self, row: &Blob) {
         if CallRole::of(row) == Some(CallRole::Job)
             && let Ok(Some(call)) = self.get(row)
@@ -232,7 +233,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 }
                 self.settle_job(row, call, None);
             }
-            // The record must still learn of the idempotency key, so the inbox drops this message.
+            // The entity's cleanup still has to learn about the idempotency key. So instead of
+            // removing the message here, mark it as stale and let the inbox drop it.
             RoleData::Message(envelope)
                 if envelope.key_expiry.is_some() && self.cx.kind.config().has_code =>
             {

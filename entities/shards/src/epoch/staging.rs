@@ -39,7 +39,8 @@ use crate::turns::waiting_requests::Content;
 const BACKLOG_FOR_HOOKS: usize = 64;
 
 impl<S: Shell> ShardEpoch<S> {
-    /// A call of a turn must not reveal an earlier turn that can still be lost (rule 3).
+    /// Delays a turn's outgoing calls until all earlier turns are durable, because the calls could
+    /// otherwise reveal state that may still be lost (rule 3).
     pub(crate) fn handle_ask_to_call(&mut self, turn: TurnId) {
         if let Some(running) = self.running.get_mut(&turn) {
             running.must_run_once = true;
@@ -225,7 +226,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Checks a turn, and takes its commands.
+    /// Checks that a turn can commit, and converts its commands into a plan.
     fn prepare_commit(
         &self,
         cx: &mut Context<'_, S>,
@@ -397,7 +398,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Fails if the entity may not add to its unsent messages.
+    /// Fails if the entity already has too many unsent effects.
     fn check_backlog(
         &self,
         cx: &mut Context<'_, S>,
@@ -414,7 +415,7 @@ impl<S: Shell> ShardEpoch<S> {
         Ok(())
     }
 
-    /// Drops the value, which may differ from the record now (rule 5).
+    /// Rolls back a turn by dropping the in-memory value, which the turn may have changed (rule 5).
     fn roll_back(&mut self, cx: &mut Context<'_, S>, running: Running<S>, cause: RollbackCause) {
         let key = &running.key;
         cx.outputs.drop_value(self.activation(key).take_value());
@@ -520,8 +521,8 @@ impl<S: Shell> ShardEpoch<S> {
         self.write_record(cx, key, draft);
     }
 
-    /// Keeps the first message of an entity for a later attempt. Its row has the backoff, so a
-    /// failed message takes no memory.
+    /// Schedules a retry of the entity's first message. The backoff is stored in the message's row,
+    /// so a failed message uses no memory while it waits.
     pub(super) fn fail_message(
         &mut self,
         cx: &mut Context<'_, S>,
@@ -552,8 +553,8 @@ impl<S: Shell> ShardEpoch<S> {
         self.stage_record(cx, key, draft, Some(encoded))
     }
 
-    /// Removes a record that has no state, and no row to clean up. The record of the shard then
-    /// stands for its calls and its generation, so it changes first (rule 4).
+    /// Removes a record that has no state and no rows left to clean up. The shard record takes over
+    /// its low watermark and generation, and is therefore staged first (rule 4).
     fn remove_record(&mut self, cx: &mut Context<'_, S>, key: &Key, draft: Draft<S>) -> u64 {
         let record = self.activations[key].record();
         assert!(!record.exists(), "only a deletion removes a state");
@@ -635,7 +636,8 @@ impl<S: Shell> ShardEpoch<S> {
         self.end_cleanup(cx, key, draft);
     }
 
-    /// The commit of this step makes the record due again, so a cleanup has the pace of the store.
+    /// Ends a cleanup step. The next step is only scheduled once this one has committed, so the
+    /// cleanup cannot outpace the store.
     fn end_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key, draft: Draft<S>) {
         let now = self.clocks(cx);
         self.activation(key).record_mut().cleanup_mut().end_step(now);
@@ -658,7 +660,7 @@ impl<S: Shell> ShardEpoch<S> {
         cx.kind.timers().give_back(1);
     }
 
-    /// Keeps the timer that an entity fires for a later attempt.
+    /// Schedules a retry of the timer that the entity is currently firing.
     pub(super) fn fail_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, cause: &RollbackCause) {
         let row = self.due_timers.first(key).clone();
         let mut transaction = self.transaction(cx, key);
@@ -671,7 +673,7 @@ impl<S: Shell> ShardEpoch<S> {
     }
 }
 
-/// Lets the record in memory follow a turn. Returns whether the turn has changed anything.
+/// Applies a finished turn to the in-memory record. Returns whether anything changed.
 fn update_record<S: Shell>(
     cx: &Context<'_, S>,
     record: &mut EntityRecord,
@@ -680,7 +682,7 @@ fn update_record<S: Shell>(
     plan: &Plan,
 ) -> bool {
     let initial_state = &cx.kind.config().initial_state;
-    // A hook also runs for a read, which must create nothing.
+    // Hooks also run when a read wakes the entity, and a read must not create the entity.
     let is_hook = matches!(running.purpose, Purpose::Start { .. } | Purpose::Stop);
     let old_state = record.state().or(is_hook.then_some(initial_state));
     let has_new_state =
@@ -698,7 +700,7 @@ fn update_record<S: Shell>(
     has_new_state || has_rows
 }
 
-/// Fails if one commit cannot take all that a turn of the entity `key` writes.
+/// Fails if a turn of the entity `key` exceeds a limit on its state, its writes or its garbage.
 fn check_size<S: Shell>(
     record: &EntityRecord,
     key: &Key,

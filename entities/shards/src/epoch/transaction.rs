@@ -99,7 +99,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
         self.draft.changes.writes.push((self.entity.key.clone(), row, content));
     }
 
-    /// Stages a new version of the shard's record at once, so that it replaces no later one.
+    /// Stages the shard record immediately instead of adding it to the draft, where it could end up
+    /// overwriting a newer version.
     pub(super) fn write_own(&mut self, record: Row) -> u64 {
         self.commits.write([(self.shard.own_key(), Blob::default(), Some(record))])
     }
@@ -327,7 +328,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
             timeout: policy.attempt_timeout,
             grace: policy.grace,
         };
-        // The calls and the report of the attempt then need no read.
+        // Cache the row, so that the attempt's calls and reports need no read from the store.
         self.pinned.cache(&self.entity.key, row);
         let attempt = JobAttempt { id, job: row.clone() };
         self.hold(Held::Attempt(attempt, self.entity.key.clone(), Box::new(run)));
@@ -398,7 +399,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
         Screening::After(self.stage())
     }
 
-    /// Returns the sequence of the commit that counts the failover to this epoch, or else 0.
+    /// Increments the shard's failover count, at most once per epoch. Returns the sequence of the
+    /// commit that stores the count, or 0 if the epoch did not begin with a failover.
     fn count_failover(&mut self) -> u64 {
         match *self.suspects.failover() {
             Failover::No => 0,

@@ -20,7 +20,7 @@ use crate::stored_calls::view::CallView;
 pub struct Event {
     /// The monotonic time of the node.
     pub at: Time,
-    /// The shard, which has the kind.
+    /// The shard, which also identifies the kind.
     pub shard: Shard,
     /// The key of the entity; `None` for an event of the whole shard.
     pub key: Option<Blob>,
@@ -28,7 +28,8 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-/// What an [`Event`] reports. The steps need [`reports_steps`](crate::Config::reports_steps).
+/// What an [`Event`] reports. Variants marked "a step" trace normal operation, and are only emitted
+/// if [`reports_steps`](crate::Config::reports_steps) is set.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum EventKind {
     /// A step: the store has given the shard to this node.
@@ -36,7 +37,7 @@ pub enum EventKind {
         /// The new epoch.
         epoch: u64,
     },
-    /// A step: the shell has got a turn.
+    /// A step: a turn was handed to the shell.
     TurnBegan {
         /// The number of the turn.
         turn: u64,
@@ -79,13 +80,13 @@ pub enum EventKind {
     },
     /// A step: this node has given the shard up.
     Released,
-    /// Another owner has opened the shard, or the store has gone back.
+    /// Another owner has opened the shard, or the store has lost recent writes.
     Fenced,
     /// A turn has failed.
     TurnRolledBack(RollbackCause),
     /// A turn was running, or its commit was not confirmed. It may run again on the next owner.
     TurnLost(AbortCause),
-    /// The work on a later reply was dropped.
+    /// A deferred reply was cancelled before it was ready.
     ReplyLost(AbortCause),
     /// An effect is dropped, although its turn may have committed.
     EffectLost(AbortCause),
@@ -93,14 +94,14 @@ pub enum EventKind {
     RecordDamaged(String),
     /// The store has lost commits of the shard, so it serves nothing.
     Halted,
-    /// An operator has accepted that loss.
+    /// An operator has accepted the loss of commits, so the shard serves again.
     LossAccepted,
 }
 
 /// Why work in a shard has ended early.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 pub enum AbortCause {
-    /// Another owner has opened the shard, or the store has gone back.
+    /// Another owner has opened the shard, or the store has lost recent writes.
     #[error("another node has taken its shard")]
     Fenced,
     /// The shard was released first.
@@ -189,14 +190,16 @@ pub struct Report {
     pub shards: usize,
     /// The shards that reject all calls, because the store has lost some of their commits.
     pub halted: Vec<Shard>,
-    /// The entities in memory, also those that are just waking or going to sleep.
+    /// The number of entities in memory, including those that are waking or going to sleep.
     pub awake: usize,
-    /// The estimated memory of those that wait for a message.
+    /// The estimated memory use of the idle entities.
     pub idle_bytes: usize,
     /// The rows that are in memory for waiting work, running jobs and awake entities.
     pub pinned_rows: usize,
-    /// The stored calls that have failed, are paused for a reason of their own, or have been due
-    /// for more than 10 s: up to 64 of each shard. A job counts from its third failure.
+    /// The stored calls that have failed, are paused individually, or are more than 10 s overdue.
+    ///
+    /// Each shard lists up to 64. A job is listed after three failures, or after one if its next
+    /// attempt is due at least a minute after the job was created.
     pub stuck: Vec<CallView>,
     /// What operators have paused: a kind, with the key if it is only one entity. Sorted.
     pub paused: Vec<(Arc<str>, Option<Blob>)>,
@@ -205,7 +208,7 @@ pub struct Report {
     pub largest: Option<LargeEntity>,
     /// The age of the oldest message that is next in its inbox, without the failed ones.
     pub message_delay: Duration,
-    /// The kinds to which these shards have ever sent a message, in their order.
+    /// The kinds to which these shards have ever sent a message, sorted by name.
     pub receivers: Vec<Arc<str>>,
     /// The attempts of jobs on this node.
     pub running_jobs: usize,
@@ -219,7 +222,7 @@ pub struct Report {
 pub struct MessageTotals {
     /// The messages that were stored, with the replies and the outcomes of jobs.
     pub sent_messages: u64,
-    /// The messages that have left the store.
+    /// The number of messages that were removed from the store.
     pub handled_messages: u64,
 }
 
@@ -227,7 +230,7 @@ pub struct MessageTotals {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct LargeEntity {
-    /// The shard, which has the kind.
+    /// The entity's shard, which also identifies its kind.
     pub shard: Shard,
     /// The key of the entity.
     pub key: Blob,
@@ -239,7 +242,7 @@ pub struct LargeEntity {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct MailboxView {
-    /// The shard, which has the kind.
+    /// The entity's shard, which also identifies its kind.
     pub shard: Shard,
     /// The key of the entity.
     pub key: Blob,

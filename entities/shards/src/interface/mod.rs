@@ -49,8 +49,8 @@ pub trait Shell {
     }
 }
 
-/// The effects of an entity keep their order if they have the same receiver. Otherwise none of them
-/// waits for another.
+/// Identifies the destination of an effect. An entity's effects are sent in order if they have the
+/// same receiver, and independently otherwise.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Receiver(pub u64);
 
@@ -60,9 +60,9 @@ pub struct Receiver(pub u64);
 pub struct Config {
     /// The kinds of entities that the node can run.
     pub kinds: Vec<KindConfig>,
-    /// How many requests wait for one entity. Default: 1,024.
+    /// The maximum number of requests that can wait for one entity. Default: 1,024.
     pub mailbox_capacity: usize,
-    /// The memory for the requests that wait for all entities. Default: 256 MiB.
+    /// The memory budget for waiting requests, shared by all entities. Default: 256 MiB.
     pub max_queued_bytes: usize,
     /// The memory for idle entities. Above it, the least recently used ones sleep. An entity counts
     /// as twice its record, and 768 bytes more. Default: 256 MiB.
@@ -105,7 +105,8 @@ impl Config {
 pub struct KindConfig {
     /// The name of the kind.
     pub name: String,
-    /// The encoded state of a new entity. A hook that leaves this state does not create the entity.
+    /// The encoded state of a new entity. A hook that leaves this state unchanged does not create
+    /// the entity.
     pub initial_state: Blob,
     /// The names of the [methods](IncomingRequest::method), for events. Default: none.
     pub methods: Vec<Arc<str>>,
@@ -122,7 +123,8 @@ pub struct KindConfig {
     pub max_concurrent_timers: usize,
     /// How many jobs of the kind run at once on this node. Default: 1,024.
     pub max_concurrent_jobs: usize,
-    /// How long an entity keeps an idempotency key at least; above zero. Default: 24 hours.
+    /// The minimum time for which an entity keeps an idempotency key. It must be greater than zero.
+    /// Default: 24 hours.
     pub idempotency_retention: Duration,
 }
 
@@ -163,22 +165,23 @@ pub struct TurnId {
 pub struct EntityId {
     /// Its key.
     pub key: Key,
-    /// Its shard, which has its kind.
+    /// The entity's shard, which also identifies its kind.
     pub shard: Shard,
 }
 
 /// What a shell tells the machine.
 pub enum Input<S: Shell> {
-    /// This node should run a shard. That is safe at any time, also while other nodes run it.
+    /// This node should run a shard. That is safe at any time, even while other nodes run it.
     Own {
         /// The name of the shard in later inputs.
         id: ShardId,
         /// Its kind must be one of [`Config::kinds`].
         shard: Shard,
-        /// The id that each [`Request`] must name.
+        /// The id of the store, which every [`Request`] must match.
         store_id: u64,
-        /// Whether the previous owner is known to have released the shard. Otherwise a stored call
-        /// may have killed it, which costs one write if such a call is due.
+        /// Whether the previous owner is known to have released the shard. If not, a stored call
+        /// may have crashed that owner. Tracking this costs one extra write if a stored call is
+        /// already due.
         is_planned_move: bool,
     },
     /// This node should give a shard up, once its turns and stop hooks have committed. It keeps
@@ -186,7 +189,7 @@ pub enum Input<S: Shell> {
     Release {
         /// The shard.
         id: ShardId,
-        /// When the turns that remain are cut off.
+        /// How long running turns get to finish before they are cancelled.
         grace: Duration,
     },
     /// A request has reached a shard. It gets exactly one [`Output::Respond`].
@@ -203,7 +206,7 @@ pub enum Input<S: Shell> {
         id: ShardId,
         /// The change.
         control: Control,
-        /// Returns in the response.
+        /// The caller's handle, which is passed back with the response.
         caller: S::Caller,
         /// When the caller stops waiting.
         deadline: Time,
@@ -214,7 +217,7 @@ pub enum Input<S: Shell> {
     Members {
         /// Identifies this node. It must differ between all nodes, and between the runs of a node.
         own: u64,
-        /// The same number of each other node.
+        /// The ids of the other nodes that are up, as each of them passes in `own`.
         up: Vec<u64>,
     },
     /// Answers [`JobStep::Run`] and [`JobStep::Withdraw`], once the entity has the report.
@@ -272,7 +275,7 @@ pub enum Input<S: Shell> {
         /// What the store has said.
         result: Result<OperationResult, Failure>,
     },
-    /// No further input is ready. The requests to the store since the last flush share operations.
+    /// No more inputs are ready, so send the store requests queued since the last flush in batches.
     Flush,
     /// The time of [`Shards::poll_timeout`](crate::Shards::poll_timeout) has come.
     Tick,
@@ -306,9 +309,9 @@ pub struct IncomingRequest<S: Shell> {
     pub at: Time,
     /// When the caller stops waiting.
     pub deadline: Time,
-    /// Returns in [`Output::Respond`].
+    /// The caller's handle, which is passed back in [`Output::Respond`].
     pub caller: S::Caller,
-    /// Returns in [`Turn::context`].
+    /// The request's context, which is passed back in [`Turn::context`].
     pub context: S::Context,
 }
 
@@ -367,13 +370,13 @@ pub enum JobStep {
     Run(EntityId, Blob, Box<JobRun>),
     /// Report that the attempt of that job is withdrawn, and then pass [`Input::JobEnded`].
     Withdraw(EntityId, Blob),
-    /// Ask the code to stop, and drop it after its grace.
+    /// Ask the job's code to stop, and drop it after its grace period.
     Stop,
     /// Report that the attempt runs, and follow the [verdict](crate::JobVerdict).
     Check,
 }
 
-/// One run of a method or of a hook. It owns the value of its entity meanwhile.
+/// One run of a method or hook. The turn owns the entity's value while it runs.
 pub struct Turn<S: Shell> {
     /// Its name in later inputs and outputs.
     pub id: TurnId,
@@ -388,7 +391,7 @@ pub struct Turn<S: Shell> {
     /// The epoch of the shard. An epoch never continues after the store has lost writes, so this
     /// number tells new entries of a log from lost ones.
     pub epoch: u64,
-    /// Has the collections of the entity.
+    /// The entity's current generation, from which the row keys of its collections are derived.
     pub generation: EntityGeneration,
     /// Whether an operator has paused the stored calls of the entity, or those of its kind.
     pub is_paused: bool,
@@ -486,7 +489,7 @@ impl<S: Shell> Finished<S> {
 /// read of the store. That applies to jobs, to repeating timers, and to the timers of hooks.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CallCommand {
-    /// Sends a message, which takes effect once. Each receiver gets them in their order.
+    /// Sends a message, which takes effect once. Messages to the same receiver stay in order.
     Send(Message),
     /// Sets or replaces a timer. If it already repeats in the same way, it keeps its due time.
     SetTimer(Timer),
@@ -504,8 +507,8 @@ pub enum CallCommand {
 pub enum StateChange {
     /// The turn has only read. A call that does nothing else writes nothing, and can run again.
     None,
-    /// The turn leaves this encoded state, which may equal the old one. A method creates its
-    /// entity even if this is the initial state.
+    /// The encoded state after the turn, which may equal the old one. A method creates its entity
+    /// even if this is the initial state.
     State(Blob),
     /// The turn deletes the state, the rows, the timers, and the entity's messages to itself.
     Delete,
@@ -516,7 +519,7 @@ pub enum StateChange {
 pub enum Reply {
     /// The encoded reply.
     Now(Blob),
-    /// The reply follows [`Output::AwaitReply`]. The entity runs other turns meanwhile.
+    /// The reply is deferred until after [`Output::AwaitReply`], and does not block other turns.
     Later,
     /// A [`FeedReply`](crate::FeedReply) for the subscriber of a log: a few bytes, and then rows.
     /// The entity runs other turns meanwhile, and can sleep. It does not keep this reply.

@@ -35,12 +35,13 @@ struct HeartbeatRecord {
     beat: u64,
     /// Whether the node could run shards if it won.
     is_able: bool,
-    /// Above those of all heartbeat records that were there before its cluster. The first heartbeat
-    /// has none.
+    /// The order in which the node's cluster began to use the store, which breaks ties. It is
+    /// higher than in any record that existed before that cluster, and `None` in the first
+    /// heartbeat.
     arrival: Option<u64>,
-    /// The lowest member on its side.
+    /// Identifies the node's side of a network partition by the lowest member id on that side.
     side: u64,
-    /// The writers that it does not see up. These may still see it.
+    /// The writers that this node does not see as up. They may still see this node as up.
     missed: Vec<u64>,
     progress: Map<u32, Progress>,
 }
@@ -66,17 +67,17 @@ struct Writer {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Relation {
     Up,
-    /// It is not up, and may be dead.
+    /// The writer is not seen as up, and may be dead.
     Missed,
-    /// It has written since it was missed.
+    /// The writer is not seen as up but has kept writing, so it is across a network partition.
     Apart,
 }
 
-/// The higher one wins.
+/// The rank of one side of a network partition. The side that compares highest keeps the shards.
 #[derive(Default, Eq, Ord, PartialEq, PartialOrd)]
 struct Strength {
     writers: usize,
-    /// The first of the arrivals, the names and the members.
+    /// The tie-breaker: the side's lowest tuple of arrival, node name and member id.
     oldest: Option<Reverse<(u64, NodeId, u64)>>,
 }
 
@@ -134,11 +135,12 @@ impl Arbiter {
         HeartbeatUpdate { record: Some((own, encode_row(&record))), removed }
     }
 
-    /// Takes the answer to a heartbeat of `own`. The members `up` are those at its start.
+    /// Handles the records that the store returned for a heartbeat of the member `own`. `up` has
+    /// the members that were up when that heartbeat was sent.
     pub(crate) fn handle_records(&mut self, own: u64, up: &Set<u64>, records: Vec<(u64, Blob)>) {
         let mut writers = Map::new();
         for (member, bytes) in records {
-            // A later format has readers of its own, which also remove it.
+            // Skip records in a newer format. The nodes that can read them also remove them.
             let Ok(record) = decode_row(&bytes) else { continue };
             let is_up = member == own || up.contains(&member);
             writers.insert(member, Writer::new(record, is_up, self.writers.get(&member)));
@@ -152,10 +154,11 @@ impl Arbiter {
             }
         }
         self.writers = writers;
-        // The count puts this node behind each one that has not written its arrival yet.
+        // Adding the number of writers ranks this node after those that have not written their
+        // arrival yet.
         let last = self.writers.values().filter_map(|writer| writer.record.arrival).max();
         let new = last.unwrap_or(0).saturating_add(self.writers.len() as u64);
-        // A cluster keeps its arrival through a deploy.
+        // Adopt the earliest arrival on this side, so a cluster keeps its rank in a rolling deploy.
         let side = self.writers.values().filter(|writer| writer.relation == Relation::Up);
         let arrivals = side.filter_map(|writer| writer.record.arrival);
         self.arrival = arrivals.chain([self.arrival.unwrap_or(new)]).min();
@@ -169,7 +172,9 @@ impl Arbiter {
         for (&member, writer) in self.writers.iter().filter(|(_, writer)| !writer.is_stale()) {
             let is_on_other_side =
                 writer.relation == Relation::Apart || writer.record.missed.contains(&own);
-            // A failover must not wait for a heartbeat record to go stale, but a start can.
+            // A missed writer may be dead or partitioned. A starting node can afford to count it as
+            // a rival until its record goes stale. A node that has won before does not, because
+            // that would delay every failover.
             let may_be_on_other_side = writer.relation == Relation::Missed && !self.has_ever_won;
             if is_on_other_side {
                 self.partitioned_peers.push(writer.record.node.clone());

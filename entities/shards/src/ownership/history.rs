@@ -14,7 +14,7 @@ const STEP_MAX: u64 = 1 << 24;
 /// The step after lost writes. It is large enough to skip the epochs of at least 256 lost opens.
 const EPOCH_JUMP: u64 = 1 << 32;
 
-/// Returns the step of an open.
+/// Returns the amount by which opening a shard raises its epoch.
 pub(crate) fn step(random: u64, jumps: bool) -> u64 {
     (random % STEP_MAX).saturating_add(if jumps { EPOCH_JUMP } else { 1 })
 }
@@ -38,7 +38,7 @@ struct Handover {
 impl History {
     /// Records that `epoch` continues from the commit `last`.
     pub(crate) fn begin(&mut self, last: CommitId, epoch: u64, bounds: &Bounds) {
-        // Rows that were moved without their fence tell of the epochs of another store.
+        // Rows that were copied without their fence refer to another store's epochs. Drop those.
         self.handovers.retain(|handover| handover.to <= last.epoch);
         if bounds.epoch_history <= self.handovers.len() {
             self.handovers.remove(0);
@@ -71,14 +71,15 @@ impl History {
 pub(crate) struct ObservedCommits {
     /// The highest sequence in each of the highest epochs.
     sequences: Map<u64, u64>,
-    /// Whether an earlier epoch has missed one of them, so that the open leaps.
+    /// Whether an earlier epoch found one of these commits missing. The next open then raises the
+    /// epoch by at least `EPOCH_JUMP`.
     jumps: bool,
 }
 
-/// What follows from the [`ObservedCommits`] for an epoch that has read its history.
+/// The result of checking the [`ObservedCommits`] against the shard's stored history.
 pub(crate) enum HistoryCheck {
     Complete,
-    /// A commit is missing, but it may belong to a later owner. Another open decides that.
+    /// A commit is missing, but it may belong to a later owner. The shard must reopen to find out.
     Doubtful,
     Lost,
 }

@@ -40,13 +40,14 @@ impl Release {
         Self { close: now + grace / 8, is_closed: false, deadline: now + grace }
     }
 
-    /// Keeps the earlier of each two times.
+    /// Merges in another release request, keeping the earlier closing time and the earlier
+    /// deadline.
     pub(crate) fn shorten(&mut self, other: &Self) {
         self.close = self.close.min(other.close);
         self.deadline = self.deadline.min(other.deadline);
     }
 
-    /// Returns whether turns may begin that typically take the time `work` together.
+    /// Returns whether new turns may start, given that they typically take `work` in total.
     pub(crate) fn admits(&self, now: Time, work: Duration, oldest: Option<OldestTurn>) -> bool {
         // Without a running turn, the next owner is only a commit away.
         let Some(oldest) = oldest else { return false };

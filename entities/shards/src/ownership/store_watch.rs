@@ -53,11 +53,11 @@ pub struct StoreWatch {
     recovery_ticks: u32,
     /// By the server of the store.
     operations: Map<u32, Operations>,
-    /// A probe has the number of its tick.
+    /// The number of ticks so far. Each probe is numbered after the tick in which it starts.
     ticks: u64,
     /// The number of the last probe with an answer.
     answered: u64,
-    /// The numbers of the probes on their way.
+    /// The numbers of the probes in flight.
     long_probe: Option<u64>,
     short_probe: Option<u64>,
 }
@@ -185,7 +185,7 @@ impl StoreWatch {
         }
     }
 
-    /// Records that a probe has succeeded after `latency`.
+    /// Records that a probe succeeded after `latency`.
     pub fn handle_success(&mut self, latency: Duration) {
         if latency < LATENCY_MAX {
             self.silent_ticks = 0;
@@ -244,16 +244,19 @@ impl StoreWatch {
     }
 }
 
-/// Compares the real operations of this node with those of its peers on the same server.
+/// Detects that this node's store operations fail while those of its peers on the same server work.
 ///
-/// Heartbeats are small and have their own connection, so they can pass while commits do not, for
-/// example with a wrong MTU. Moving shards only helps if the cause lies with this node. So the node
-/// gives up once several of its operations stay overdue, and the peers that have committed in that
-/// time outnumber those that are stuck too. One overdue operation proves nothing, because a locked
-/// row would follow its shard. An overloaded store is slow for all nodes.
+/// Heartbeats are small and have their own connection, so they can succeed while commits fail, for
+/// example with a wrong MTU. But moving shards only helps if the fault lies with this node. So the
+/// node becomes unfit only if at least two operations are overdue for `DOUBTFUL_TICKS` consecutive
+/// ticks, and the peers that committed in that time outnumber the peers that are stuck too.
 ///
-/// The node keeps retrying those operations after its shards have moved, and is fit again when the
-/// store has answered them.
+/// A single overdue operation is not enough, because it may be waiting for a locked row, which
+/// would block the next owner as well. The comparison with peers rules out an overloaded store,
+/// which is slow for all nodes.
+///
+/// The node keeps retrying the overdue operations after its shards have moved, and recovers once
+/// the store has answered them.
 #[derive(Debug, Default)]
 struct Operations {
     commits: u64,

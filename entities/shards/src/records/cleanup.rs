@@ -22,7 +22,7 @@ use crate::store::{Row, RowRange, Selection};
 /// them.
 const REPLY_GRACE: Duration = Duration::from_secs(60);
 
-/// The moment of a step.
+/// The current time on the wall clock and on the shard clock.
 #[derive(Clone, Copy)]
 pub(crate) struct Clocks {
     pub(crate) wall: WallTime,
@@ -35,17 +35,19 @@ pub(crate) struct RowCleanup {
     due: Option<WallTime>,
     /// The rows of collections that no turn can reach any more, in the order of their removal.
     garbage: Vec<RowRange>,
-    /// Garbage and a scan take turns, so that neither starves the other.
+    /// Whether the last step scanned idempotency keys. Steps alternate between scanning keys and
+    /// removing garbage, so that neither starves the other.
     has_scanned_last: bool,
     /// `None` if the entity has no row of an idempotency key.
     keys: Option<KeptKeys>,
     /// The oldest generation whose replies are kept.
     first_kept: EntityGeneration,
-    /// When that mark rises, and to which generation.
+    /// When `first_kept` advances next, and to which generation.
     next_mark: Option<(WallTime, EntityGeneration)>,
 }
 
-/// The keys have no index by time. A scan visits all of them twice in each retention.
+/// Tracks the expiry of an entity's idempotency keys. They are not indexed by time, so a scan
+/// visits all of them twice per retention period.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct KeptKeys {
     /// This time and the next are measured on the shard clock.
@@ -56,7 +58,7 @@ struct KeptKeys {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Scan {
-    /// It has removed each key that had expired by this time of the shard's clock.
+    /// When the scan began, on the shard clock. It removes every key that had expired by then.
     began: WallTime,
     rest: RowRange,
 }
@@ -146,7 +148,7 @@ impl RowCleanup {
         }
         let first = self.garbage.first_mut().expect("a step has read this range");
         assert_eq!(first.start, range.start, "an entity runs one step at a time");
-        // A turn can have extended the range meanwhile.
+        // A turn may have extended the range while the page was being read.
         first.start = rows.rest.map_or(range.end.clone(), |rest| rest.start);
         if first.is_empty() {
             self.garbage.remove(0);
@@ -167,7 +169,8 @@ impl RowCleanup {
                 writes.push((row, Some(rest)));
             }
         }
-        // A move sets the clock back to its last save, and a later page then keeps more.
+        // Moving the shard resets its clock to the last saved value, so later pages may keep keys
+        // that had expired when the scan began. Use the earlier of the two times.
         let began = keys.scan.take().expect("a scan runs").began.min(now.shard);
         match rows.rest {
             Some(rest) => keys.scan = Some(Scan { began, rest }),

@@ -32,7 +32,7 @@ pub struct EntityRecord {
     changed_at: WallTime,
 }
 
-/// Which sorts of rows this generation has ever had. The others need no read and no cleanup.
+/// The types of rows that this generation has ever written. Unused types need no reads or cleanup.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct UsedRows {
     pub(crate) entries: bool,
@@ -79,7 +79,7 @@ impl EntityRecord {
         self.exists().then_some(self.changed_at)
     }
 
-    /// Returns the generation that has the collections of the state.
+    /// Returns the current generation, under which the entity's collections are stored.
     pub fn generation(&self) -> EntityGeneration {
         self.generation
     }

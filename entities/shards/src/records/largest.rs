@@ -9,12 +9,12 @@ const ENTITIES_MAX: usize = 16;
 #[derive(Default)]
 pub(crate) struct Largest {
     sizes: Map<Key, usize>,
-    /// A further entity must exceed this size.
+    /// The size that an entity must exceed to enter the list.
     threshold: usize,
 }
 
 impl Largest {
-    /// A deleted entity has no bytes.
+    /// Records the size of an entity. Pass 0 for a deleted entity, which removes it from the list.
     pub(crate) fn note(&mut self, key: &Key, bytes: usize) {
         if self.sizes.get(key).map_or(bytes <= self.threshold, |known| *known == bytes) {
             return;

@@ -35,12 +35,12 @@ pub struct ShardRecord {
     /// records.
     low_watermark: u64,
     clock: WallTime,
-    /// No idempotency key of the shard expires later, by its clock.
+    /// An upper bound on the expiry of all the shard's idempotency keys, on the shard clock.
     keys_until: WallTime,
     /// The era of the last [`MessageStamp`]. Unlike an epoch, it survives a copy into another
     /// store.
     era: u64,
-    /// The kinds to which its entities have sent messages, in their order.
+    /// The kinds to which the shard's entities have sent messages, sorted by name.
     receivers: Vec<Arc<str>>,
     history: History,
     /// The generation of every entity that has no record. No removed record has used it.
@@ -120,12 +120,12 @@ impl ShardRecord {
 
 /// A [`ShardRecord`] while its shard runs.
 pub(crate) struct LiveShardRecord {
-    /// As it was read or staged last.
+    /// The record as it was last read or staged.
     saved: ShardRecord,
-    /// When the clock has shown the saved time.
+    /// The monotonic time at which the shard clock read `saved.clock`.
     saved_at: Time,
-    /// The number in the last stamp. It begins at random, because a store that goes back repeats
-    /// an era, and a new message must not get the key of a lost one.
+    /// The counter of the last stamp. It starts at a random value because an era can repeat after
+    /// the store has lost writes, and a new message must not reuse the row key of a lost one.
     stamp_number: u64,
     has_own_era: bool,
 }
@@ -135,7 +135,7 @@ impl LiveShardRecord {
         Self { saved, saved_at: now, stamp_number: random >> 1, has_own_era: false }
     }
 
-    /// Returns what stands for the record of an entity that has none.
+    /// Returns the initial record for an entity that has none in the store.
     pub(crate) fn empty_record(&self) -> EntityRecord {
         EntityRecord::empty(self.saved.low_watermark, self.saved.generation)
     }
@@ -234,7 +234,8 @@ impl LiveShardRecord {
             return (self.clock(now).saturating_add(retention), None);
         }
         self.advance(now);
-        // Without a key, the clock can catch up. So the clocks of all shards stay comparable.
+        // With no unexpired keys, the shard clock can safely jump ahead to wall time. This keeps
+        // the clocks of all shards comparable.
         if !self.saved.has_keys() {
             self.saved.clock = self.saved.clock.max(wall);
         }
@@ -254,7 +255,8 @@ impl LiveShardRecord {
         self.saved.encode()
     }
 
-    /// Counts whole milliseconds, so that frequent saves lose no time.
+    /// Advances the saved clock by whole milliseconds and carries the remainder over, so that
+    /// frequent saves lose no time to rounding.
     fn advance(&mut self, now: Time) {
         let clock = self.clock(now);
         self.saved_at = self.saved_at + clock.since(self.saved.clock);

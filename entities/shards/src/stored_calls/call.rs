@@ -23,16 +23,17 @@ pub struct EncodedCall {
     pub ignores_error: bool,
 }
 
-/// Names a stored call, even if the store goes back to a backup and the call is created again.
+/// A stored call's identity, which stays the same if the call is recreated after a backup restore.
 ///
-/// A turn for a caller draws the identities of its stored calls at random. A turn for a stored call
-/// derives them from the identity of that call. So if a renewal timer fires a second time after a
-/// restore, its job has the same id, and the payment service recognises the charge.
+/// A turn that serves a caller picks random identities for the calls that it stores. A turn that
+/// runs a stored call derives them from that call's identity. So if a renewal timer fires a second
+/// time after a restore, its job has the same id, and the payment service recognises the charge.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(crate) struct CallIdentity(u64, u64);
 
 impl CallIdentity {
-    /// Two runs of a node can have the same seed, but never the same `epoch`.
+    /// Returns a random identity. It mixes in `epoch`, because two runs of a node can share a seed
+    /// but never an epoch.
     pub(crate) fn draw(random: &mut Random, epoch: u64) -> Self {
         Self(random.draw() ^ hash64(&epoch.to_be_bytes()), random.draw())
     }

@@ -36,7 +36,7 @@ struct TimerBacklog {
     reading: Option<WallTime>,
 }
 
-/// A part of the queue, with both of its ends.
+/// The inclusive range of the timer queue that an entity has skipped and must read again.
 struct Skipped {
     first: DueRow,
     last: WallTime,
@@ -149,7 +149,8 @@ impl DueTimers {
         timer.row
     }
 
-    /// Once an entity has no timer left in memory, lets it read on, or forgets it.
+    /// Once an entity has no timers left in memory, schedules a read of those that it skipped. If
+    /// it skipped none, removes its backlog.
     fn settle(&mut self, key: &Key) {
         let backlog = self.backlog(key);
         if !backlog.timers.is_empty() || backlog.reading.is_some() {

@@ -43,7 +43,7 @@ pub(crate) struct Inbox {
     /// The messages of the last read that may run, with the keys of their rows.
     page: VecDeque<(Blob, CallRow)>,
     page_bytes: usize,
-    /// How many messages the page has had. A short one tells nothing about the limit.
+    /// The initial number of messages in the page. A short page is no reason to raise `limit`.
     page_length: usize,
     page_began: Time,
     /// How long the turns for this page have taken. The calls between them do not count.
@@ -100,8 +100,9 @@ impl Inbox {
         Selection::Range { range: RowRange { start, end }, is_reversed: false, limit: self.limit }
     }
 
-    /// Takes the `rows` of `range`, as far as they fit into half of the `free_bytes` of the node.
-    /// Shows each one to `inspect`, with its key and its bytes. Returns whether any has fitted.
+    /// Loads the `rows` read from `range` into the page, using about half of the node's
+    /// `free_bytes` at most. Passes each row to `inspect`, and returns whether at least one row
+    /// fitted.
     pub(crate) fn handle_rows(
         &mut self,
         (now, wall): (Time, WallTime),
@@ -110,7 +111,7 @@ impl Inbox {
         free_bytes: &mut usize,
         mut inspect: impl FnMut(&Blob, &Blob, Option<&CallRow>),
     ) -> bool {
-        // Each cursor adds a read to each scan, so it goes once its sender queue is empty.
+        // Every cursor costs an extra read per scan, so drop it once its sender queue is empty.
         if rows.found.first().is_none_or(|(row, _)| !row.starts_with(&self.position)) {
             self.cursors.remove(&self.position);
         }
@@ -216,7 +217,10 @@ impl Inbox {
         (row, message)
     }
 
-    /// Ends the page, and returns its memory.
+    /// Ends the page, and returns how many bytes that frees.
+    ///
+    /// This also adapts the size of the next page. The limit drops to a quarter if the turns took
+    /// longer than `PAGE_TIME`, and doubles if a mostly full page took less than half of that time.
     pub(crate) fn end_page(&mut self) -> usize {
         let took = mem::take(&mut self.page_work);
         if PAGE_TIME < took {

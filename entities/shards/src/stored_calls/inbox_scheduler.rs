@@ -69,7 +69,7 @@ struct Poll {
     found: usize,
     /// The periods of housekeeping until the next round.
     rest: usize,
-    /// Whether the shard knows of messages that no inbox reads, so that a round must begin anew.
+    /// Whether the next round must start at once, because there are messages that no inbox reads.
     is_wanted: bool,
 }
 
@@ -95,7 +95,7 @@ impl Inboxes {
         }
     }
 
-    /// Lets the next round of the poll begin without a rest.
+    /// Requests another poll as soon as the current one ends, without the usual delay.
     pub(crate) fn rescan(&mut self) {
         self.poll.is_wanted = true;
     }
@@ -131,7 +131,8 @@ impl Inboxes {
             && let Some(found) = self.scanner.pop_due(now)
         {
             self.poll.found += 1;
-            // An open inbox gets no hint. In a crowd, it would then want the next round at once.
+            // Do not hint an inbox that is already open. With many inboxes open, the hint would
+            // trigger the next poll immediately.
             self.open_inbox(&found.key, true);
         }
         if !self.poll.has_ended && self.scanner.has_caught_up(now) {

@@ -47,7 +47,7 @@ pub struct JobAttempt {
 pub struct JobPolicy {
     /// How many attempts may begin. Default: no limit.
     pub max_attempts: Option<u32>,
-    /// The pauses after errors. Default: from 1 s to 60 s.
+    /// The backoff between failed attempts. Default: from 1 s to 60 s.
     pub backoff: Backoff,
     /// When the job is stopped, by the wall clock. Default: never.
     pub deadline: Option<WallTime>,
@@ -106,7 +106,8 @@ pub enum JobReport {
 pub enum JobVerdict {
     /// The attempt may go on.
     Continue,
-    /// The job is cancelled or too late, so the attempt must stop within its grace.
+    /// The job was cancelled or has passed its deadline, so the attempt must stop within its grace
+    /// period.
     Stop,
     /// The entity does not wait for this attempt any more.
     Superseded,
@@ -116,7 +117,7 @@ pub enum JobVerdict {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct JobRun {
-    /// The same in each attempt.
+    /// The id of the job, which is the same in every attempt.
     pub id: JobId,
     /// The name within the entity.
     pub name: String,
@@ -143,6 +144,6 @@ pub(crate) struct Job {
     pub(crate) is_restarting: bool,
     /// Why no further attempt begins.
     pub(crate) end: Option<JobEnd>,
-    /// The job that has taken the name while this one ends. The two never overlap.
+    /// A new job with the same name, which waits for this one to end so that they never overlap.
     pub(crate) successor: Option<(NewJob, CallIdentity)>,
 }

@@ -28,7 +28,7 @@ pub struct Message {
     pub reply_to: Option<EncodedCall>,
 }
 
-/// Identifies an entity with any number of shards.
+/// Identifies an entity independently of the number of shards.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct EntityName {
     /// Its kind.
@@ -66,8 +66,8 @@ pub enum Argument {
     Unfinished(UnfinishedJob),
 }
 
-/// Orders the messages of a sender. A shard never commits one stamp twice, and a later one is
-/// higher, also in another store and with another number of shards.
+/// Orders the messages of a sender. The stamps that a shard commits are strictly increasing, even
+/// after a copy into another store or a change of the shard count.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MessageStamp {
     /// Rises with each epoch that uses a stamp.
@@ -119,7 +119,8 @@ impl MessageHeader {
     /// Returns the key of the row of this message.
     pub(crate) fn row(&self, stamp: MessageStamp) -> Blob {
         let mut row = vec![MESSAGES];
-        // A kind and a key can be too long together. Only programs choose kinds.
+        // The kind is hashed because a kind and a key together could exceed the row key limit.
+        // Kinds are chosen by the program, never by outside input.
         let kind = self.sender.as_ref().map_or(0, |sender| hash64(sender.kind.as_bytes()));
         let key = self.sender.as_ref().map_or(&[][..], |sender| sender.key.bytes());
         row.extend(kind.to_be_bytes());
@@ -158,7 +159,7 @@ impl<'a> SenderQueue<'a> {
         self.0.into()
     }
 
-    /// No era reaches this byte.
+    /// Returns a key above all rows of this queue. No era is large enough to begin with `0xff`.
     pub(crate) fn end(self) -> Blob {
         [self.0, &[u8::MAX]].concat().into()
     }

@@ -16,7 +16,7 @@ pub enum Queue {
     Timers = 1,
     /// Jobs that wait, by the time of their next attempt.
     Jobs = 2,
-    /// All messages. They have the time 0, so those of an entity follow each other.
+    /// All messages. Their due time is always 0, so an entity's messages are adjacent in the index.
     Messages = 3,
     /// Running jobs, and paused timers, jobs and asks. They also have the time 0. An owner reads
     /// them when it opens the shard and when a member is lost.
@@ -29,7 +29,7 @@ impl Queue {
         DueQuery { shard: shard.clone(), after: None, until: self.at(WallTime::MAX), limit }
     }
 
-    /// Returns the place in this queue for the due time `time`.
+    /// Returns the position in this queue for the due time `time`.
     pub fn at(self, time: WallTime) -> Due {
         Due { queue: self as u8, at: time.min(WallTime::from_millis(i64::MAX as u64)) }
     }
@@ -38,7 +38,7 @@ impl Queue {
         !matches!(self, Self::Messages | Self::Watched)
     }
 
-    /// Returns a place before all rows that are due at `time`.
+    /// Returns a position before all rows that are due at `time`.
     pub fn before(self, time: WallTime) -> DueRow {
         DueRow {
             due: self.at(time),
@@ -48,7 +48,8 @@ impl Queue {
     }
 }
 
-/// The epoch of a shard does not cover a key that a faulty store or a faulty peer names.
+/// Returns whether `key` is a valid entity key in `shard`. A faulty store or peer could supply
+/// another key, which the shard's epoch would not protect.
 pub(crate) fn is_entity_of(shard: &Shard, key: &Key) -> bool {
     shard.hashes().contains(&key.hash()) && (1..=NAME_BYTES_MAX).contains(&key.bytes().len())
 }

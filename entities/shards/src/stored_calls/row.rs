@@ -59,8 +59,8 @@ pub(crate) enum Stage {
 pub(crate) struct Run {
     pub(crate) attempt: AttemptId,
     pub(crate) since: WallTime,
-    /// How many losses of commits the shard had accepted. A further loss may include the report of
-    /// this attempt, so the shard then stops waiting for it.
+    /// The shard's count of accepted data losses when the attempt began. A later loss may include
+    /// this attempt's report, so the shard stops waiting for the report if the count changes.
     pub(crate) losses: u32,
 }
 
@@ -72,7 +72,7 @@ pub(crate) enum RoleData {
         repeat: Repeat,
     },
     Job(Box<Job>),
-    /// Shows that the entity waits for a reply of this one. The row itself never runs.
+    /// Records that the entity is waiting for a reply from the named entity. This row never runs.
     Ask(EntityName),
 }
 
@@ -131,7 +131,7 @@ impl CallRow {
         Row { bytes: encode_row(self), due: self.due(), is_listed: false }
     }
 
-    /// Returns the place of the row in the due index.
+    /// Returns the position of the row in the due index.
     pub(crate) fn due(&self) -> Option<Due> {
         Some(match (&self.role, self.stage) {
             (RoleData::Message(_), _) => Queue::Messages.at(WallTime::default()),
@@ -150,7 +150,8 @@ impl CallRow {
             (RoleData::Ask(_), _) | (_, Stage::Paused) | (RoleData::Job(_), Stage::Running(_)) => {
                 false
             }
-            // A message holds back others, so a backoff that only a wrong clock can set has ended.
+            // A backoff beyond the maximum can only come from a wrong clock. Treat it as expired,
+            // because this message blocks the later ones from its sender.
             (RoleData::Message(_), Stage::BackingOff) => {
                 self.ready_at <= now || BACKOFF.max < self.ready_at.since(now)
             }
@@ -200,7 +201,8 @@ impl CallRow {
         }
     }
 
-    /// Like [`abandon`](Self::abandon), if the node of the attempt has died.
+    /// Like [`abandon`](Self::abandon), but also counts a crash because the attempt's node has
+    /// died.
     pub(crate) fn count_crash(&mut self, now: WallTime) {
         let run = self.run().expect("only a recorded attempt can be lost");
         self.abandon();
@@ -279,7 +281,8 @@ impl CallRow {
         attempt: AttemptId,
         report: JobReport,
     ) -> Option<Blob> {
-        // The node was only cut off, so the job has not killed it.
+        // A report from an attempt that was presumed lost shows that its node was only unreachable,
+        // so the job did not crash it.
         if self.job_mut().lost.take_if(|lost| *lost == attempt).is_some() {
             self.crashes = Crashes::default();
             if self.stage == Stage::Paused {

@@ -92,7 +92,7 @@ impl Scanner {
         }
     }
 
-    /// Records where a row is listed now, which can be in another queue.
+    /// Updates the cached due time of a row. Drops the entry if the row is no longer in this queue.
     pub(crate) fn set(&mut self, key: &Key, row: &Blob, due: Option<Due>) {
         let reach = self.reach().map(|reach| reach.due);
         let due = due.filter(|due| due.queue == self.queue as u8 && Some(*due) <= reach);
@@ -111,8 +111,9 @@ impl Scanner {
         }
     }
 
-    /// Begins again with the first page, for rows that the shard has skipped. That happens from the
-    /// time `at`, once the scanner has caught up, so that later rows cannot starve.
+    /// Schedules a scan from the start of the queue, to pick up rows that the shard has skipped. It
+    /// begins no earlier than `at`, and only once the scanner has caught up, so later rows cannot
+    /// starve.
     pub(crate) fn rescan(&mut self, at: WallTime) {
         self.rescan_at = Some(self.rescan_at.map_or(at, |earlier| earlier.min(at)));
     }
@@ -155,7 +156,7 @@ impl Scanner {
         self.next_horizon.as_ref().or(self.horizon.as_ref())
     }
 
-    /// Drops the entries beyond the horizon. With more than two pages, draws the horizon in.
+    /// Drops the entries beyond the horizon, and lowers the horizon if over two pages are cached.
     fn trim(&mut self) {
         while self.reach() < self.by_time.last() {
             self.drop_last();

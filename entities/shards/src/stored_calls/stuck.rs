@@ -30,7 +30,7 @@ pub(crate) struct StuckCalls {
 }
 
 impl StuckCalls {
-    /// Follows a read or a write of a row.
+    /// Adds a call to the list or removes it, after its row was read or written.
     pub(crate) fn update(&mut self, entity: &EntityName, row: &Blob, call: &CallRow) {
         let is_young = call.ready_at.since(call.created) < BACKOFF.max;
         let failures =
@@ -61,7 +61,7 @@ impl StuckCalls {
         if self.listed.len() < LISTED_MAX || self.listed.contains_key(&id) {
             self.listed.insert(id, view.without_arguments());
         } else {
-            // The others return with their next failure.
+            // Only paused calls need a rescan. Others are offered again the next time they fail.
             self.has_overflowed |= view.state == CallState::Paused;
         }
     }

@@ -1,20 +1,23 @@
-//! Finds the stored call that kills its process, for example by a stack overflow.
+//! Finds a stored call that crashes its node, for example with a stack overflow (a poison message).
 //!
-//! Such a call never commits, so each new owner would run it and die too. A dead process cannot
-//! say what it was running, and recording every attempt would double the cost of a message. So the
-//! search tightens with each crash:
+//! Such a call never commits, so each new owner would run it and crash too. A dead node cannot
+//! report what it was running, and recording every attempt in advance would double the cost of a
+//! message. So the shard tracks calls more closely with each crash:
 //!
-//! 1. An owner that got its shard by a failover or a restart counts that in the shard's record,
-//!    before it runs a call that was already due.
-//! 2. From the second count in a row, each such call is recorded in its row before it runs. The
-//!    attempts of jobs always are. The next owner adds a crash to each call that was running.
-//! 3. A call with three crashes is a **suspect**, and runs only on **probation**: first with up to
-//!    63 others on its node, and after a further crash alone. It is cleared once its attempt ends,
-//!    or once a job has lasted longer than it did before the crashes.
-//! 4. A call that has died twice while it ran alone is paused.
+//! 1. An owner that got its shard through a failover or a restart increments a counter in the shard
+//!    record, before it runs any call that was already due.
+//! 2. From the second consecutive failover, the owner marks each of those calls as running in its
+//!    row before starting it. Job attempts are always recorded in this way. The next owner counts a
+//!    crash against every call that it finds still marked.
+//! 3. A call with three crashes is a **suspect**, and runs only on **probation**: at first
+//!    alongside up to 63 other suspects on its node, and alone after one more crash. The call is
+//!    cleared when its attempt ends, or when a job has run for longer than it did before the
+//!    crashes.
+//! 4. A call whose node has crashed twice during a solo probation is paused.
 //!
-//! So a deadly message or timer causes about eight crashes, and a deadly job six. Sharing the first
-//! probation keeps a thousand long jobs that died together from being tried one by one.
+//! In total, a poison message or timer causes about eight crashes, and a poison job six. The first
+//! probation is shared so that a thousand long jobs that died together need not be tried one by
+//! one.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -44,7 +47,7 @@ const FIRST_PROBATION_SHARES: usize = 1 << 20;
 const PROBATION_MIN: Duration = Duration::from_secs(10);
 const PROBATION_MAX: Duration = Duration::from_secs(900);
 
-/// The consecutive attempts of one call that have lost their nodes.
+/// Counts the consecutive attempts of one call during which the node died.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Crashes {
     count: u32,
@@ -93,7 +96,7 @@ pub(crate) struct Probations {
 impl Probations {
     pub(crate) fn end(&mut self, shares: usize) {
         self.used -= shares;
-        // A single share only makes room if it was the last one.
+        // Releasing a single share only unblocks a suspect if no other share is in use.
         self.has_ended_one |= 1 < shares || shares == 1 && self.used == 0;
     }
 
@@ -103,7 +106,7 @@ impl Probations {
     }
 }
 
-/// What one epoch knows about the search.
+/// One epoch's state in the search for calls that crash their node.
 pub(crate) struct Suspects {
     /// A call that was due before this time may have killed the previous owner.
     opened_at: WallTime,
@@ -119,7 +122,7 @@ pub(crate) struct Suspects {
 pub(crate) enum Failover {
     No,
     Uncounted,
-    /// The commit with this sequence counts it.
+    /// The failover was added to the shard's counter in the commit with this sequence.
     Counted(u64),
 }
 

@@ -29,7 +29,8 @@ pub enum Repeat {
     /// The timer fires once.
     #[default]
     Never,
-    /// The timer fires once in each period, in whole milliseconds and at least one.
+    /// The timer fires once per period. The period counts in whole milliseconds, and is at least 1
+    /// ms.
     Every(Duration),
     /// The timer follows a rule that [only the shell reads](crate::Shell::next_moment), such as a
     /// cron expression.

@@ -27,7 +27,7 @@ pub struct CallView {
     pub role: CallRole,
     /// The name of a timer or a job; empty otherwise.
     pub name: String,
-    /// The life of the entity that it belongs to; `None` for a message from another sender.
+    /// The entity generation that the call belongs to; `None` for a message from another sender.
     pub generation: Option<EntityGeneration>,
     /// The sender of a message, or the receiver of an `ask`.
     pub peer: Option<EntityName>,
@@ -128,7 +128,7 @@ impl CallView {
         id.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Reverses [`format_id`](Self::format_id). No call has the result for any other text.
+    /// Reverses [`format_id`](Self::format_id). Malformed text gives an id that matches no call.
     pub fn parse_id(text: &str) -> Blob {
         let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
         (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>().unwrap_or_default().into()
@@ -192,7 +192,7 @@ impl CallView {
         view
     }
 
-    /// Reports contain no data of users, and must stay small.
+    /// Strips the arguments, because reports must stay small and contain no user data.
     pub(crate) fn without_arguments(mut self) -> Self {
         self.call.message = Blob::default();
         self.argument = None;

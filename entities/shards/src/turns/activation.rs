@@ -22,8 +22,8 @@ const AWAKE_BYTES: usize = 768;
 
 /// An entity with the value `V`.
 pub(crate) struct Activation<V> {
-    /// What the entity is after all its finished turns, or why that cannot be decoded. `None` until
-    /// the store has answered.
+    /// The record with all finished turns applied, or the error from decoding it. `None` until the
+    /// store has answered.
     record: Option<Result<EntityRecord, String>>,
     record_bytes: usize,
     /// The record was read after every event with a lower sequence number.
@@ -36,20 +36,22 @@ pub(crate) struct Activation<V> {
     is_cleaning: bool,
     /// Its sequence number among the idle entities.
     idle: Option<u64>,
-    /// Its own times, so that a slow entity makes no call to another one late.
+    /// Turn durations are tracked per entity, so that one slow entity does not cause calls to
+    /// others to be rejected as too late.
     service_times: ServiceTimes,
     /// The rows with its large replies, as they were read or staged last.
     reply_rows: Vec<Blob>,
-    /// Its next turn waits for the commit with this sequence, which records that turn.
+    /// The sequence of the commit that records the next turn for crash detection. That turn cannot
+    /// start until the commit is confirmed.
     recorded_in: u64,
-    /// How many microseconds its messages may take before the next call, while both wait.
+    /// How many microseconds messages may run before the next call, while both are waiting.
     message_credit: i32,
 }
 
 enum Value<V> {
     Asleep,
     Awake(V),
-    /// A turn has it.
+    /// The running turn owns the value.
     Running,
 }
 
@@ -140,19 +142,23 @@ impl<V> Activation<V> {
         self.recorded_in = sequence;
     }
 
-    /// Returns whether a message precedes the next call. Each side gets half of the time, so
-    /// neither starves the other (Shreedhar and Varghese, "Deficit Round Robin", 1995).
+    /// Returns whether a message should run before the next call.
+    ///
+    /// While both are waiting, messages and calls each get half of the entity's time, so neither
+    /// starves the other. For example, a 10 ms call earns credit for ten messages of 1 ms
+    /// (Shreedhar and Varghese, "Deficit Round Robin", 1995).
     pub(crate) fn prefers_message(&self) -> bool {
         0 < self.message_credit
     }
 
-    /// Records that a turn has taken `time`, and whether the other side has waited for it.
+    /// Updates the message credit after a turn that took `time`. `has_delayed` says whether a
+    /// message kept a call waiting, or the other way round.
     pub(crate) fn charge(&mut self, is_message: bool, time: Duration, has_delayed: bool) {
         let micros = i32::try_from(time.as_micros()).unwrap_or(i32::MAX).max(1);
         self.message_credit = match (has_delayed, is_message) {
             (false, _) => 0,
             (true, true) => self.message_credit.saturating_sub(micros),
-            // Credit that was left at the end of a page does not add up.
+            // Credit left over at the end of an inbox page is dropped rather than accumulated.
             (true, false) => self.message_credit.min(0).saturating_add(micros),
         };
     }

@@ -45,7 +45,7 @@ impl<E> EffectQueues<E> {
         Some(effect)
     }
 
-    /// Records that an effect has left, and returns the next one for its receiver.
+    /// Records that an effect was sent, and returns the next one for its receiver.
     pub(crate) fn handle_sent(&mut self, entity: &EntityId, receiver: Receiver) -> Option<E> {
         let effect_queue = self.effect_queues.get_mut(entity)?;
         let next = effect_queue.waiting.get_mut(&receiver)?.pop_front();
@@ -63,7 +63,7 @@ impl<E> EffectQueues<E> {
         self.effect_queues.get(entity).map_or(0, |effect_queue| effect_queue.length - 1)
     }
 
-    /// Returns the effects that the shell has not got.
+    /// Removes and returns the effects that have not been handed to the shell yet.
     pub(crate) fn take_all(&mut self) -> Vec<(EntityId, Vec<E>)> {
         let take = |(entity, effect_queue): (EntityId, EffectQueue<E>)| {
             (entity, effect_queue.waiting.into_iter().flat_map(|(_, effects)| effects).collect())

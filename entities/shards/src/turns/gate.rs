@@ -31,7 +31,7 @@ pub(crate) enum Held<S: Shell> {
     Turn(Key),
     /// The start of an attempt of a job of this entity.
     Attempt(JobAttempt, Key, Box<JobRun>),
-    /// The news that an attempt must stop, or must ask its entity.
+    /// Tells a job attempt to stop, or to check back with its entity.
     News(AttemptId, JobStep),
     /// The end of a probation with this many shares. Until its commit, a crash would still count
     /// against that call, so the next suspect must wait.
@@ -39,7 +39,7 @@ pub(crate) enum Held<S: Shell> {
 }
 
 impl<S: Shell> Held<S> {
-    /// The store has accepted its commit.
+    /// Releases the output, now that the store has accepted its commit.
     pub(crate) fn pass(self, shard: &Shard, outputs: &mut Outputs<S>) {
         match self {
             Self::Response(waiter, response) => outputs.respond(waiter.caller, response),
@@ -55,7 +55,7 @@ impl<S: Shell> Held<S> {
                 let step = outputs.attempts_mut().begin(id, entity, job, run);
                 outputs.push(Output::Job(id, step));
             }
-            // An attempt on another node asks its entity.
+            // Only local attempts are notified. An attempt on another node polls its entity.
             Self::News(id, step) => {
                 if outputs.attempts().is_running(id) {
                     outputs.push(Output::Job(id, step));
@@ -64,13 +64,15 @@ impl<S: Shell> Held<S> {
         }
     }
 
-    /// Returns whether it still waits for its commit after the end of its epoch. A caller can ask
-    /// the next owner, but if the commit succeeds, no retry sends an effect again.
+    /// Returns whether the output keeps waiting for its commit after the epoch has ended.
+    ///
+    /// A response need not wait, because the caller can retry with the next owner. An effect must,
+    /// because if the commit succeeds, no retry will produce that effect again.
     pub(crate) fn outlives_epoch(&self) -> bool {
         matches!(self, Self::Effect(..) | Self::Turn(_) | Self::Attempt(..))
     }
 
-    /// This node never learns that its commit was accepted.
+    /// Gives up on the output, because this node will never see its commit confirmed.
     pub(crate) fn abandon(self, why: &Abandoned<'_>, outputs: &mut Outputs<S>) {
         let Abandoned { now, shard, loss, may_have_committed } = *why;
         match self {
@@ -83,12 +85,13 @@ impl<S: Shell> Held<S> {
             }
             Self::Turn(key) => outputs.report(now, shard, Some(&key), EventKind::TurnLost(loss)),
             Self::ProbationEnd(shares) => outputs.probations().end(shares),
-            // The row may name the attempt, and would wait for it while this node is up.
+            // The job's row may already record this attempt. Withdraw it, or the job would wait for
+            // it for as long as this node is up.
             Self::Attempt(JobAttempt { id, job }, key, _) => {
                 let entity = EntityId { key, shard: shard.clone() };
                 outputs.push(Output::Job(id, JobStep::Withdraw(entity, job)));
             }
-            // The end of the epoch cancels these turns, and lets that attempt ask its entity.
+            // Ending the epoch already cancels these turns, and makes attempts poll their entities.
             Self::Calls(_) | Self::LaterReply(_) | Self::News(..) => (),
         }
     }

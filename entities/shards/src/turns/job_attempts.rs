@@ -16,13 +16,13 @@ use crate::stored_calls::view::{CallState, CallView};
 
 #[derive(Default)]
 pub(crate) struct Attempts {
-    /// The member that this node is; `None` until the shell has said it.
+    /// This node's member id; `None` until the shell has provided it.
     own: Option<u64>,
     /// An attempt counts as running while its member is among these.
     members: Set<u64>,
     is_leaving: bool,
     local: Map<AttemptId, LocalAttempt>,
-    /// The attempt that has asked its entity last.
+    /// The last attempt that polled its entity. The next round of checks continues after it.
     checked: Option<AttemptId>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct AttemptLabel {
 }
 
 impl Attempts {
-    /// Returns whether a runner can have gone since the last list.
+    /// Updates the member list. Returns whether a node that ran attempts may have disappeared.
     pub(crate) fn set_members(&mut self, own: u64, members: Vec<u64>) -> bool {
         let members = Set::from_iter(members.into_iter().chain([own]));
         let has_lost =
@@ -65,7 +65,7 @@ impl Attempts {
         self.members.contains(&runner)
     }
 
-    /// Returns the member that this node is; 0 until the shell has said it.
+    /// Returns this node's member id; 0 until the shell has provided it.
     pub(crate) fn own(&self) -> u64 {
         self.own.unwrap_or_default()
     }
@@ -78,7 +78,7 @@ impl Attempts {
         self.is_leaving = true;
     }
 
-    /// Returns the id of an attempt, which the next commit of `epoch` names.
+    /// Registers a new attempt, and returns its id for the next commit of `epoch` to record.
     pub(crate) fn claim(
         &mut self,
         number: u64,
@@ -91,7 +91,7 @@ impl Attempts {
         id
     }
 
-    /// Returns what follows from the commit that names the attempt `id`.
+    /// Starts the attempt `id` now that it is committed, or withdraws it if the node is leaving.
     pub(crate) fn begin(
         &mut self,
         id: AttemptId,
@@ -110,7 +110,7 @@ impl Attempts {
         self.local.get(&id).is_some_and(|attempt| attempt.is_running)
     }
 
-    /// Returns the index of its kind.
+    /// Removes an attempt, and returns the index of its kind.
     pub(crate) fn end(&mut self, id: AttemptId) -> Option<usize> {
         Some(self.local.remove(&id)?.kind)
     }
@@ -132,8 +132,10 @@ impl Attempts {
         self.local.len()
     }
 
-    /// Returns the attempts that must ask their entities now. Only their own epoch can tell them
-    /// that their jobs have changed, so those that have outlived it take turns to ask.
+    /// Returns up to `limit` attempts that must poll their entities now.
+    ///
+    /// Only the epoch that started an attempt notifies it of changes to its job, such as a
+    /// cancellation. Attempts that have outlived their epoch therefore poll, in round-robin order.
     pub(crate) fn take_checks(
         &mut self,
         limit: usize,

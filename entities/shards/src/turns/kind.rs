@@ -20,11 +20,11 @@ pub(crate) struct KindState {
     config: KindConfig,
     idle: IdleEntities,
     service_times: ServiceTimes,
-    /// The entities that handle a timer.
+    /// One permit for each entity that is handling a timer.
     timers: Permits,
-    /// The attempts of jobs, and the entities that are about to begin one.
+    /// One permit for each job attempt that is running or about to start.
     jobs: Permits,
-    /// How many run their stop hook.
+    /// How many entities are running their stop hook.
     stopping: usize,
 }
 
@@ -84,10 +84,10 @@ impl KindState {
     }
 }
 
-/// Limits how much of some work runs at once.
+/// A semaphore that limits how many timers or jobs of a kind run at once.
 pub(crate) struct Permits {
     free: usize,
-    /// The shards with such work. They take turns, so that no backlog starves another shard.
+    /// The shards that wait for a permit. They are served round-robin, so none can starve another.
     waiting: VecDeque<ShardId>,
 }
 
@@ -109,8 +109,11 @@ impl Permits {
         0 < self.free
     }
 
-    /// Returns whether a shard that holds `held` permits leaves enough for the others. Under this
-    /// rule, `k` shards that hang leave a share of `1 / (k + 1)` (Choudhury and Hahne, "Dynamic
+    /// Returns whether a shard that already holds `held` permits may take another.
+    ///
+    /// A shard whose store server hangs could otherwise tie up every permit. So a shard stops
+    /// taking permits once it holds more than remain free. One hung shard then leaves about half of
+    /// them to the others, and `k` hung shards leave `1 / (k + 1)` (Choudhury and Hahne, "Dynamic
     /// Queue Length Thresholds for Shared-Memory Packet Switches", 1998).
     pub(crate) fn is_modest(&self, held: usize) -> bool {
         held <= self.free
@@ -149,7 +152,7 @@ impl ServiceTimes {
         self.runs_of(routine).map_or(Duration::ZERO, |runs| runs.time.typical())
     }
 
-    /// Like [`typical`](Self::typical), but zero if the routine has not run for long.
+    /// Like [`typical`](Self::typical), but zero if the routine has not run recently.
     pub(crate) fn recent(&self, now: Time, routine: Routine) -> Duration {
         let runs = self.runs_of(routine).filter(|runs| now <= runs.last_end + SERVICE_TIME_EXPIRY);
         runs.map_or(Duration::ZERO, |runs| runs.time.typical())

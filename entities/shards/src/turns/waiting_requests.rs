@@ -34,7 +34,7 @@ pub(crate) struct Mailboxes<S: Shell> {
 struct Mailbox<S: Shell> {
     /// In the order of their sequence numbers.
     mail: VecDeque<Mail<S>>,
-    /// How much of that mail is requests. Permits bound the rest.
+    /// How many items in `mail` are requests. The other items are limited by permits.
     requests: usize,
     bytes: usize,
 }
@@ -66,7 +66,8 @@ pub(crate) struct Queued<S: Shell> {
     /// The rows that the request has pinned. It runs once all of them are known.
     pub(crate) rows: Vec<Blob>,
     pub(crate) drain: Drain,
-    /// Whether other work was ahead of it. Only then does a slow method make it late.
+    /// Whether the request had to queue behind other work. Only then can it be rejected because its
+    /// method is expected to miss the deadline.
     pub(crate) is_delayed: bool,
 }
 

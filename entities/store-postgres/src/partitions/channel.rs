@@ -11,9 +11,11 @@
 //! 3. **Acknowledge** the mark, which trims the outbox up to it.
 //!
 //! The second step is a compare-and-set, so any node may run a round at any time, and may stop
-//! halfway. It also shows when a server has lost writes. A mark below the acknowledged stamp means
-//! that the receiver has lost writes. A mark that the outbox does not know means that the sender
-//! has, because epochs are random, and so its new commits get other stamps. The channel then stays
+//! halfway.
+//!
+//! The mark also reveals when a server has lost writes. If it is below the acknowledged stamp, the
+//! receiver has lost writes. If the outbox does not contain it, the sender has: epochs are random,
+//! so the sender's new commits don't reuse the lost stamps. In both cases, the channel stays
 //! blocked until an operator accepts the loss, which moves the mark to a stamp that the sender
 //! knows.
 //!
@@ -44,7 +46,7 @@ impl fmt::Display for OutboxChannel {
     }
 }
 
-/// Moves the mark of a channel, and applies the writes of the entries that it passes.
+/// Advances a channel's mark, and applies the writes of the entries between the two marks.
 #[derive(Clone)]
 pub(crate) struct OutboxDelivery {
     pub(crate) channel: OutboxChannel,

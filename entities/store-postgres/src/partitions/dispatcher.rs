@@ -30,8 +30,9 @@ const AUDIT_PERIOD: Duration = Duration::from_secs(10);
 /// The maximum number of channels in one round.
 const ROUND_CHANNELS: usize = 256;
 
-/// Ends a round or an audit whose connection hangs. Either moves only a few megabytes. A slow
-/// server must still make progress, so an attempt that has run into its timeout doubles the next.
+/// The initial timeout of a round or an audit, in case its connection hangs. Both transfer only a
+/// few megabytes. So that a slow server still makes progress, the timeout doubles whenever an
+/// attempt times out, up to `TIMEOUT_MAX`.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const TIMEOUT_MAX: Duration = Duration::from_secs(240);
 
@@ -52,14 +53,14 @@ pub(super) struct Dispatcher {
 struct State {
     queues: BTreeMap<ServerPair, Work>,
     audited_at: BTreeMap<u32, Instant>,
-    /// The partition that has gone back, for each blocked channel.
+    /// For each blocked channel, the partition that has lost writes.
     losses: BTreeMap<OutboxChannel, u32>,
     /// The channels with an entry that this build cannot decode.
     stuck: BTreeSet<OutboxChannel>,
     failures: BTreeMap<ServerPair, Failures>,
 }
 
-/// The failed attempts on a route since the last success.
+/// The failed attempts between a pair of servers since the last success.
 struct Failures {
     count: u32,
     last_error: StoreError,
@@ -86,7 +87,8 @@ struct Work {
 }
 
 impl Dispatcher {
-    /// Follows an open, after which no earlier owner adds an entry.
+    /// Queues audits of `partitions`. Opening a shard triggers one, because its previous owner can
+    /// add no entries from then on.
     pub(super) fn queue_audits(
         &self,
         servers: &Servers,
@@ -114,8 +116,8 @@ impl Dispatcher {
         }
     }
 
-    /// Queues the channels to which accepted commits have written. An idle owner checks its epochs
-    /// by commits too, so this also keeps its audits going.
+    /// Queues the channels that accepted commits have written to, and any audits that are due. An
+    /// idle owner still sends commits to check its epochs, so its audits keep running.
     pub(super) fn handle_commits<'a>(
         &self,
         servers: &Servers,
@@ -138,8 +140,8 @@ impl Dispatcher {
         self.queue_audits(servers, work.audits);
     }
 
-    /// Another node may have accepted a loss, or an operator may have brought the writes back.
-    /// Never completes.
+    /// Periodically retries the blocked channels, because another node may have accepted the loss,
+    /// or an operator may have restored the writes. Never completes.
     pub(super) async fn recheck_blocked(&self, servers: &Servers) {
         loop {
             sleep(AUDIT_PERIOD / 2).await;
@@ -358,8 +360,8 @@ impl Dispatcher {
         let mut channels = Vec::from_iter(lock(&self.state).losses.keys().cloned());
         channels.retain(|channel| channel.sender.number() == partition);
         while !channels.is_empty() {
-            // The round that has found a loss may have read one end before that loss, and the other
-            // one after an earlier repair. Only a new round knows where the channel can resume.
+            // Run a new round to find where the channel can resume. The round that detected the
+            // loss may have read one end before the loss, and the other after an earlier repair.
             let Round { served, repairs, .. } = self.round(servers, &channels, &drop).await?;
             deliver(servers, &repairs).await?;
             channels.retain(|channel| !served.contains(channel));
@@ -376,7 +378,7 @@ struct Round {
     served: Vec<OutboxChannel>,
     /// The served channels that need another round.
     unfinished: Vec<OutboxChannel>,
-    /// What would accept the losses that it has found.
+    /// The deliveries that would unblock the channels on which this round found lost writes.
     repairs: Vec<OutboxDelivery>,
 }
 
@@ -392,8 +394,8 @@ async fn deliver(
     marks.await
 }
 
-/// Returns the channels from `senders` to `receivers` whose ends differ, or have differed for a
-/// moment.
+/// Returns the channels from `senders` to `receivers` whose two ends disagree. The ends are read
+/// one after the other, so the difference may be transient.
 async fn audit(
     servers: &Servers,
     senders: &[u32],

@@ -1,9 +1,9 @@
-//! The store on Citus, which places, moves and finds the data.
+//! The store on Citus. Citus places the data on its workers, moves it, and tracks where it is.
 //!
-//! The shards with one number form a partition, which is one shard of Citus. No transaction spans
-//! two servers: `servers` sends each operation to the worker that has its partition, and `channel`
-//! takes the writes for other partitions through an outbox, as `dispatcher` schedules it. The
-//! coordinator keeps only the manifest and the heartbeats.
+//! The shards of all kinds with the same number form a **partition**, which is stored in one Citus
+//! shard. No transaction spans two servers: `servers` routes each operation to the worker with its
+//! partition, `channel` delivers writes to other partitions through an outbox, and `dispatcher`
+//! schedules those deliveries. The coordinator stores only the manifest and the heartbeats.
 
 mod channel;
 mod dispatcher;

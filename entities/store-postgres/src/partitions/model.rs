@@ -68,7 +68,7 @@ struct World {
     commits: u8,
     sender: Sender,
     receiver: Receiver,
-    /// Each with whether an operator has told it to accept losses.
+    /// Each dispatcher, and whether an operator has told it to accept losses.
     dispatchers: [(DispatcherModel, bool); 2],
     backup: Backup,
     has_accepted: bool,
@@ -182,8 +182,8 @@ impl World {
         worlds
     }
 
-    /// Lets one dispatcher finish. All must have arrived once and in order, unless a real loss was
-    /// noticed. Even then, that holds for each commit after the restore.
+    /// Runs one dispatcher to completion, and checks that every commit arrived exactly once and in
+    /// order. If a real loss was detected, only the commits after the restore are checked.
     fn ends_well(mut self, design: Design) -> bool {
         let mut dispatcher = DispatcherModel::Idle;
         for _ in 0..12 {

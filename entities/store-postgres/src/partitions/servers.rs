@@ -39,8 +39,8 @@ struct Server {
     /// The host and the port.
     address: String,
     direct: Pool,
-    /// Connections to the coordinator, which hang if this server does. So no other server shares
-    /// them.
+    /// Connections to the coordinator for forwarded calls. They hang if this server hangs, so each
+    /// server has its own pool.
     forwarding: Pool,
     is_forwarded: AtomicBool,
 }
@@ -87,7 +87,7 @@ impl Servers {
         (!failures.is_empty()).then(|| failures.join(" | "))
     }
 
-    /// Asks the server behind `pool` where the partitions lie.
+    /// Asks the server behind `pool` where each partition is.
     async fn locate(&self, pool: &Pool) -> Result<(), StoreError> {
         let call = ProcedureCall::new(pool, &self.schema, "ordu_locate").urgent();
         let outputs = call.array(&self.values, |value| *value).run(3).await?;
@@ -121,7 +121,8 @@ impl Servers {
         Ok(())
     }
 
-    /// Follows moves and failovers, chooses the way to each server, and notes those that fail.
+    /// Detects moved partitions and failovers, chooses between a direct and a forwarded connection
+    /// for each server, and records which servers are failing.
     pub(super) async fn probe(&self) {
         let located = within(PROBE_TIMEOUT, self.locate(&self.coordinator)).await;
         let targets = self.targets(0..self.partitions());
@@ -151,7 +152,8 @@ impl Servers {
         targets.into_values().collect()
     }
 
-    /// Returns the partitions from `first` on in their order, grouped as far as that order allows.
+    /// Returns the partitions from `first` on, in order, grouping consecutive ones on the same
+    /// server.
     pub(super) fn runs(&self, first: u32) -> Vec<Target<'_>> {
         let by_partition = lock(&self.by_partition);
         let server = |number: &u32| &by_partition[*number as usize];
@@ -227,7 +229,7 @@ impl Target<'_> {
     pub(super) async fn finish<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         let Err(error) = result else { return result };
         if error.source().is_some_and(|source| source.is::<Moved>()) {
-            // The next probe makes up for a failure.
+            // If this fails, the next probe locates the partition.
             drop(self.servers.locate(self.server.pool(self.server.is_forwarded())).await);
         }
         Err(self.blame(&error))

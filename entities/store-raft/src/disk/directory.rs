@@ -18,7 +18,7 @@ pub(crate) const LABEL: &str = "label";
 pub(crate) struct Label {
     /// The cluster and the node that have used the directory; `None` in a backup.
     pub(crate) owner: Option<(String, NodeId)>,
-    /// `None` until the directory is a replica. It has a log before that.
+    /// `None` until the directory becomes a replica. Its log is created before this is set.
     pub(crate) identity: Option<ReplicaIdentity>,
     /// The number of the tree with the rows; `None` until one exists.
     pub(crate) tree: Option<u64>,

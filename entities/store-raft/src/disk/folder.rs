@@ -137,7 +137,8 @@ impl File for fs::File {
         self.write_all(bytes)
     }
 
-    /// Linux caches one large write as one large page, which each later write would make dirty.
+    /// Writes one page at a time. Linux would cache a single large write as one large page, and
+    /// every later write would dirty all of it.
     fn pad(&mut self, mut range: Range<u64>) -> io::Result<()> {
         const PAGE: &[u8] = &[0; 4_096];
         while !range.is_empty() {
@@ -153,7 +154,7 @@ impl File for fs::File {
     }
 }
 
-/// Fails if a file is removed meanwhile.
+/// Fails if a file is removed during the scan.
 fn size_of_files(path: &Path) -> io::Result<u64> {
     let mut sum = 0;
     for entry in fs::read_dir(path)? {
@@ -203,7 +204,8 @@ fn sync_directory(path: &Path) -> io::Result<()> {
     if cfg!(unix) { fs::File::open(path)?.sync_all() } else { Ok(()) }
 }
 
-/// Makes the name of a directory durable. Its parents may be new too, or closed to this user.
+/// Makes a directory's entry durable by syncing its ancestors, which may be new too. Errors above
+/// the direct parent are ignored, because this user may have no access there.
 fn sync_name(path: &Path) -> io::Result<()> {
     let path = path.canonicalize()?;
     let mut parents = path.ancestors().skip(1);
@@ -214,8 +216,8 @@ fn sync_name(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a whole, closed directory its name, durably. A rename replaces only an empty directory.
-/// On Windows, it fails while any file in the directory is open.
+/// Durably renames a complete, closed directory to its final name. A rename can only replace an
+/// empty directory. On Windows, it fails while any file in the directory is open.
 pub(crate) fn publish(partial: &Path, path: &Path) -> io::Result<()> {
     retry_transient_io(|| fs::rename(partial, path))?;
     sync_name(path)
@@ -230,7 +232,7 @@ pub(super) fn set_aside(path: &Path, number: u64) -> io::Result<()> {
     if target.exists() { sync_name(&target) } else { publish(path, &target) }
 }
 
-/// Copies a directory that no program writes, and needs no right to write it. Syncs nothing.
+/// Copies a directory that is not in use. `source` may be read-only. The copy is not synced.
 pub(crate) fn copy_closed(source: &Path, target: &Path) -> io::Result<()> {
     let lock = match fs::File::open(source.join(LOCK)) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,

@@ -27,7 +27,7 @@ type Content = RedBlackTreeMapSync<Vec<u8>, Vec<u8>>;
 struct Device {
     files: BTreeMap<String, StoredFile>,
     trees: BTreeMap<String, Content>,
-    /// Only the latest user can still reach the device.
+    /// The generation of the current attachment. A crash increments it, which cuts off older ones.
     user: u64,
     delay: Duration,
     hangs: bool,
@@ -69,7 +69,7 @@ impl SimulatedDisk {
         lock(&self.0).hangs = hangs;
     }
 
-    /// Sets the size of the disk in bytes, by which the store decides that it is full. Default: no
+    /// Sets the size of the disk in bytes, which determines when the store is full. Default: no
     /// limit.
     pub fn set_capacity(&self, bytes: u64) {
         lock(&self.0).capacity = Some(bytes);
@@ -97,7 +97,8 @@ impl SimulatedDisk {
         Self(Arc::new(Mutex::new(lock(&self.0).clone())))
     }
 
-    /// Flips a bit of `bytes` in the synced part of the log. Returns whether it has found them.
+    /// Finds `bytes` in the synced part of the log, and flips one of their bits. Returns whether
+    /// they were found.
     ///
     /// # Panics
     ///
@@ -126,8 +127,8 @@ impl SimulatedDisk {
         self.tear(|| false);
     }
 
-    /// Like [`SimulatedDisk::crash`], but asks `keeps` for each 512 bytes that were not synced,
-    /// and for the new length of each file.
+    /// Like [`SimulatedDisk::crash`], but with torn writes: `keeps` decides whether each unsynced
+    /// 512-byte sector survives, and whether each file keeps its new length.
     pub(crate) fn tear(&self, mut keeps: impl FnMut() -> bool) {
         const SECTOR_BYTES: usize = 512;
         let device = &mut *lock(&self.0);
@@ -326,7 +327,7 @@ impl Tree for ModelTree {
         content_size(&lock(&self.content)) as u64
     }
 
-    /// A step is so slow that even the small ranges of simulations are worth remembering.
+    /// Each cursor step counts as so slow that even the small gaps in simulations get cached.
     fn clock(&self) -> Duration {
         Duration::from_micros(300 * self.steps.load(Ordering::Relaxed))
     }

@@ -68,7 +68,7 @@ impl Shared {
     }
 }
 
-/// Fails a compaction once it is set.
+/// A flag that aborts compactions once it is set.
 #[derive(Clone, Default)]
 struct Interruption(Arc<AtomicBool>);
 
@@ -102,7 +102,7 @@ struct TreeDirectory {
 }
 
 impl Drop for TreeDirectory {
-    /// The next start removes what this leaves.
+    /// If the removal fails or is skipped, the next start cleans up.
     fn drop(&mut self) {
         if *self.is_discarded.get_mut()
             && let Some(_locked) = &*lock(&self.shared.lock)
@@ -253,8 +253,9 @@ fn is_invalid_seek(error: &io::Error) -> bool {
         || (cfg!(windows) && error.raw_os_error() == Some(ERROR_NEGATIVE_SEEK))
 }
 
-/// The file `current` has the number and the checksum of the list. lsm-tree ignores that checksum,
-/// and a wrong list can hide a file. Without `current`, it would begin an empty tree.
+/// Verifies lsm-tree's list of table files against the checksum in the file `current`. lsm-tree
+/// ignores that checksum, although a corrupt list can hide a file. If `current` were missing,
+/// lsm-tree would create an empty tree.
 fn check_list_of_files(path: &Path) -> io::Result<()> {
     let invalid = || damage("the list of the files of the rows has a wrong checksum");
     let current = fs::read(path.join("current"))?;
@@ -264,8 +265,9 @@ fn check_list_of_files(path: &Path) -> io::Result<()> {
     if xxh3_128(&list) == u128::from_le_bytes(*checksum) { Ok(()) } else { Err(invalid()) }
 }
 
-/// lsm-tree reserves memory for the sections of a file before it verifies their number, and a huge
-/// number aborts the process. A file without a table of contents can be the remains of a crash.
+/// Rejects a file with an implausible section count. lsm-tree allocates memory for the sections
+/// before it verifies the count, so a huge one aborts the process. A file without a table of
+/// contents is accepted, because a crash can leave one behind.
 fn check_table_of_contents(path: &Path) -> io::Result<()> {
     const SECTIONS_MAX: u32 = 1_000;
     let read_header = || {

@@ -38,7 +38,7 @@ struct LogManifest {
     purged: Option<LogId>,
     /// The oldest comes first.
     segments: VecDeque<Segment>,
-    /// Whether the last segment can have more entries than the file of the manifest says.
+    /// Whether the last segment may have more entries than the stored manifest records.
     is_open: bool,
     /// No number is used twice.
     next_number: u64,
@@ -275,7 +275,7 @@ impl Segments {
         self.save(volume)
     }
 
-    /// Lets the next append begin a new segment. So no frame is ever overwritten by another.
+    /// Makes the next append start a new segment, so that no frame is ever overwritten by another.
     pub(crate) fn close_segment(&mut self, volume: &dyn Volume) -> io::Result<()> {
         self.open = None;
         self.manifest.is_open = false;
@@ -325,7 +325,8 @@ fn recover(volume: &dyn Volume, segment: &mut Segment, mark: &Mark) -> io::Resul
     let synced = marked.max(segment.entries.end - segment.entries.start);
     let frames = Frames::read(volume, segment)?;
     frames.require(synced)?;
-    // The further frames may be only in the cache of the system, also after a failed sync.
+    // Rewrite the frames that are not known to be synced. They may exist only in the page cache,
+    // for example after a failed sync.
     let rest = frames.offsets[synced as usize]..frames.offsets[frames.count() as usize];
     segment.entries.end = segment.entries.start + frames.count();
     segment.bytes = rest.end as u64;

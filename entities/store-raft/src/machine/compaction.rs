@@ -15,7 +15,7 @@ use crate::space::{COMPACTION_MARGIN, DiskUsage, Pressure};
 /// How many checkpoints may add files during one long compaction. Further writes stall.
 const CHECKPOINTS_AHEAD_MAX: u64 = 100;
 
-/// Copies of the sizes, for tasks, which must not wait for the disk.
+/// Cached sizes, so that async tasks can read them without waiting for the disk.
 pub(super) struct Sizes {
     tree: u64,
     /// The size of the tree when it was opened, or after its last full compaction.
@@ -42,7 +42,7 @@ impl StateMachine {
         }
     }
 
-    /// Notices what other programs have done to the disk.
+    /// Measures the disk's capacity again, because other programs may have used or freed space.
     pub(crate) async fn measure_disk(&self) -> Result<(), StoreError> {
         self.write(|machine, _, directory| {
             if let capacity @ Some(_) = directory.volume().capacity() {
@@ -81,7 +81,7 @@ impl StateMachine {
         usage.has_outgrown(sizes.compacted, sizes.tree)
     }
 
-    /// Follows a write to `tree`, which can also be the one that receives a snapshot.
+    /// Schedules a compaction after a write to `tree`, which is the current or the staged tree.
     pub(super) fn compact_in_background(&self, tree: &Arc<dyn Tree>) {
         let tree = Arc::clone(tree);
         let machine = self.clone();
@@ -98,8 +98,8 @@ impl StateMachine {
         });
     }
 
-    /// Reads all rows, and estimates their size without the old values. Writes that arrive
-    /// meanwhile may or may not count.
+    /// Scans all rows to estimate their size without obsolete values. Concurrent writes may or may
+    /// not be counted.
     pub(crate) async fn live_bytes(&self) -> Result<u64, StoreError> {
         let shared = Arc::clone(&self.shared);
         let measure = move |_: &Directory| {

@@ -25,7 +25,8 @@ pub(super) struct State {
 pub(super) struct Checkpoint {
     pub(super) head: Head,
     pub(super) changes: Memtable,
-    /// The reads that lack some of these changes, and so must not find them in the tree.
+    /// Held by reads that started before some of these changes. The checkpoint waits for those
+    /// reads, so that they don't see the changes in the tree.
     pub(super) earlier_readers: Arc<RwLock<()>>,
 }
 
@@ -47,7 +48,8 @@ impl State {
         &self.saved_head
     }
 
-    /// A small row takes several times as much memory among the changes as in its entry.
+    /// Returns the larger of the applied entries' size and the memtable's size. A small row takes
+    /// several times as much memory in the memtable as in its log entry.
     pub(super) fn unsaved_bytes(&self) -> u64 {
         self.unsaved_bytes.max(self.rows.recent.bytes())
     }

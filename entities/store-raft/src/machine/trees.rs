@@ -26,7 +26,7 @@ pub(super) struct Trees {
     last_number: u64,
 }
 
-/// The pages of a snapshot, until it is whole.
+/// A snapshot that is still being received.
 struct Staged {
     number: u64,
     tree: Arc<dyn Tree>,

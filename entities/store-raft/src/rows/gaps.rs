@@ -1,10 +1,12 @@
-//! Remembers the ranges of the tree that have nothing to read, but are slow to pass.
+//! Caches the key ranges that contain no live rows, but are slow to scan.
 //!
-//! An LSM tree removes a row by writing a tombstone, and a range read steps over each of them until
-//! a compaction drops it. After a backlog of 300,000 messages, each look into the empty inbox would
-//! take 100 ms, and a quiet store may not compact for days. So a read that has taken long to reach
-//! its next row records that **gap**, and later reads skip it. A checkpoint cuts the keys that it
-//! writes out of the gaps. They are only a cache, so a restart finds each one again.
+//! An LSM tree deletes a row by writing a tombstone, and range reads step over every tombstone
+//! until a compaction drops it. After a backlog of 300,000 messages, each scan of the empty inbox
+//! would take 100 ms, and an idle store may not compact for days.
+//!
+//! So a read that takes long to reach its next row records the range as a **gap**, and later reads
+//! skip it. A checkpoint splits the gaps around the keys that it writes. Gaps are not persisted, so
+//! reads rediscover them after a restart.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,20 +15,20 @@ use std::time::Duration;
 use crate::rows::Memtable;
 use crate::rows::keys::successor;
 
-/// A gap that is quicker to pass is not remembered. This is about a thousand tombstones.
+/// A gap that takes less time to scan is not cached. This is about a thousand tombstones.
 pub(super) const COST_MIN: Duration = Duration::from_micros(500);
 
 const GAPS_MAX: usize = 1_024;
 
-/// A checkpoint cuts a gap at up to this many keys, and forgets the part from there up to its last
-/// key.
+/// A checkpoint splits a gap at up to this many written keys. If it writes more keys into the gap,
+/// the range from the last split to the last of those keys is dropped from the cache.
 const CUTS_MAX: usize = 16;
 
 /// A range in which each key of the tree is removed, or hidden by a change in memory.
 #[derive(Clone)]
 pub(super) struct KeyGap {
     pub(super) keys: Range<Vec<u8>>,
-    /// How long it took to pass. Within [`KeyGaps`], this includes their floor at that time.
+    /// How long the range took to scan. Within [`KeyGaps`], this includes `floor` as of insertion.
     pub(super) cost: Duration,
 }
 
@@ -49,7 +51,7 @@ impl KeyGap {
     }
 }
 
-/// A clone costs nothing.
+/// The cache of gaps. Cloning is cheap.
 #[derive(Clone, Default)]
 pub(super) struct KeyGaps {
     /// No two of them touch.
@@ -73,7 +75,7 @@ impl KeyGaps {
         self.evict();
     }
 
-    /// Follows a checkpoint that has written `changes`.
+    /// Splits the gaps around the keys that a checkpoint has written.
     pub(super) fn cut(&mut self, changes: &Memtable) {
         let parts = self.sorted.iter().flat_map(|gap| gap.without(changes));
         self.sorted = Arc::new(parts.map(Arc::new).collect());

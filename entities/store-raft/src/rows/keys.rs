@@ -115,7 +115,8 @@ pub(super) fn listed(row_key: &[u8]) -> Vec<u8> {
     [&[LISTED], &row_key[1..]].concat()
 }
 
-/// Returns the range of rows whose records `keys` lists, if that is a range of this index.
+/// Maps a key range in the index of listed records to the corresponding range of row keys. Returns
+/// `None` if `keys` is not within that index.
 pub(super) fn records_listed_in(keys: &Range<Vec<u8>>) -> Option<Range<Vec<u8>>> {
     let row = |key: &[u8]| Some([&[ROW], key.strip_prefix(&[LISTED])?].concat());
     Some(row(&keys.start)?..row(&keys.end)?)

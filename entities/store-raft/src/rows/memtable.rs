@@ -13,12 +13,12 @@ use crate::rows::{keys, merge};
 /// The memory overhead of a changed row, for tree nodes and allocations.
 const CHANGE_BYTES: usize = 384;
 
-/// A clone costs nothing, so a reader takes one and holds no lock.
+/// Cloning is cheap, so a reader takes a clone instead of holding a lock.
 #[derive(Clone, Default)]
 pub(crate) struct Memtable {
     /// The rows that exist, by their key in the tree.
     rows: RedBlackTreeMapSync<Blob, MemtableEntry>,
-    /// The keys of the removed rows. They stand apart, so that a range read need not pass them.
+    /// The keys of the removed rows. They are kept separately, so that range reads don't scan them.
     removed: RedBlackTreeSetSync<Blob>,
     /// The keys of the existing rows in the index by due time. The index of listed records has the
     /// order of `rows`, so it is derived from them.
@@ -151,7 +151,7 @@ impl Memtable {
         Ok(removals)
     }
 
-    /// Each write is made on demand.
+    /// Returns a batch that encodes its writes lazily.
     fn to_batch(&self, removals: Vec<Vec<u8>>, head: Vec<u8>) -> Batch<'_> {
         let index = self.due.iter().map(|key| key.to_vec()).chain(self.listed(keys::all_rows()));
         let index = index.map(|key| (key, Vec::new()));

@@ -84,15 +84,15 @@ impl<T: Send + 'static> rt::Mutex<T> for AsyncMutex<T> {
     }
 }
 
-/// An end of a watch channel. Tokio's own wakes its receivers in a random order, which would make
-/// simulations irreproducible. So they wait on a `Notify`.
+/// One end of a watch channel. Tokio's channel wakes its receivers in random order, which would
+/// make simulations irreproducible, so receivers wait on a `Notify` instead.
 #[derive(Clone)]
 pub(crate) struct Watched<T> {
     end: T,
     bell: CloseNotifier,
 }
 
-/// Rings when it is dropped, so that the receivers notice the end of the last sender.
+/// Wakes the receivers when it is dropped, so that they notice when the last sender is gone.
 #[derive(Clone, Default)]
 struct CloseNotifier(Arc<Notify>);
 

@@ -36,7 +36,7 @@ pub struct DnsSeeds {
 }
 
 impl DnsSeeds {
-    /// Time limit for a query. A query without a response is repeated up to twice.
+    /// The timeout of a query. A query without a response is retried up to twice.
     const TIMEOUT: Duration = Duration::from_secs(3);
 
     /// Creates a discovery that finds members on port `port` of the addresses of `name`. The name

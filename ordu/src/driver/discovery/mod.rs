@@ -59,7 +59,7 @@ pub trait Discovery: Send + Sync + 'static {
     /// # Errors
     ///
     /// Fails if the addresses cannot be determined. The node logs the error, keeps the previous
-    /// addresses, and repeats the call after the interval.
+    /// addresses, and retries after the interval.
     async fn discover(&self) -> Result<Vec<Address>, DiscoverError>;
 
     /// Returns the interval between two calls, which the node varies randomly by up to a quarter.

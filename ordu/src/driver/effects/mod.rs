@@ -251,7 +251,8 @@ impl Effects {
         let ViewChange::Member { node, view } = &change else {
             return self.node.view().apply(change);
         };
-        // Callers that learn of the end of a member must not find it in the view.
+        // Update the view first, so that callers who learn that a member is gone don't find it
+        // there.
         self.node.view().apply(change.clone());
         self.node.links().handle_member(node, view.as_ref());
     }
@@ -317,7 +318,7 @@ impl Effects {
     /// events.
     fn stop_now(&mut self) {
         self.leased.clear();
-        // Peers must not see that processes end before the node.
+        // Close the links first, so that peers don't see the processes end before the node does.
         self.node.links().close();
         let processes = self.node.processes();
         for instance in processes.all() {

@@ -10,14 +10,14 @@ use crate::base::network::Network;
 
 /// All links of a world.
 ///
-/// Invariant: `cuts` contains the number of cuts of a direction, and has no entry for one without
-/// cuts.
+/// Invariant: `cuts` counts the active cuts of each direction of a link. A direction that is not
+/// cut has no entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Links {
     default_network: Network,
     overrides: BTreeMap<(Host, Host), Network>,
     cuts: BTreeMap<(Host, Host), u32>,
-    /// How much longer than control frames the bulk frames of a direction take.
+    /// The extra delay of bulk frames compared with control frames, for each direction of a link.
     bulk_lags: BTreeMap<(Host, Host), Duration>,
 }
 

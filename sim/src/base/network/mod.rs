@@ -53,7 +53,7 @@ pub struct Network {
     /// rely on the transport to deliver them only within their session.
     pub withheld_per_mille: u64,
     /// The number of frames per thousand that break their session, as a corrupt or truncated frame
-    /// does. The receiver closes the session, and the sender learns of it one trip later.
+    /// does. The receiver closes the session, and the sender finds out one network delay later.
     pub reset_per_mille: u64,
     /// Whether frames of one lane arrive in the order in which they were sent.
     pub in_order: bool,
@@ -151,7 +151,7 @@ impl Network {
         }
     }
 
-    /// Returns a link on which frames wait for earlier ones that are late, as on one stream.
+    /// Returns a link with head-of-line blocking: a late frame holds up the frames behind it.
     ///
     /// One frame in fifty is late, with a heavy tail, and the worst by 15 seconds.
     pub const fn stalling() -> Self {

@@ -69,7 +69,7 @@ impl Tampering {
         self.is_armed = false;
     }
 
-    /// Returns whether faults hit single messages of this run.
+    /// Returns whether this run tampers with any message.
     pub(crate) fn has_faults(&self) -> bool {
         !self.plan.is_empty()
     }

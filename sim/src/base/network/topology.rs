@@ -35,10 +35,12 @@ pub enum Topology {
         /// The machine with a link to each other one.
         centre: Host,
     },
-    /// Each machine receives from a majority that includes itself, and no two from the same one.
+    /// Each machine receives messages from a majority that includes itself, but every machine hears
+    /// a different majority.
     ///
-    /// The majority consists of the nearest neighbours. If it is even, it has one more machine
-    /// before the receiver than after it. With two machines or fewer no link is cut.
+    /// A machine's majority consists of its nearest neighbours on the circle. If the majority has
+    /// an even size, it has one more machine before the receiver than after it. With two machines
+    /// or fewer, no link is cut.
     ///
     /// Source: the partition of the same name in Jepsen.
     MajoritiesRing,

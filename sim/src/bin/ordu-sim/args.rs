@@ -56,28 +56,30 @@ fn flag(name: &'static str, help: &'static str) -> Arg {
 
 pub(crate) fn command() -> Command {
     let path = option::<PathBuf>;
-    let file = Arg::new("file").help("A plan or a failure").value_parser(value_parser!(PathBuf));
-    let seed = option::<u64>("seed", "The seed");
+    let file =
+        Arg::new("file").help("A plan file or failure file").value_parser(value_parser!(PathBuf));
+    let seed = option::<u64>("seed", "The seed that determines the run");
     let json = flag("json", "Prints JSON");
-    let profile = option::<ProfileChoice>("profile", "`any`, `directed`, or a profile of `list`");
+    let profile =
+        option::<ProfileChoice>("profile", "`any`, `directed`, or a profile shown by `list`");
     let profile = profile.default_value("any");
     let jobs = option::<NonZeroUsize>("jobs", "The number of parallel runs");
     let trace = path("trace", "Writes the trace to this file");
     let saving = [
         path("failures", "The folder for failure files").default_value("target/ordu-sim"),
-        flag("no-shrink", "Saves failures as they are"),
+        flag("no-shrink", "Saves failures without shrinking them"),
         json.clone(),
     ];
     let commands = [
         Command::new("soak").about("Runs many seeds").args(&saving).args([
             option::<u64>("seeds", "The number of seeds").default_value("100"),
             option::<u64>("base-seed", "The first seed; by default derived from the commit"),
-            Arg::new("minutes").long("minutes").help("Stops after this time").value_parser(minutes),
-            option::<NonZeroUsize>("failures-max", "Stops after so many failures")
+            Arg::new("minutes").long("minutes").help("Time limit in minutes").value_parser(minutes),
+            option::<NonZeroUsize>("failures-max", "Stops after this many failures")
                 .default_value("20"),
             path("summary", "Saves the progress in this file, and resumes from there"),
             path("junit", "Writes the results to this file, as JUnit XML"),
-            flag("all-marks", "Also fails if no run reaches some state that a run should reach"),
+            flag("all-marks", "Also fails if an expected coverage mark is never reached"),
             profile.clone(),
             jobs.clone(),
         ]),
@@ -89,20 +91,20 @@ pub(crate) fn command() -> Command {
             .arg(flag("pairs", "Also injects each pair of faults")),
         Command::new("run").about("Runs one seed").args(&saving).args([&seed, &profile, &trace]),
         Command::new("replay")
-            .about("Runs a plan, a failure or the dump of a node, twice")
+            .about("Replays a plan, a failure or a flight dump, and checks determinism")
             .args([&file.clone().required(true), &trace, &json])
             .arg(path("keep", "Copies the file to this folder")),
         Command::new("explain")
             .about("Prints the history of one name or child on each machine")
             .args([&file, &seed, &profile])
             .args([
-                option::<String>("name", "The name"),
-                option::<String>("child", "The child's id"),
+                option::<String>("name", "The registered name to follow"),
+                option::<String>("child", "The id of the child to follow"),
             ])
             .group(ArgGroup::new("run").args(["file", "seed"]).required(true))
             .group(ArgGroup::new("subject").args(["name", "child"]).required(true)),
         Command::new("shrink")
-            .about("Writes a smaller failure beside a plan or a failure")
+            .about("Shrinks a failing plan, and saves the result in the same folder")
             .args([&file.required(true), &json]),
         Command::new("list").about("Prints the profiles, networks, promises and marks").arg(json),
     ];
@@ -111,12 +113,12 @@ pub(crate) fn command() -> Command {
 }
 
 fn open_command() -> Command {
-    let listen = option::<std::net::SocketAddr>("listen", "An address of loopback");
+    let listen = option::<std::net::SocketAddr>("listen", "The loopback address to listen on");
     let scope = |name, help| option::<String>(name, help).action(ArgAction::Append);
     Command::new("open").about("Serves a page that replays flight dumps").args([
         Arg::new("dumps").required(true).num_args(1..).value_parser(value_parser!(PathBuf)),
-        scope("supervisor", "The name of a supervisor, of which a dump has only the hash"),
-        scope("registry", "The name of a registry, of which a dump has only the hash"),
+        scope("supervisor", "A supervisor name to display (dumps only contain its hash)"),
+        scope("registry", "A registry name to display (dumps only contain its hash)"),
         listen,
     ])
 }

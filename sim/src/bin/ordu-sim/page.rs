@@ -1,4 +1,4 @@
-//! `ordu-sim open`: the page of the console on flight dumps.
+//! `ordu-sim open`: replays flight dumps in the web console.
 
 use std::io::{self, Write};
 

@@ -57,7 +57,7 @@ pub(crate) fn explain(args: &Args) -> Outcome {
 pub(crate) fn shrink(args: &Args, path: &Path) -> Outcome {
     let plan = Plan::read(path)?;
     let failure = Failure::of(&plan, &ordu_sim::run(&plan), &commit());
-    let failure = failure.ok_or(CommandError::Usage("the plan passes, so it cannot shrink"))?;
+    let failure = failure.ok_or(CommandError::Usage("nothing to shrink: the plan passes"))?;
     let small = ordu_sim::shrink::shrink(&failure);
     let file = small.write(path.parent().unwrap_or(Path::new(".")))?;
     let before = plan.steps.len();

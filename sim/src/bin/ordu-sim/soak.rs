@@ -17,11 +17,11 @@ use crate::commit::{base_seed, commit};
 use crate::output::{CommandError, Outcome, print, status};
 use crate::run::{replay_hint, save_failure};
 
-/// Failures that are shrunk and written to files.
+/// How many failures `soak` shrinks and saves.
 const FAILURES_KEPT: usize = 5;
-/// The same for each protocol.
+/// How many failures `enumerate` shrinks and saves per protocol.
 const FAILURES_PER_PROTOCOL: usize = 2;
-/// Runs between two saves of the summary; without a terminal, also between two lines of progress.
+/// Save the summary after this many runs. Without a terminal, also print a progress line.
 const SAVE_EVERY: u64 = 200;
 
 /// Runs many seeds, writes files for the first failures, and prints the totals.
@@ -62,7 +62,7 @@ pub(crate) fn soak(args: &Args) -> Outcome {
         fs::write(path, junit(&summary)).map_err(CommandError::file_error(path))?;
     }
     print_summary(args, &summary)?;
-    // A mark without a run means that some promise was not tested, which fails the soak.
+    // A coverage mark that no run reached means that a promise went untested, so the soak fails.
     let missed = args.has("all-marks") && summary.marks.missed().next().is_some();
     Ok(status(first_class(&summary).or(missed.then_some(Class::Liveness))))
 }
@@ -70,7 +70,7 @@ pub(crate) fn soak(args: &Args) -> Outcome {
 fn print_summary(args: &Args, summary: &SoakSummary) -> Outcome {
     let mut files = Vec::new();
     for (&seed, violation) in summary.failures.iter().take(FAILURES_KEPT) {
-        // Shrinking can take hours, so the failure must be known before.
+        // Shrinking can take hours, so report the failure first.
         if !args.has("no-shrink") {
             eprintln!("shrinking seed {seed} in up to 1,000 runs (see --no-shrink): {violation}");
         }

@@ -19,7 +19,8 @@ pub(crate) struct RingDecidesPlacement {
     /// The machines to which an aborted move has assigned a child. A machine that misses the
     /// deletion of the assignment can follow it again.
     assignments: BTreeSet<(Host, ChildId)>,
-    /// The machines on which a child backs off. They have claimed it under an earlier ring.
+    /// The machines on which a failed child is in restart backoff. They claimed the child under an
+    /// earlier ring.
     backing_off: BTreeSet<(Host, ChildId)>,
 }
 
@@ -71,7 +72,7 @@ impl Invariant for RingDecidesPlacement {
             return Ok(());
         }
         let is_placed = matches!(start.reason, Fresh | Moved | FailedOver);
-        // The node may place children by its new members before readers see the change.
+        // The node may already be using a membership change that readers cannot see yet.
         let seen = context.view.members.iter().map(|(node, member)| (node, member.clone()));
         if !is_placed || !seen.eq(context.node.members()) {
             return Ok(());
@@ -82,7 +83,8 @@ impl Invariant for RingDecidesPlacement {
         }
         let owner = self.owner(context, start);
         let child = start.child;
-        // A node that was granted the lease may replace an owner that was not.
+        // A node that was granted the lease may run the child in place of an owner that could not
+        // get one.
         if owner == Some(context.host.id()) || start.lease.is_some() {
             return Ok(());
         }

@@ -70,7 +70,8 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
             return Ok(());
         };
         let seen = self.seen.get(&started.child).into_iter().flatten();
-        // A node that knows of the child's end does not show a specification that arrives later.
+        // A terminated child is exempt, because a node that learns of the termination before the
+        // specification never shows the child.
         if !started.replicated
             || self.ended.contains(&started.child)
             || seen.into_iter().any(|host| *host != context.host)

@@ -62,7 +62,7 @@ impl Invariant for RestartsFollowThePolicy {
             None | Some(Restart::Permanent) => true,
             Some(Restart::Transient) => !has_succeeded,
             Some(Restart::Temporary) => {
-                // To try a moved state again after a failed start is no restart.
+                // Retrying a failed start with a moved state does not count as a restart.
                 let has_failed = is_again || node.failed.contains(&generation);
                 !has_succeeded && (!has_failed || start.state.is_some())
             }

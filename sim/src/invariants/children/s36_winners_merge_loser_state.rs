@@ -10,7 +10,7 @@ use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 /// Records the states of stopped processes, and the states that winners merged.
 #[derive(Default)]
 pub(crate) struct WinnersMergeLoserState {
-    /// By process id.
+    /// The final state of each stopped process, by process id.
     states: PerIncarnation<BTreeMap<u64, Blob>>,
     /// Processes that were stopped for a fresh start. Their state is discarded.
     discarded: PerIncarnation<BTreeSet<u64>>,

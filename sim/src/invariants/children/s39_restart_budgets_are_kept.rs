@@ -1,4 +1,4 @@
-//! S39. A node gives up a child that exceeds its restart budget there.
+//! S39. A node gives up on a child that exceeds its restart budget on that node.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 pub(crate) struct RestartBudgetsAreKept {
     /// The children of the processes that were not told to stop.
     children: PerIncarnation<BTreeMap<u64, ChildId>>,
-    /// When the child failed on the node since its last start that was not a restart.
+    /// The times at which each child failed on the node. Any start other than a restart clears
+    /// them.
     failures: PerIncarnation<BTreeMap<ChildId, Vec<Time>>>,
 }
 

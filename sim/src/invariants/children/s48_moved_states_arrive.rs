@@ -1,5 +1,7 @@
-//! S48. The state of a moving child arrives unchanged. Only a crash, the process's own fault or a
-//! leave without progress loses it, and the node then reports the loss.
+//! S48. The state of a moving child arrives unchanged.
+//!
+//! The state may be lost only through a crash, a fault of the process itself, or a leave that stops
+//! making progress. The node then reports the loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +16,7 @@ use ordu_core::{
 
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
 
-/// Records the hashes of the states that processes have left and received.
+/// Records the hashes of the states that processes returned on stopping, and of those that arrived.
 #[derive(Default)]
 pub(crate) struct MovedStatesArrive {
     nodes: BTreeMap<HostIncarnation, NodeRecord>,
@@ -36,7 +38,8 @@ struct ProcessRecord {
     generation: Generation,
     /// Whether the process was told to stop for a move.
     is_moving: bool,
-    /// The hash and the length of the state that the process has left, or else has started from.
+    /// The hash and length of the process's final state, or of its initial state until it returns
+    /// one.
     state: Option<(u64, usize)>,
     /// Whether the process has failed, or has outlasted its grace period.
     has_failed: bool,
@@ -45,8 +48,8 @@ struct ProcessRecord {
 }
 
 impl MovedStatesArrive {
-    /// Returns whether the run has left a state that has not arrived, and is not reported as lost.
-    /// The state need not arrive if the child has ended.
+    /// Returns whether the state of a moving process is unaccounted for: it has neither arrived nor
+    /// been reported as lost. The state need not arrive if the child has ended.
     fn is_open(&self, context: &NodeContext<'_>, run: &ProcessRecord) -> bool {
         let is_needed = || {
             let mut generations = context.node.generations(run.child.0, run.child.1).into_iter();
@@ -92,7 +95,7 @@ impl MovedStatesArrive {
 }
 
 impl NodeRecord {
-    /// Checks that the guide names the cause of a reported loss.
+    /// Checks that a reported loss of state has one of the causes that the guide documents.
     fn check_loss(
         &mut self,
         context: &NodeContext<'_>,
@@ -163,7 +166,8 @@ impl Invariant for MovedStatesArrive {
         } else if let Output::Stop { number, reason, .. } = output
             && let Some(run) = node.processes.get_mut(number)
         {
-            // A new incarnation is a crash of the old one, and a restart discards the state.
+            // A new incarnation of the node counts as a crash of the old one, and restarting the
+            // child discards its state. Either one cancels the move.
             run.is_moving = matches!(reason, StopReason::Moving | StopReason::Leaving)
                 || run.is_moving
                     && !matches!(reason, StopReason::NodeDown | StopReason::Restarting);

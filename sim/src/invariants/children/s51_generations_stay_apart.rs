@@ -1,5 +1,5 @@
-//! S51. A child that is created again inherits nothing, and an end reaches only the generations
-//! that its node knew.
+//! S51. A recreated child inherits nothing from earlier generations. When a node ends a child, that
+//! affects only the generations that the node knew about.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use ordu_core::{
 
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
 
-/// Records the generations that each node has known, and the states that their processes have left.
+/// Records the generations that each node has known, and the final states of their processes.
 #[derive(Default)]
 pub(crate) struct GenerationsStayApart {
     known: BTreeMap<(HostIncarnation, ChildId), BTreeSet<Generation>>,
@@ -23,7 +23,7 @@ pub(crate) struct GenerationsStayApart {
     /// temporary: such a child can end without a request or an exit.
     plain_kinds: BTreeMap<ChildId, Option<String>>,
     processes: BTreeMap<ProcessId, (Scope, ChildId, Generation)>,
-    /// The generations that have left a state, by the hash of that state.
+    /// For each child and hash of a final state, the generations that produced that state.
     states: BTreeMap<(ChildId, u64), BTreeSet<Generation>>,
 }
 

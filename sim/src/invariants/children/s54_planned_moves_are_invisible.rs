@@ -1,5 +1,5 @@
-//! S54. A planned move cuts off no work before the deadline of a leave, repeats no finished work,
-//! restarts no temporary child, and frees no name.
+//! S54. A planned move does not interrupt work before the deadline of a leave, repeat finished
+//! work, restart a temporary child, or free a name.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use ordu_core::{
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
-/// Eight tenths of the timeout of a leave that nobody has requested, as after an eviction.
+/// How long a node must wait before it interrupts work during a leave that nobody requested, as
+/// after an eviction. This is 80% of the timeout of such a leave.
 const UNREQUESTED_LEAVE_WAIT: Duration = Duration::from_secs(24);
 
 /// Follows each process from its start to its end.
@@ -42,12 +43,14 @@ impl ProcessRecord {
             && context.node.generations(scope, child).iter().any(|active| active.0 == generation)
     }
 
-    /// Returns whether the next process would repeat the work of this one, which ended by `event`.
+    /// Returns whether this process, which ended with `event`, must be the child's last, because a
+    /// successor would repeat its work.
     fn is_last(&self, context: &NodeContext<'_>, event: &ProcessEvent) -> bool {
         let Start { scope, child, restart, .. } = self.start;
         let has_finished = *event == ProcessEvent::Exited { failure: None };
         let has_state = matches!(event, ProcessEvent::Stopped { state: Some(_), .. });
-        // Concurrent starts of one name share the policy of one of them.
+        // If a name is started concurrently, the restart policy of one of the starts applies to
+        // all.
         let is_temporary =
             context.node.spec(scope, child).is_some_and(|spec| spec.restart == Restart::Temporary);
         let shown = context.view.children.get(&(scope, child));

@@ -114,8 +114,8 @@ fn names_have_running_holders(world: &WorldState, core: &Core) -> CheckResult {
     Ok(())
 }
 
-/// Returns whether `process` has run a child that `host` still knows, but shows without a process.
-/// The first condition skips the search for most holders.
+/// Returns whether `process` used to run a child that `host` still knows, but currently shows
+/// without a process. The first condition is a shortcut that avoids the search for most holders.
 fn is_between_processes(world: &WorldState, host: Host, process: &ProcessId) -> bool {
     !world.runs_process(process)
         && Host::of(process.node()).and_then(|home| world.node(home)).is_some_and(|node| {
@@ -193,7 +193,7 @@ fn visible_children_run(world: &WorldState, core: &Core) -> CheckResult {
 
 /// L6. Every accepted child runs exactly once.
 ///
-/// Checks the children that callers were told of.
+/// A child counts as accepted once a caller has been told about it.
 fn every_child_runs_once(world: &WorldState, core: &Core) -> CheckResult {
     let mut children = BTreeMap::new();
     for run in core.runs(world) {
@@ -287,8 +287,8 @@ fn no_pending_work(world: &WorldState, core: &Core) -> CheckResult {
         let open = world.requests.open_on(host);
         let mut tables = node.tables();
         if core.hosts.len() < world.hosts.len() {
-            // A merged loser is remembered until its claim is gone, which an unreachable node
-            // delays.
+            // A node remembers a merged conflict loser until the loser's claim is gone, and an
+            // unreachable node delays that.
             tables.merged_losers = 0;
         }
         let pending = pending_work(&tables, has_failing_children(world, host), open);
@@ -302,7 +302,7 @@ fn no_pending_work(world: &WorldState, core: &Core) -> CheckResult {
 
 /// Returns the pending work, apart from `open` unanswered requests.
 fn pending_work(tables: &Tables, has_failing_children: bool, open: usize) -> Tables {
-    // A winner that keeps failing merges no loser.
+    // If the winner of a conflict keeps failing, it never merges the loser's state.
     let unless_failing = |size: usize| if has_failing_children { 0 } else { size };
     Tables {
         not_running: unless_failing(tables.not_running),

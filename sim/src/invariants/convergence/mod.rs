@@ -52,8 +52,10 @@ impl Core {
         self.may_run(world) && gave_up.len() < nodes && self.hosts.iter().any(can)
     }
 
-    /// Returns whether the mode lets children run in this core. This takes nothing, a majority of
-    /// the voters, or a quorum by the view of the nodes.
+    /// Returns whether the supervisor's mode allows children to run in this core.
+    ///
+    /// The exclusive mode needs a majority of the voters, and a quorum mode needs a quorum as the
+    /// nodes see it. Otherwise children may always run.
     pub(crate) fn may_run(&self, world: &WorldState) -> bool {
         let Some(config) = self.first().map(|host| world.host(host).config()) else { return true };
         let children = scope();

@@ -29,7 +29,8 @@ impl Snapshot {
         Self { head: journal.head(), fingerprint: journal.fingerprint(), live }
     }
 
-    /// Returns the first version up to the head of the snapshot that only `journal` has.
+    /// Returns the first resurrected entry: a version that is live in `journal`, although the
+    /// snapshot covers that version and does not contain it.
     fn first_returned(&self, journal: &Journal) -> Option<u64> {
         // The node forgot the copy, and is fetching it again.
         if journal.head() < self.head {

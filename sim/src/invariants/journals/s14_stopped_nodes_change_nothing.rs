@@ -1,5 +1,7 @@
-//! S14. A message from a stopped incarnation changes no journal of the receiver. After a voluntary
-//! leave it may still change the journals of other nodes.
+//! S14. A message from a stopped incarnation does not change any journal that the receiver holds.
+//!
+//! The exception is a sender that left voluntarily, whose messages may still update the receiver's
+//! copies of other nodes' journals.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,8 +10,9 @@ use crate::base::host::Host;
 use crate::invariants::members::visible_incarnations::VisibleIncarnations;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
-/// Messages from one peer that may arrive without an acknowledgement: some are lost, and some were
-/// sent before the peer knew of the leave.
+/// How many messages a leaving node may receive from a peer without getting an acknowledgement.
+/// Some slack is needed because acknowledgements can be lost, and because the peer may have sent
+/// messages before it knew of the leave.
 const UNACKNOWLEDGED_MAX: u32 = 6;
 
 /// Counts the messages that each node receives from peers that no longer list it as a member.
@@ -19,17 +20,17 @@ const UNACKNOWLEDGED_MAX: u32 = 6;
 pub(crate) struct LeavesAreAcknowledged {
     visible: VisibleIncarnations,
     counts: PerIncarnation<BTreeMap<NodeId, MessageCounts>>,
-    /// Senders and receivers with a greeting as their last message. The sender ignores all other
-    /// messages until the greeting is answered.
+    /// The pairs of sender and receiver whose last message was a `Hello`. The sender ignores all
+    /// other messages until its `Hello` is answered.
     unanswered_hellos: BTreeSet<(Host, NodeId)>,
 }
 
 /// The messages from one incarnation of a node to a node that it no longer lists as a member.
 #[derive(Default)]
 struct MessageCounts {
-    /// The sender. Its next incarnation does not know of the leave.
+    /// The incarnation of the sender. Its next incarnation will not know of the leave.
     incarnation: Incarnation,
-    /// Messages that arrived, without those about leases.
+    /// The number of messages that arrived, excluding those about leases.
     messages: u32,
     /// The highest acknowledged version of the journal in which the receiver announces its leave.
     /// Acknowledgements of lower versions are late ones.
@@ -41,8 +42,8 @@ struct MessageCounts {
 }
 
 impl MessageCounts {
-    /// Returns whether the sender skipped an acknowledgement, or the leaving node ignored one. The
-    /// network may lose all acknowledgements.
+    /// Returns whether the sender skipped an acknowledgement, or the leaving node ignored one. It
+    /// is not a violation if the network merely lost all acknowledgements.
     fn lack_acks(&self) -> bool {
         self.messages > UNACKNOWLEDGED_MAX
             && (self.acks_sent < self.heartbeats || self.acks_received > 0)
@@ -55,8 +56,8 @@ fn head(ack: &Ack, node: &NodeId, incarnation: Option<Incarnation>) -> Option<Ve
     ack.heads.iter().find(|(of, _)| *of == key).map(|(_, head)| *head)
 }
 
-/// Returns whether the message is about leases or voters. Nodes send these to voters that are no
-/// members, too.
+/// Returns whether the message is about leases or voters. Nodes send such messages even to voters
+/// that are not members.
 fn is_about_leases(message: &Message) -> bool {
     matches!(
         message,

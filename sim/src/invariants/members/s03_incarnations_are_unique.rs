@@ -8,7 +8,7 @@ use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 #[derive(Default)]
 pub(crate) struct IncarnationsAreUnique {
-    /// The number of the start that has used each incarnation.
+    /// For each incarnation, the number of the node start that used it.
     started: BTreeMap<MemberId, u64>,
     progress: PerIncarnation<Progress>,
 }

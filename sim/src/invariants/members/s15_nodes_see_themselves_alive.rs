@@ -1,4 +1,5 @@
-//! S15. A node never sees itself as down. It exits only for a later incarnation of its own name.
+//! S15. A node never sees itself as down. It exits as superseded only if a later incarnation with
+//! the same name exists.
 
 use ordu_core::{ExitReason, MemberStatus, Output, ViewChange};
 

@@ -16,7 +16,8 @@ const CLOCK_GAIN_PERCENT: u32 = 2;
 #[derive(Default)]
 pub(crate) struct SilentMembersAreRemembered {
     sent: BTreeMap<(NodeId, Incarnation), BTreeMap<u64, Time>>,
-    /// When the latest heartbeat was sent that the node received from a member that was up.
+    /// The send time of the latest heartbeat that the node received from each member while that
+    /// member was up.
     received: PerIncarnation<BTreeMap<MemberId, Time>>,
     /// The incarnations that the node knows to have stopped, rather than to be silent.
     stopped: PerIncarnation<BTreeSet<MemberId>>,

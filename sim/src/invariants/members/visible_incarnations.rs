@@ -6,7 +6,7 @@ use ordu_core::{Incarnation, NodeId, Output, ViewChange};
 
 use crate::invariants::{NodeContext, PerIncarnation};
 
-/// The incarnations that the current incarnation of each node shows.
+/// For each node, the incarnation of every member in its current view.
 #[derive(Default)]
 pub(super) struct VisibleIncarnations(PerIncarnation<BTreeMap<NodeId, Incarnation>>);
 

@@ -25,10 +25,10 @@ type Removal = ((Scope, Name), ProcessId);
 struct RequestedName {
     key: (Scope, Name),
     process: ProcessId,
-    /// Whether readers already saw the process as the holder, or it may have lost the name or
-    /// ended.
+    /// Whether the name may legitimately be missing at the time of the reply: readers have already
+    /// seen the process hold it, or the process may have lost the name or ended.
     may_be_gone: bool,
-    /// Whether the step of the request itself has passed.
+    /// Whether the node has finished handling the input that carried the request.
     is_from_earlier_step: bool,
 }
 
@@ -136,7 +136,7 @@ impl Invariant for CallersReadTheirWrites {
         let process = view.and_then(|view| view.process.as_ref());
         // The input that reported the start may also have ended the child.
         let has_ended = || context.node.has_ended(scope, started.child, started.generation);
-        // A short process may have exited. The child must still be visible.
+        // A short-lived process may have exited already, but its child must still be visible.
         let has_exited = view.is_some() && self.exited.contains(&started.process);
         if process == Some(&started.process) || has_exited || has_ended() {
             return Ok(());

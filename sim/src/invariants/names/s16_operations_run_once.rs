@@ -17,7 +17,7 @@ pub(crate) struct OperationsRunOnce {
 }
 
 fn took_effect(operation: &Operation, change: &ViewChange, context: &NodeContext<'_>) -> bool {
-    // Each returns `None` if the change is about something else, and else the process's new value.
+    // Both closures return the process's new value, or `None` if the change is unrelated.
     let value_of = |of: &Scope, asked: &Name, number: &u64| {
         let ViewChange::Name { scope, name, holder, .. } = change else { return None };
         let holder = holder.as_ref().filter(|holder| context.is_local(*number, &holder.process));

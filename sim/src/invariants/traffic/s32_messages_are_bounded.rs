@@ -1,5 +1,8 @@
-//! S32. The messages of a node are bounded by requests, process events and faults. Without a fault
-//! a child runs on one machine at most.
+//! S32. The number of messages that a node sends is bounded. Without a fault, a child runs on at
+//! most one machine.
+//!
+//! To detect message storms, each node gets a budget for the time between two audits: a multiple of
+//! its idle traffic, plus an allowance for each request, process event and fault in the cluster.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +13,30 @@ use crate::base::host::Host;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 use crate::state::WorldState;
 
-/// How many times as much as an idle node any node may send.
+/// The base budget of a node, as a multiple of `IDLE_SENDS`.
 const IDLE_FACTOR: u64 = 20;
-/// Messages of an idle node to each peer between two audits: heartbeats, digests, acknowledgements
-/// and greetings.
+/// The messages that an idle node sends to each peer between two audits: heartbeats, digests,
+/// acknowledgements and hellos.
 const IDLE_SENDS: u64 = 50;
 /// Messages to each peer that a request or a process event may cause.
 const SENDS_PER_EVENT: u64 = 40;
-/// The same after the next audit. A slow node merges a loser many seconds after its stop.
+/// Further messages to each peer that a request or process event may cause in the following audit
+/// interval, because a slow node merges a conflict loser many seconds after the loser has stopped.
 const LATE_SENDS_PER_EVENT: u64 = 2;
 /// Messages to each peer that a fault may cause.
 const SENDS_PER_FAULT: u64 = 2_000;
-/// Partial deltas that count as one message. Some plans limit a delta to one entry.
+/// How many partial deltas count as one message. They are discounted because some plans limit a
+/// delta to a single entry.
 const PARTS_PER_MESSAGE: u64 = 10;
 
 #[derive(Default)]
 pub(crate) struct MessagesAreBounded {
-    /// In parts of a message; [`PARTS_PER_MESSAGE`] parts are one message.
+    /// What each node has sent since the last audit. A whole message counts as
+    /// [`PARTS_PER_MESSAGE`].
     sends: BTreeMap<Host, u64>,
-    /// Requests and process events.
+    /// The number of requests and process events since the last audit.
     events: u64,
-    /// Those between the last two audits.
+    /// The number of requests and process events in the previous audit interval.
     earlier_events: u64,
     faults: u64,
 }

@@ -1,4 +1,4 @@
-//! Whether a repeated request has changed an outside service twice.
+//! Checks that a retried request does not change an external service twice.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
     for request in &history.requests {
         let RequestRecord { caller, service, what, .. } = request;
         let earlier = equal_requests.entry((caller, service, what)).or_default();
-        // Code that makes an equal request without a failure before it wants another effect.
+        // Repeating a request that has not failed is intentional, so it gets a new ordinal. A retry
+        // after a failure keeps the same one.
         let ordinal = earlier.iter().filter(|other| !other.has_failed_by(request.began)).count();
         earlier.push(request);
         let Some(at) = request.effect() else { continue };
@@ -69,14 +70,16 @@ fn origin(history: &History, caller: Caller) -> Option<Origin<'_>> {
 fn explain(history: &History, first: &RequestRecord, second: &RequestRecord, at: Tick) -> Finding {
     let (work, advice) = match second.caller {
         Caller::Attempt(_) => {
-            ("job", "Give the service a key that is the same in each attempt, such as `job.id()`.")
+            ("job", "Send the same idempotency key in every attempt, such as `job.id()`.")
         }
         Caller::Turn(_) => (
             "turn",
-            "A turn that does not commit runs again. Move the request to a job, and give the \
-             service `job.id()` as a key.",
+            "A turn that does not commit runs again. Move the request to a job, and send \
+             `job.id()` as its idempotency key.",
         ),
-        Caller::Client(_) | Caller::Task => ("client", "Give both requests the same key."),
+        Caller::Client(_) | Caller::Task => {
+            ("client", "Give both requests the same idempotency key.")
+        }
     };
     let claim = format!("one {work} has changed {} twice:", second.service);
     let lines = [first, second].map(|request| {

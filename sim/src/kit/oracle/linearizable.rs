@@ -1,4 +1,4 @@
-//! Whether the answers of each entity fit a sequential run of its code.
+//! Checks that each entity's replies match some sequential execution of its code.
 //!
 //! `todc-utils` searches for the order. Source: Lowe, "Testing for Linearizability", 2017.
 
@@ -22,7 +22,7 @@ use crate::kit::history::{
 use crate::kit::oracle::replica::Replica;
 use crate::kit::oracle::{Case, Finding};
 
-/// How often the search may go back. The true order needs no step back, and comes first.
+/// Limits backtracking. The search tries the real execution order first, which needs none.
 const RETREATS_MAX: usize = 100;
 /// How many replays with other dates and other hash maps must confirm a contradiction.
 const CONFIRMATIONS: u64 = 8;
@@ -48,7 +48,7 @@ enum Mismatch {
     Differs {
         /// A clause about the difference.
         text: String,
-        /// Stands for what the replay has done, apart from the order within collections.
+        /// A hash of the replay's result, ignoring the order within collections.
         digest: u64,
     },
 }
@@ -63,7 +63,7 @@ impl From<String> for Mismatch {
     }
 }
 
-/// The first effect that differs in the order in which the turns have really run.
+/// The first mismatch when the turns are replayed in their real execution order.
 struct Contradiction {
     number: usize,
     text: String,
@@ -200,9 +200,9 @@ fn effects<'a>(
                 result.as_ref().is_err_and(|error| error.is_safe_to_retry)
             })
         {
-            let claim = "a call has failed as safe to retry, but has taken effect:";
+            let claim = "a call took effect, although its error said that it was safe to retry:";
             let lines = [call.describe(), turn.describe()];
-            return Err(Finding::new(turn.began, claim, lines, "This is a bug of Ordu."));
+            return Err(Finding::new(turn.began, claim, lines, "This is a bug in Ordu."));
         }
     }
     Ok(effects)
@@ -215,10 +215,10 @@ fn explain(Suspect { entity: (kind, key), effects, contradiction }: Suspect<'_>)
     let lines = shown.iter().map(|effect| effect.turn.describe());
     let advice = match contradiction {
         Some(Contradiction { text, .. }) => format!(
-            "If one value runs all turns in this order, {text}.\nAll that an entity must remember \
+            "Replayed in this order without restarts, {text}.\nEverything an entity must remember \
              belongs in the serialized fields of its struct."
         ),
-        None => "Their order contradicts the times of their calls. This is a bug of Ordu.".into(),
+        None => "The turn order contradicts the call times. This is a bug in Ordu.".into(),
     };
     Finding::new(
         at,
@@ -228,7 +228,7 @@ fn explain(Suspect { entity: (kind, key), effects, contradiction }: Suspect<'_>)
     )
 }
 
-/// An entity that never sleeps, and never meets a fault.
+/// The reference model: an entity that stays in memory and never sees a fault.
 struct Sequence<'a> {
     case: Case<'a>,
     entity: &'a EntityId,
@@ -311,7 +311,7 @@ impl<'a> Sequence<'a> {
                 let digest = digest_of_state(own.as_ref()).unwrap_or_default();
                 let own = show_state(own.as_ref());
                 let real = show_state(turn.state());
-                let text = format!("the last turn leaves {own}, not {real}");
+                let text = format!("the last turn results in {own}, not {real}");
                 return Err(Mismatch::Differs { text, digest });
             }
         }
@@ -326,7 +326,8 @@ impl<'a> Sequence<'a> {
     }
 }
 
-/// A value of a process cannot be copied, so each step back repeats the path to that point.
+/// The search for a valid order. An entity cannot be cloned, so backtracking replays all writes
+/// from the start up to the branch point.
 struct Search<'a> {
     sequence: Sequence<'a>,
     /// The tree of all paths so far: each write, with the one before it.

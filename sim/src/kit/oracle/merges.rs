@@ -1,4 +1,4 @@
-//! Whether each merge has kept the effect of each message, and kept it once.
+//! Checks that every merge keeps the effect of each message exactly once.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -43,12 +43,12 @@ fn check_merge(case: Case<'_>, merge: &MergeRecord) -> Result<bool, Finding> {
         && let Some(lost) = [0, 1].into_iter().find_map(|side| bench.lost_turn(side))
     {
         let claim = format!("a merge of {child} loses a message:");
-        let advice = "Give the process a hook `#[ordu(merge)]` that keeps the changes of both \
+        let advice = "Give the process a `#[ordu(merge)]` hook that keeps the changes of both \
                       sides, or make it an entity.";
         return Err(Finding::new(merge.at, &claim, [lost.describe(), merging], advice));
     }
     let again = bench.merged(result, theirs).map_err(|why| {
-        let advice = format!("If the result receives the state of the loser again, {why}.");
+        let advice = format!("When the loser's state is merged in a second time, {why}.");
         let claim = format!("the merge of {child} cannot be repeated:");
         Finding::new(merge.at, &claim, [merging.clone()], &advice)
     })?;
@@ -56,8 +56,8 @@ fn check_merge(case: Case<'_>, merge: &MergeRecord) -> Result<bool, Finding> {
         return Ok(bench.is_judged);
     }
     let advice = format!(
-        "If both sides already share the messages of the loser, the merge gives {}.\nBoth sides \
-         can start from one state. So a merge must not change a state that contains the other one.",
+        "Merging the loser's state a second time changes the result to {}.\nA merge must be \
+         idempotent, because both copies may have started from the same state.",
         show_state(Some(&again))
     );
     let last = merge.sides.iter().filter_map(|(_, turns)| turns.last());
@@ -71,7 +71,7 @@ struct Bench<'a> {
     merge: &'a MergeRecord,
     replica: Replica<'a>,
     args: &'a Blob,
-    /// Whether the search for a lost turn could repeat all that it has tried.
+    /// Whether every replay in the search for a lost turn has succeeded.
     is_judged: bool,
 }
 
@@ -107,8 +107,8 @@ impl<'a> Bench<'a> {
         None
     }
 
-    /// Returns whether `turn`, which has led from one of `states` to the other, would change the
-    /// merged state, but leaves no trace in the merge.
+    /// Returns whether the merge ignores `turn`, although running it after the merge would change
+    /// the result. `states` are the states before and after the turn.
     fn is_lost(&mut self, side: usize, turn: usize, states: [&Blob; 2]) -> Result<bool, String> {
         let other = &self.merge.sides[1 - side].0;
         let [without, with] = states.map(|state| match side {

@@ -23,9 +23,9 @@ use crate::shell::tokio_bridge::idle_tokio;
 pub(super) struct Case<'a> {
     pub(super) history: &'a History,
     pub(super) releases: &'a [Release],
-    /// Counts the merges that cannot be repeated. Correct code can cause that.
+    /// Counts the merges that cannot be replayed, which can also happen with correct code.
     pub(super) unjudged_merges: &'a AtomicUsize,
-    /// Counts the entities with a turn that cannot be repeated.
+    /// Counts the entities with a turn that cannot be replayed.
     pub(super) unjudged_entities: &'a AtomicUsize,
     /// The kinds that the check leaves out.
     pub(super) excepted: &'a [&'a str],
@@ -41,8 +41,8 @@ impl<'a> Case<'a> {
         entities.filter(move |((kind, _), _)| !self.excepted.contains(&kind.as_str()))
     }
 
-    /// Runs `work` in a simulation of its own, in which no task runs and no timer fires. With the
-    /// `variant` 0, it begins at the same date as the run.
+    /// Runs `work` in a *rehearsal*: a separate simulation in which no task runs and no timer
+    /// fires. `variant` is added to the seed, so variant 0 starts at the original run's date.
     fn rehearse<T: Send>(
         self,
         variant: u64,
@@ -73,7 +73,7 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    /// Joins a claim, the lines that show it, and what the user can do.
+    /// Builds a finding from a headline, the events that prove it, and advice for the user.
     fn new(at: Tick, claim: &str, lines: impl IntoIterator<Item = String>, advice: &str) -> Self {
         let lines = String::from_iter(lines.into_iter().map(|line| line + "\n"));
         Self { class: Class::Safety, at, reason: format!("{claim}\n{lines}{advice}") }

@@ -1,4 +1,4 @@
-//! Whether a client that repeats a call or a send after an error changes an entity twice.
+//! Checks that a client's retry of a failed call or send does not change an entity twice.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ fn check_calls(case: Case<'_>, entity: &EntityId, writes: &[Write<'_>]) -> Resul
             first.began == call.began || repeats(call, first) || repeats(first, call)
         });
         if let Some((first, first_turn)) = first.filter(|_| has_changed) {
-            let claim = format!("a repeated call has changed {} {} twice:", entity.0, entity.1);
+            let claim = format!("a retried call has changed {} {} twice:", entity.0, entity.1);
             let lines = [first.describe(), first_turn.describe(), call.describe(), turn.describe()];
             return Err(Finding::new(turn.began.max(call.began), &claim, lines, ADVICE));
         }
@@ -79,7 +79,7 @@ fn check_sends(case: Case<'_>, entity: &EntityId, writes: &[Write<'_>]) -> Resul
             let (kind, key) = entity;
             let times = changes.len();
             let claim = format!(
-                "a repeated send has changed {kind} {key} again, {times} times instead of {meant}:"
+                "a retried send has changed {kind} {key} again, {times} times instead of {meant}:"
             );
             let lines = [pair[0].describe(), pair[1].describe(), turn.describe()];
             return Err(Finding::new(turn.began, &claim, lines, ADVICE));
@@ -88,7 +88,7 @@ fn check_sends(case: Case<'_>, entity: &EntityId, writes: &[Write<'_>]) -> Resul
     Ok(())
 }
 
-/// Returns whether a client has made `second` only because `first` has failed.
+/// Returns whether `second` can be a client's retry of `first`, which failed or never returned.
 pub(super) fn repeats(second: &CallRecord, first: &CallRecord) -> bool {
     let failed = |(at, outcome): &(_, Result<_, _>)| outcome.is_err() && *at < second.began;
     matches!(first.caller, Caller::Client(_))

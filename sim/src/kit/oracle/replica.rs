@@ -1,4 +1,4 @@
-//! One value of a user's process, which repeats turns with the clocks and replies that they saw.
+//! Replays turns on an instance of a user's process, with the recorded clock readings and replies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{pending, ready};
@@ -18,7 +18,7 @@ use crate::kit::history::TurnRecord;
 use crate::kit::oracle::Case;
 use crate::shell::MadsimRuntime;
 
-/// Each error is a clause about the process.
+/// An instance outside the cluster. Its errors are phrases for a report, such as "it panics: ...".
 pub(super) struct Replica<'a> {
     case: Case<'a>,
     sandbox: Box<dyn Sandbox>,
@@ -27,19 +27,19 @@ pub(super) struct Replica<'a> {
     nodes: BTreeMap<Host, ordu::Node>,
 }
 
-/// Tells a repeated turn what the real one has learned from outside.
+/// Feeds a replayed turn the clock readings and call results that the original turn saw.
 struct Prompter(Mutex<Cues>);
 
 struct Cues {
     readings: VecDeque<Reading>,
-    /// What the clock shows after the readings.
+    /// The reading to return once `readings` is exhausted.
     last: Reading,
     outcomes: VecDeque<Option<Result<Blob, FailedCall>>>,
 }
 
 impl<'a> Replica<'a> {
-    /// Returns a replica without a value, with an environment of its own. Returns `None` if the
-    /// simulation knows the kind only from a setting.
+    /// Creates a replica with its own environment and no state loaded. Returns `None` if the kind
+    /// was only registered through `Simulation::configure`.
     pub(super) fn new(
         case: Case<'a>,
         (kind, name): (&str, Name),
@@ -84,7 +84,7 @@ impl<'a> Replica<'a> {
         cues.outcomes = turn.calls.iter().map(outcome).collect();
     }
 
-    /// Repeats the method of `turn`, and returns its reply unless that comes later.
+    /// Replays the method of `turn`, and returns its reply unless the reply is deferred.
     pub(super) fn repeat(&mut self, turn: &TurnRecord) -> Result<Option<Blob>, String> {
         let Work::Method { message, missed } = &turn.work else { return Ok(None) };
         self.stage(turn);
@@ -114,8 +114,8 @@ impl Observer for Prompter {
 
     fn note(&self, _: Option<usize>, _: Fact) {}
 
-    /// A call without an outcome has lost a race, and does so again. A call that the real turn has
-    /// not made fails.
+    /// Returns the recorded result of the next call. A call without one lost a race in the original
+    /// turn, so it stays pending. A call that the original turn never made fails.
     fn substitute(&self, _: usize) -> Option<BoxFuture<Result<Blob, FailedCall>>> {
         let outcome = locked(&self.0).outcomes.pop_front();
         Some(match outcome.unwrap_or(Some(Err(CallError::NotFound.into()))) {

@@ -11,9 +11,9 @@ use crate::plan::directed::script::{Script, first_alone};
 use crate::plan::tuning::Leases;
 use crate::plan::{ClientRequest, Fault};
 
-/// Both sides of a split register a name, for children or for unsupervised processes. Around the
-/// heal one of the owners crashes, freezes or restarts; over many seeds, this hits every stage of
-/// the conflict resolution.
+/// Both sides of a network partition register the same name, for children or for unsupervised
+/// processes. Soon after the partition heals, one of the owners crashes, freezes or restarts. Over
+/// many seeds, this interrupts every stage of conflict resolution.
 pub(super) fn conflict_then_death(script: &mut Script) {
     let hosts = script.shuffled();
     let (left, right) = hosts.split_at(1 + script.below(2) as usize);
@@ -46,8 +46,8 @@ pub(super) fn conflict_then_death(script: &mut Script) {
     script.wait_until_detected();
 }
 
-/// Three sides register the same names. When they meet, one gives its name up and registers it
-/// again.
+/// Three isolated nodes register the same names. After they reconnect, one of them unregisters a
+/// name and registers it again.
 pub(super) fn three_way_conflict(script: &mut Script) {
     let hosts = script.shuffled();
     script.fault(Fault::Cut(Topology::Isolated));
@@ -58,7 +58,7 @@ pub(super) fn three_way_conflict(script: &mut Script) {
         script.start(host, Some("name"));
     }
     script.wait(500);
-    // Two sides meet before the third joins them.
+    // In half of the cases, two of the nodes reconnect before the third does.
     if script.one_in(2) {
         let first = first_alone(&hosts);
         script.fault(Fault::Cut(first.clone()));
@@ -76,8 +76,8 @@ pub(super) fn three_way_conflict(script: &mut Script) {
     script.wait_until_detected();
 }
 
-/// On each side of a split one process holds the same two names. After the heal, each process must
-/// keep both names or neither, and both names must have an owner.
+/// On each side of a network partition, one process holds the same two names. After the partition
+/// heals, each process must keep both names or neither, and both names must have an owner.
 pub(super) fn crossing_names(script: &mut Script) {
     let hosts = script.shuffled();
     let a = hosts[0];
@@ -116,8 +116,8 @@ pub(super) fn hoarded_names(script: &mut Script) {
     script.fault(Fault::ResetNetwork);
 }
 
-/// Other nodes register and unregister a name for a process in turn, while the network duplicates
-/// half of the frames, some of them seconds later.
+/// A node repeatedly unregisters and registers a name for a process on another node, while the
+/// network duplicates half of the frames and delivers some of them seconds late.
 pub(super) fn hoarded_forwards(script: &mut Script) {
     let hosts = script.shuffled();
     let owner = hosts[0];
@@ -364,7 +364,8 @@ pub(super) fn bounce_voters(script: &mut Script) {
     script.wait_until_detected();
 }
 
-/// Links are cut so that several sides reach a majority of the voters, or none does.
+/// Links are cut so that either several groups of nodes each reach a majority of the voters, or no
+/// group does.
 pub(super) fn split_votes(script: &mut Script) {
     set_up_leases(script);
     let hosts = script.shuffled();

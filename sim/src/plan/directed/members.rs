@@ -74,7 +74,7 @@ pub(super) fn late_return(script: &mut Script) {
     script.wait_until_detected();
 }
 
-/// Most nodes crash within a moment, and return within another.
+/// A majority of the nodes crash almost simultaneously, and later restart almost simultaneously.
 pub(super) fn mass_restart(script: &mut Script) {
     let hosts = script.shuffled();
     for (number, &host) in hosts.iter().enumerate() {

@@ -1,7 +1,8 @@
 //! Schedules that each test one promise.
 //!
-//! Random faults seldom coincide at the moment that matters. A directed schedule places them there,
-//! and draws only the exact times, the affected machines, and the quality of the network.
+//! Random faults seldom coincide at the moment that matters, such as a crash in the middle of
+//! conflict resolution. A directed schedule scripts that sequence of events, and randomises only
+//! the exact times, the affected machines, and the quality of the network.
 
 #[cfg(feature = "world")]
 mod claims;

@@ -10,7 +10,7 @@ use crate::plan::dice::{host_below, log_uniform, one_of};
 use crate::plan::{ClientRequest, Fate, Fault, Plan, ProcessRef, Step, Tuning};
 
 pub(super) struct Script {
-    /// Its end is the time of the next step.
+    /// The plan so far. Its `ends_ms` serves as the time of the next step.
     plan: Plan,
     child: u32,
     process: u32,
@@ -62,7 +62,8 @@ impl Script {
         }
     }
 
-    /// Leaves `host` out of the core, so that it never returns.
+    /// Removes `host` from the machines that are repaired at the end of the run, so that it never
+    /// returns.
     pub(super) fn lose(&mut self, host: Host) {
         self.plan.ending.core.retain(|other| *other != host);
         self.plan.ending.others = Fate::Crash;
@@ -177,7 +178,7 @@ impl Script {
     }
 }
 
-/// Returns the split between the first of `hosts` and the others.
+/// Returns the network partition that separates the first of `hosts` from the others.
 pub(super) fn first_alone(hosts: &[Host]) -> Topology {
     Topology::Split { left: vec![hosts[0]], right: hosts[1..].to_vec() }
 }

@@ -18,8 +18,11 @@ use crate::state::requests::Answered;
 #[derive(Debug, Default)]
 pub(crate) struct ChildOracle {
     accepted: BTreeMap<ChildId, Accepted>,
-    /// Counts the requests to start a child. An event can end only a generation that was requested
-    /// before it, so the following fields contain the count at the last such event.
+    /// A logical clock that counts the requests to start a named child.
+    ///
+    /// A named child can be created again after it ends, and an event can only end a generation
+    /// that was requested before the event. `terminated` and `finished` therefore store the value
+    /// of this clock at each child's last such event.
     starts: u64,
     terminated: BTreeMap<ChildId, u64>,
     /// Children with a run that ended without a failure.
@@ -29,7 +32,8 @@ pub(crate) struct ChildOracle {
     named: BTreeMap<ChildId, NamedChild>,
     /// The nodes that another node has ever considered down.
     were_down: BTreeSet<NodeId>,
-    /// The machine of each child that has started on only one, and was never told to stop.
+    /// The machine of each child, or `None` once the child has run on a second machine or has been
+    /// told to stop.
     homes: BTreeMap<ChildId, Option<Host>>,
     seen: BTreeSet<ChildId>,
 }
@@ -39,11 +43,11 @@ struct Accepted {
     spec: ChildSpec,
     /// The only node that certainly knows the child. `None` if the reply confirmed a second one.
     origin: Option<Host>,
-    /// The value of `starts` at the request that created the child, or a lower one.
+    /// A lower bound for the value of `starts` at the request that created the child.
     since: u64,
 }
 
-/// The requests for one name. Any of their specifications may become that of the child.
+/// The start requests for one name. The child may end up with the specification of any of them.
 #[derive(Debug, Default)]
 struct NamedChild {
     /// The number of unanswered requests, and the value of `starts` at the first of them.
@@ -63,8 +67,8 @@ impl ChildOracle {
         named.restarts.push(spec.restart);
     }
 
-    /// Records the end of a request. Returns the value of `starts` at its beginning, or a lower
-    /// one.
+    /// Records that a request has ended. Returns a lower bound for the value of `starts` when the
+    /// request began.
     fn close(&mut self, command: &Command) -> u64 {
         if let Command::Terminate { child, .. } = command {
             self.terminated.insert(*child, self.starts);
@@ -93,7 +97,8 @@ impl ChildOracle {
                 | StartChildError::StrategyFailed { child, .. }
                 | StartChildError::Quarantined { child, .. },
             ) => {
-                // The request may have found a generation that an earlier event ends.
+                // The request may have found an existing generation, which an earlier event can
+                // end. Hence `since: 0`.
                 let accepted = Accepted { spec: spec.clone(), origin: Some(host), since: 0 };
                 self.accepted.entry(*child).or_insert(accepted);
             }
@@ -142,8 +147,8 @@ impl ChildOracle {
 
     /// Handles the end of the node on `host` and of its runs.
     ///
-    /// The other nodes know the children `known`. No other child must run any longer: the last node
-    /// that knew it may have left or died a moment before.
+    /// `known` contains the children that the other nodes know about. Any other child is no longer
+    /// required to run, because the last node that knew it may have just left or died.
     pub(crate) fn handle_death<'a>(
         &mut self,
         host: Host,

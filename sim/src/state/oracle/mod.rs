@@ -1,6 +1,7 @@
 //! Tracks what users were promised, from what the world observes: requests, replies and processes.
 //!
-//! The oracle never relies on the state of a node, so it detects what all nodes have forgotten.
+//! The oracle never relies on the state of a node, so it notices a lost child or name even if every
+//! node has forgotten it.
 
 mod children;
 mod names;
@@ -36,8 +37,8 @@ impl Oracle {
         }
     }
 
-    /// Returns whether a reply of the node on `host` binds the other nodes. They never learn what
-    /// an isolated node promises.
+    /// Returns whether the cluster must honour a reply from the node on `host`. Starts and writes
+    /// on an isolated node do not count, because the other nodes never learn of them.
     fn is_binding(&self, host: Host, answered: &Answered) -> bool {
         let promises = matches!(answered.reply, Reply::Start(_) | Reply::Write(_));
         !(promises && self.isolated.contains(&host))
@@ -65,7 +66,8 @@ impl Oracle {
         self.names.handle_process_end(host, number);
     }
 
-    /// The other nodes know the children `known`.
+    /// Handles the death of the node on `host`. `known` contains the children that the other nodes
+    /// know about.
     pub(crate) fn handle_death<'a>(
         &mut self,
         host: Host,

@@ -18,7 +18,8 @@ pub(crate) struct NameOracle {
     /// The registrations that a caller has asked to remove. Such a request may arrive late, and
     /// remove a registration that was requested after it.
     unregistered: BTreeSet<Registration>,
-    /// The number of requests to add or remove each registration that have not succeeded.
+    /// For each registration, the number of register and unregister requests that have not
+    /// succeeded so far.
     unsettled: BTreeMap<Registration, usize>,
 }
 
