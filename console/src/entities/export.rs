@@ -120,9 +120,9 @@ impl Export {
         if !has_map {
             return Ok(true);
         }
-        // A turn can update an entry without any change to the state.
+        // The states also differ if a turn has only replaced an entry.
         let later = self.admin.read(entity.key.clone()).await?;
-        Ok(later.state == entity.state && later.changed_at == entity.changed_at)
+        Ok(later.state == entity.state)
     }
 
     /// Returns `None` if the state has changed between the pages. A timer that has fired meanwhile

@@ -102,7 +102,7 @@ impl<P: Actor> State<P> {
         let packed = PackedState::decode(packed).map_err(EncodingError::of::<P>)?;
         let kind = packed.kind();
         if kind == UNFINISHED_IMPORT {
-            return Err(EncodingError::of::<P>("its import has not finished; repeat the import"));
+            return Err(EncodingError::of::<P>("its import has not finished; retry the import"));
         }
         if kind != P::KIND {
             return Err(EncodingError::of::<P>(format!("the state is of kind {kind:?}")));

@@ -30,6 +30,7 @@ pub struct EntityRecord {
     used: UsedRows,
     cleanup: RowCleanup,
     changed_at: WallTime,
+    revision: u32,
 }
 
 /// The types of rows that this generation has ever written. Unused types need no reads or cleanup.
@@ -51,6 +52,7 @@ impl EntityRecord {
             used: UsedRows::default(),
             cleanup: RowCleanup::default(),
             changed_at: WallTime::default(),
+            revision: 0,
         }
     }
 
@@ -79,6 +81,15 @@ impl EntityRecord {
         self.exists().then_some(self.changed_at)
     }
 
+    /// Returns a wrapping counter that advances with every change to the state or a collection.
+    ///
+    /// A reader compares two revisions to learn whether the entity has changed in between. Times
+    /// cannot tell that, because [`changed_at`](Self::changed_at) stays the same within one
+    /// millisecond, and while a new owner's clock is behind.
+    pub fn revision(&self) -> u32 {
+        self.revision
+    }
+
     /// Returns the current generation, under which the entity's collections are stored.
     pub fn generation(&self) -> EntityGeneration {
         self.generation
@@ -104,6 +115,7 @@ impl EntityRecord {
     /// The time never goes back, so an owner with a slow clock cannot hide an earlier change.
     fn note_change(&mut self, wall: WallTime) {
         self.changed_at = self.changed_at.max(wall);
+        self.revision = self.revision.wrapping_add(1);
     }
 
     pub(crate) fn calls(&self) -> &DedupTable {

@@ -40,11 +40,15 @@ pub struct StoredEntity {
 }
 
 /// The state of a [`StoredEntity`].
+///
+/// Two reads of an entity return equal states only if no turn has changed the state, a map or a log
+/// in between. To get a consistent copy, read the state, then the entries, and the state again.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct StoredState {
     version: u32,
     value: Blob,
     generation: EntityGeneration,
+    revision: u32,
     packed: Blob,
 }
 
@@ -155,10 +159,16 @@ impl StoredEntity {
         let Some(packed) = record.state().cloned() else { return Ok(()) };
         let unpacked = PackedState::decode(&packed).map_err(damaged)?;
         if unpacked.kind() == UNFINISHED_IMPORT {
-            return Err("its import has not finished; repeat the import, or delete it".into());
+            return Err("its import has not finished; retry the import, or delete it".into());
         }
         let (version, value) = unpacked.own().clone();
-        self.state = Some(StoredState { version, value, generation: record.generation(), packed });
+        self.state = Some(StoredState {
+            version,
+            value,
+            generation: record.generation(),
+            revision: record.revision(),
+            packed,
+        });
         Ok(())
     }
 }

@@ -229,7 +229,7 @@ async fn large_import_serves_no_call_before_its_end_and_leaves_no_row_of_an_earl
     let error = begin_copy(&admin, "2", 999).await.finish().await.unwrap_err();
     assert_eq!(error.to_string(), "invalid entries: /readings has got 999 of 1000");
     let error = meter(&node, "2").add(1).await.unwrap_err();
-    assert!(error.to_string().contains("repeat the import"), "{error}");
+    assert!(error.to_string().contains("retry the import"), "{error}");
     meter(&node, "2").add(5).send().await.unwrap();
 
     let overtaken = begin_copy(&admin, "2", 1_000).await;

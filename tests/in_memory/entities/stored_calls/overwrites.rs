@@ -170,6 +170,23 @@ async fn only_a_new_state_or_entry_counts_as_a_change() {
     assert!(before_timer < changed_at().await);
 }
 
+/// An export relies on this, so that it never mixes the entries from before and after a turn.
+#[tokio::test(start_paused = true)]
+async fn reader_notices_a_replaced_entry_within_one_millisecond() {
+    let account = ordu::test::entity::<Account>(()).await;
+    let admin = account.as_handle().node().admin().entities("account");
+    let read = async || admin.read(account.as_handle().key().unwrap().clone()).await.unwrap();
+    account.set_limit("daily".into(), 5).await.unwrap();
+    let before = read().await;
+    account.deposit(0).await.unwrap();
+    assert_eq!(read().await.state, before.state);
+
+    account.set_limit("daily".into(), 6).await.unwrap();
+    let after = read().await;
+    assert_eq!(after.changed_at, before.changed_at);
+    assert_ne!(after.state, before.state);
+}
+
 #[tokio::test(start_paused = true)]
 async fn overwrite_restores_the_data_but_keeps_stored_calls_and_idempotency_keys() {
     for lines in [1, MANY] {
