@@ -200,6 +200,15 @@ impl Network {
         }
     }
 
+    /// Ends the session with `peer` that the transport `id` has reported to its node. A newer one
+    /// stays open, because the node cannot mean a session that it does not know yet.
+    pub(crate) fn disconnect(&mut self, id: u64, peer: &NodeId) {
+        let session = self.endpoints.get_mut(&id).and_then(|us| us.session(peer));
+        if session.is_some_and(|session| session.is_reported) {
+            self.end_session(id, peer, false);
+        }
+    }
+
     /// Ends the session of the transport `id` with `peer`, if there is one. Unless the peer is cut
     /// off, the session also ends for the peer. If `keeps_frames` is set, the peer still receives
     /// all frames that were sent.

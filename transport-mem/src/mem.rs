@@ -100,7 +100,7 @@ impl Transport for Mem {
     }
 
     fn disconnect(&self, peer: &NodeId) {
-        self.hub.network().end_session(self.id, peer, false);
+        self.hub.network().disconnect(self.id, peer);
     }
 
     fn send(&self, peer: &NodeId, lane: Lane, frame: Blob) -> Result<(), SendError> {

@@ -17,6 +17,7 @@ pub(super) async fn check(factory: &dyn Factory) {
     repeated_dials_are_ignored(factory).await;
     hang_up_stops_dialling(factory).await;
     disconnected_peers_reconnect(factory).await;
+    disconnect_spares_an_unreported_session(factory).await;
     other_clusters_are_rejected(factory).await;
     duplicate_node_names_are_rejected(factory).await;
     dialling_itself_is_reported_once(factory).await;
@@ -75,6 +76,20 @@ async fn hang_up_stops_dialling(factory: &dyn Factory) {
     let mut b = TestNode::start(factory, "shop", "b").await;
     a.connect(&mut b).await;
     a.transport.hang_up(&b.address());
+    exchange_frames(&mut a, &mut b).await;
+}
+
+/// A node can ask to end a session that has already been replaced, because it reads events late.
+async fn disconnect_spares_an_unreported_session(factory: &dyn Factory) {
+    let [mut a, mut b] = TestNode::pair(factory).await;
+    b.transport.disconnect(&a.node);
+    b.wait_disconnected(&a).await;
+    b.dial(&a);
+    b.skip_events(QUIET).await;
+
+    a.transport.disconnect(&b.node);
+    a.wait_disconnected(&b).await;
+    a.wait_connected(&mut b).await;
     exchange_frames(&mut a, &mut b).await;
 }
 
