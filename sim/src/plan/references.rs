@@ -4,7 +4,7 @@ use ordu_core::Config;
 
 use crate::base::host::Host;
 use crate::base::network::topology::Topology;
-use crate::plan::{Action, Fault, Plan};
+use crate::plan::{Action, ClientRequest, Fault, Plan};
 
 const HOSTS_MAX: u16 = 64;
 
@@ -63,6 +63,12 @@ impl Plan {
 /// needs a rejected machine.
 fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) -> bool {
     let fault = match action {
+        Action::ClientRequest {
+            host,
+            client_request: ClientRequest::ChangeVoters { voter, .. },
+        } => {
+            return visit(host) && visit(voter);
+        }
         Action::ClientRequest { host, .. } => return visit(host),
         Action::Fault(fault) => fault,
     };
@@ -127,4 +133,22 @@ pub enum PlanError {
     /// The tuning is not a valid node configuration.
     #[error("invalid tuning in the plan: {0}")]
     Tuning(ordu_core::ConfigError),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Step;
+    use crate::{N1, N2, N3};
+
+    #[test]
+    fn voter_of_a_request_is_checked_and_renumbered() {
+        let add = |voter| Step::request(0, N1, ClientRequest::ChangeVoters { voter, adds: true });
+        let plan_of = |hosts| Plan { steps: vec![add(N2), add(N3)], ..Plan::new(0, hosts) };
+        assert_eq!(plan_of(2).check(), Err(PlanError::UnknownHost { host: N3, hosts: 2 }));
+
+        let mut plan = plan_of(3);
+        plan.remove_host(N2);
+        assert_eq!(plan.steps, [add(N2)]);
+    }
 }
