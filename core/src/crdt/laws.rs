@@ -27,7 +27,7 @@ pub fn check_merge(writes: &[HeldWrite]) -> Result<(), LawViolation> {
         LawViolation::unless(
             merged(writes.iter().chain([write])) == expected,
             "idempotent",
-            format_args!("the repetition of {write:?} changes {expected:?}"),
+            format_args!("applying {write:?} again changes {expected:?}"),
         )?;
     }
     Ok(())

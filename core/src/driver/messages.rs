@@ -129,7 +129,7 @@ impl<T> Driver<T> {
         let members = view
             .members
             .keys()
-            .filter_map(|node| Some(MemberId::new(node.clone(), view.standing(node).up()?)));
+            .filter_map(|node| Some(MemberId::new(node.clone(), view.peer_status(node).up()?)));
         for member_id in Vec::from_iter(members) {
             let tag = self.next_request_id();
             self.go_aways.insert(tag, member_id.node().clone());
@@ -156,7 +156,7 @@ impl<T> Driver<T> {
         // messages may still be in the mailbox, so the next scan asks again.
         let is_gone =
             matches!(answer, Err(CallError::Failed { failure: CallFailure::NoProcess, .. }))
-                || !self.view().standing(process.node()).hosts(&process);
+                || !self.view().peer_status(process.node()).hosts(&process);
         self.credits.handle_answer(&process, answer.is_ok() || is_gone);
         if answer.is_ok() && self.credits.has_full_batch(&process) {
             self.ask_for_capacity(process);

@@ -79,7 +79,7 @@ impl Unanswered {
 
     /// Removes and returns the outputs that have run out of time. Takes O(n) time for n outputs.
     pub(super) fn scan(&mut self, now: Time) -> Vec<Awaited> {
-        assert!(self.next_scan <= now, "a sweep stands for a whole interval");
+        assert!(self.next_scan <= now, "a scan stands for a whole interval");
         let is_late = self.interval < now.since(self.next_scan);
         self.late_scans = if is_late { self.late_scans + 1 } else { 0 };
         self.next_scan = now + self.interval;

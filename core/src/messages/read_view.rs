@@ -74,10 +74,10 @@ impl ReadView {
 
     /// Returns the current incarnation of `node`, or `None` if the node is down or not a member.
     pub fn up(&self, node: &NodeId) -> Option<MemberKey> {
-        self.standing(node).up_key(node)
+        self.peer_status(node).up_key(node)
     }
 
-    pub(crate) fn standing(&self, node: &NodeId) -> PeerStatus {
+    pub(crate) fn peer_status(&self, node: &NodeId) -> PeerStatus {
         PeerStatus::of(self.members.get(node))
     }
 
@@ -156,7 +156,7 @@ mod tests {
         let member_id = process("a", 1).member_id;
         let node = member_id.node().clone();
         let is_refused =
-            |view: &ReadView| view.standing(&node).admit(&process("a", 1), true).is_err();
+            |view: &ReadView| view.peer_status(&node).admit(&process("a", 1), true).is_err();
         assert_eq!((view.up(&node), is_refused(&view)), (None, false));
         for (counter, status, is_up, is_superseded) in [
             (2, MemberStatus::Suspect, true, false),

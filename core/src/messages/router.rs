@@ -332,7 +332,7 @@ impl<T: Clone + Ord> Router<T> {
     fn monitor(&mut self, tag: T, process: ProcessId) {
         let node = process.node().clone();
         let member_id = &process.member_id;
-        if self.me.as_ref() != Some(member_id) && !self.view.standing(&node).hosts(&process) {
+        if self.me.as_ref() != Some(member_id) && !self.view.peer_status(&node).hosts(&process) {
             let reason = EndReason::NodeDown;
             return self.outputs.push_back(RouterOutput::Ended { tag, reason });
         }
@@ -359,7 +359,7 @@ impl<T: Clone + Ord> Router<T> {
         if !routing::is_local(me.node(), me.key(), &process)? {
             let has_session = self.peers.get(node).is_some_and(Peer::is_connected)
                 && !self.leaving.contains_key(node);
-            self.view.standing(node).admit(&process, has_session)?;
+            self.view.peer_status(node).admit(&process, has_session)?;
             if !has_capacity(node) {
                 return Err(CallFailure::Overloaded.at(process));
             }
@@ -435,7 +435,7 @@ impl<T: Clone + Ord> Router<T> {
 
     /// Removes the state of a peer that is not a member and has no open session, call or monitor.
     fn prune(&mut self, peer: &NodeId) {
-        if self.peers.get(peer).is_some_and(|state| !self.view.standing(peer).needs(state)) {
+        if self.peers.get(peer).is_some_and(|state| !self.view.peer_status(peer).needs(state)) {
             self.peers.remove(peer);
         }
     }

@@ -370,7 +370,7 @@ impl Embedded for Raft {
 
 impl fmt::Debug for Raft {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Raft").field("place", &self.location).finish_non_exhaustive()
+        f.debug_struct("Raft").field("location", &self.location).finish_non_exhaustive()
     }
 }
 

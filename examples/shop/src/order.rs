@@ -50,7 +50,7 @@ pub(crate) struct Order {
 
 #[ordu::entity(kind = "order", env = Box<dyn Payments>)]
 impl Order {
-    /// A repetition changes nothing. Returns `None` if the order is for another purchase.
+    /// A retry changes nothing. Returns `None` if the order is for another purchase.
     pub(crate) fn place(&mut self, purchase: Purchase, cx: &mut Turn<Self>) -> Option<Status> {
         if self.status != Status::NotPlaced {
             return (self.purchase == purchase).then_some(self.status);

@@ -158,6 +158,6 @@ fn lack_of_owners(node: &Node) -> Option<Problem> {
             has_owners = true;
         }
     }
-    let reason = "each member with entities is silent or unfit; see their health";
+    let reason = "each member with entities is silent or unhealthy; see their health";
     has_owners.then(|| Problem::StoreUnavailable { reason: reason.into() })
 }

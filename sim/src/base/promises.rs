@@ -1,4 +1,5 @@
-//! The promises that every run is checked against.
+//! The promises that the simulator checks. `L12` needs an idle cluster, so only a scenario checks
+//! that one.
 
 use crate::base::verdict::Class::{self, Bounds, Liveness, NonDeterminism, Panic, Safety};
 

@@ -62,7 +62,7 @@ catalog! {
         EntriesRequested = "entries-requested",
         /// A loser sent its state to the winner.
         LoserStateSent = "loser-state-sent",
-        /// A name was registered through a node other than the one that runs its process.
+        /// A node forwarded a registry operation to the node that runs its process.
         Forwarded = "forwarded",
     }
 }

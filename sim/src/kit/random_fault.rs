@@ -23,6 +23,8 @@ const PATIENCE_MS: (u64, u64) = (1, 1_000);
 const HOUR_MS: i64 = 3_600_000;
 
 /// A kind of fault that occurs at random places, for random durations.
+///
+/// The odds below are those of the default selection. They rise if you select only a few kinds.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum RandomFault {

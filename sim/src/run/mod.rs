@@ -3,7 +3,7 @@
 //! Every run has the same phases. First the cluster forms on a healthy network. Then the plan's
 //! faults and requests are applied, and every safety promise is checked at every step. At the end,
 //! a subset of the machines, called the core, is repaired, while the others keep the plan's final
-//! fault. The core must converge in time, stay converged, and have nothing left to send.
+//! fault. The core must converge in time, and stay converged.
 
 mod digests;
 mod ending;

@@ -13,7 +13,7 @@ fn process(at: usize) -> ProcessId {
     ProcessId { member_id: member(at, 2), number: NUMBER }
 }
 
-fn standing(at: usize, counter: u64, status: MemberStatus) -> RouterInput<u32> {
+fn peer_status(at: usize, counter: u64, status: MemberStatus) -> RouterInput<u32> {
     let view = Some(MemberView::new(id(at), member(at, counter).incarnation(), status));
     RouterInput::View(ViewChange::Member { node: id(at), view })
 }
@@ -73,8 +73,8 @@ impl Net {
             net.add(at, id(at), Router::new());
             for input in [
                 RouterInput::Joined(member(at, 2)),
-                standing(0, 2, MemberStatus::Alive),
-                standing(1, 2, MemberStatus::Alive),
+                peer_status(0, 2, MemberStatus::Alive),
+                peer_status(1, 2, MemberStatus::Alive),
                 RouterInput::Started { number: NUMBER },
             ] {
                 assert_eq!(net.handle(at, input), []);
@@ -173,8 +173,8 @@ fn calls_fail_when_their_process_or_session_ends() {
 
     delivered(&net.handle(0, call(6, 1)), 1);
     let lost = [failed(6, CallFailure::Ended, 1)];
-    assert_eq!(net.handle(0, standing(1, 2, MemberStatus::Down)), lost);
-    assert_eq!(net.handle(0, standing(1, 3, MemberStatus::Alive)), []);
+    assert_eq!(net.handle(0, peer_status(1, 2, MemberStatus::Down)), lost);
+    assert_eq!(net.handle(0, peer_status(1, 3, MemberStatus::Alive)), []);
     assert_eq!(net.handle(0, call(7, 1)), [failed(7, CallFailure::NoProcess, 1)]);
     assert_eq!(net.handle(1, ended(EndReason::Finished)), []);
     net.assert_idle();
@@ -246,7 +246,7 @@ fn monitors_report_one_end() {
     assert_eq!(net.handle(1, RouterInput::Started { number: NUMBER }), []);
     assert_eq!(net.handle(0, monitor(6, 1)), []);
     let down = [end(6, EndReason::NodeDown)];
-    assert_eq!(net.handle(0, standing(1, 2, MemberStatus::Down)), down);
+    assert_eq!(net.handle(0, peer_status(1, 2, MemberStatus::Down)), down);
     assert_eq!(net.handle(0, monitor(7, 1)), [end(7, EndReason::NodeDown)]);
     assert_eq!(net.handle(1, ended(EndReason::Finished)), []);
     net.assert_idle();

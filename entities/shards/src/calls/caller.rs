@@ -207,7 +207,7 @@ impl Retries {
 
     fn fail(&self, error: EntityError) -> Next {
         if self.is_in_doubt && error.is_safe_to_retry() {
-            let reason = format!("its repetition has failed: {error}");
+            let reason = format!("its retry has failed: {error}");
             return Next::Fail(EntityError::Unknown(UnknownCause::ReplyLost { reason }));
         }
         Next::Fail(error)

@@ -91,7 +91,7 @@ pub(crate) enum ReadPurpose {
         number: u64,
     },
     /// The log subscriber that called this turn. The turn itself has already ended.
-    Follower(TurnId),
+    Subscriber(TurnId),
     Cleanup,
     Inbox,
 }

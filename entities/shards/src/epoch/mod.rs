@@ -430,7 +430,7 @@ impl<S: Shell> ShardEpoch<S> {
             ReadPurpose::Shard | ReadPurpose::Activation | ReadPurpose::Pinned(_) => Vec::new(),
             ReadPurpose::Deletion(_)
             | ReadPurpose::Turn { .. }
-            | ReadPurpose::Follower(_)
+            | ReadPurpose::Subscriber(_)
             | ReadPurpose::Cleanup
             | ReadPurpose::Inbox => self.commits.unconfirmed(key, &rows),
         };
@@ -470,7 +470,7 @@ impl<S: Shell> ShardEpoch<S> {
             }
             ReadPurpose::Deletion(sequence_number) => self.deletions.contains(key, sequence_number),
             ReadPurpose::Turn { turn, .. } => self.is_running(turn),
-            ReadPurpose::Follower(turn) => self.subscribers.is_reading(turn),
+            ReadPurpose::Subscriber(turn) => self.subscribers.is_reading(turn),
         }
     }
 
@@ -589,7 +589,7 @@ impl<S: Shell> ShardEpoch<S> {
             ReadPurpose::Turn { turn, number } => {
                 cx.outputs.push(Output::Rows { turn, number, rows })
             }
-            ReadPurpose::Follower(turn) => {
+            ReadPurpose::Subscriber(turn) => {
                 let reply = self.subscribers.handle_rows(turn, rows.found);
                 self.commits.hold(reply.expect("the subscriber waits"));
             }

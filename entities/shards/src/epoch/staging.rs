@@ -473,7 +473,7 @@ impl<S: Shell> ShardEpoch<S> {
             }
             Reply::Feed(head, Feed::Read(rows)) => {
                 self.subscribers.wait_for_rows(turn, WaitingSubscriber { waiter, head });
-                self.read(cx, key, rows, ReadPurpose::Follower(turn));
+                self.read(cx, key, rows, ReadPurpose::Subscriber(turn));
             }
         }
     }

@@ -170,7 +170,7 @@ impl Suspects {
         probations.used += shares;
         let until = now + crashes.shortest.saturating_mul(2).clamp(PROBATION_MIN, PROBATION_MAX);
         let earlier = self.admitted.insert(id, Probation { shares, until });
-        assert!(earlier.is_none(), "a call has one trial at a time");
+        assert!(earlier.is_none(), "a call has one probation at a time");
     }
 
     /// Ends the probation of a call, and returns its shares.

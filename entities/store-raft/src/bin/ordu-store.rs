@@ -180,7 +180,8 @@ async fn recover(arguments: &ArgMatches) -> Outcome {
     Ok(report)
 }
 
-/// PostgreSQL also accepts settings like `host=db user=shop`.
+/// Settings like `host=db user=shop` count as a database, so that the user is asked for a URL
+/// instead of getting a backup folder of that name.
 fn is_database(location: &str) -> bool {
     location.contains("://") || location.split(' ').any(|setting| setting.starts_with("host="))
 }

@@ -11,7 +11,7 @@ use ordu_sim::plan::{Plan, ProfileChoice, Protocol};
 const EXIT_CODES: &str = "\
 Exit codes: 0 if all promises held; 127 after a panic; 128 if an expected state was not reached;
 129 if a forbidden state was reached; 130 if two runs of one seed differed; 131 if a limit was
-exceeded; 2 if the command line is invalid.";
+exceeded; 2 if the command line or an input file is invalid.";
 
 pub(crate) struct Args<'a>(pub(crate) &'a ArgMatches);
 

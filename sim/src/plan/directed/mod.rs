@@ -65,7 +65,7 @@ aims! {
     ThawOntoTakeover = "thaw-onto-takeover", claims::thaw_onto_takeover,
         "L6, L8: a frozen node thaws after a takeover";
     LeaveInterrupted = "leave-interrupted", claims::leave_interrupted,
-        "L15: a node crashes or is partitioned while it leaves";
+        "L16: a node crashes or is partitioned while it leaves";
     OneBrokenLink = "one-broken-link", members::one_broken_link,
         "S32: one link of a healthy cluster is broken";
     MajoritiesRing = "majorities-ring", members::majorities_ring,
