@@ -145,7 +145,8 @@ async fn month_runs_each_daily_job_and_skips_the_idle_time() {
 #[tokio::test(start_paused = true)]
 async fn failed_message_is_retried_during_the_skipped_time() {
     let (node, diary) = single_node().await;
-    let from = diary.time().await.unwrap().saturating_add(10 * MINUTE);
+    // The cleanup after the send is long over by then, so only the retry can stop a jump.
+    let from = diary.time().await.unwrap().saturating_add(100 * MINUTE);
     diary.write_from(from).send().await.unwrap();
     advance(&node, DAY).await;
     let (_, written) = diary.all().await.unwrap()[0];

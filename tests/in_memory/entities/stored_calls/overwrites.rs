@@ -265,7 +265,7 @@ async fn overwrite_continues_after_a_failover() {
         let backup = bank.backup().await;
         bank.corrupt().await;
         bank.admin.pause("1").await.unwrap();
-        bank.account.deposit(100).send().await.unwrap();
+        bank.account.deposit_soon(100).await.unwrap();
         let crash = async {
             bank.wait_for_first_turn_of_restore().await;
             nodes[dead].abort().await;
@@ -273,7 +273,8 @@ async fn overwrite_continues_after_a_failover() {
         assert_eq!(tokio::join!(bank.restore(&backup), crash).0, Ok(true));
 
         assert_eq!(bank.account.deposit(7).idempotency_key("payment").await, Ok(17));
-        assert_eq!(bank.account.deposit(0).await, Ok(10), "the account is still paused");
+        sleep(70 * SECOND).await;
+        assert_eq!(bank.account.deposit(0).await, Ok(10), "the timer is still paused");
         bank.admin.resume("1").await.unwrap();
         bank.assert_has_only_entries_of(&backup).await;
         assert_eq!(bank.account.deposit(0).await, Ok(110));
