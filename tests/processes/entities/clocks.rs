@@ -39,9 +39,11 @@ fn check(run: &Run<'_>, nodes: &[NodeProcess], host: usize, offset_ms: i64) {
     assert!(counts.iter().flatten().all(|count| count.result.is_ok()));
     let healths = Vec::from_iter(nodes.iter().map(|node| ask::<Condition>(node, &Order::Health)));
     println!("its health: {:?}", healths[host]);
-    let accusation = format!("the clock of node {host} is wrong");
+    let accuses = |text: &str| {
+        text.contains(&format!("the clock of node {host} ")) && text.contains("from the majority")
+    };
     for health in healths {
-        let is_named = health.problems.iter().any(|(_, text)| text.contains(&accusation));
+        let is_named = health.problems.iter().any(|(_, text)| accuses(text));
         assert!(health.is_ready && is_named == (offset_ms != 0), "{health:?}");
     }
 }
