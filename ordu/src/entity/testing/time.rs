@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::WallTime;
-use ordu_shards::{Input, Queue};
+use ordu_shards::{CallState, Input, Queue};
 
 use crate::entity::cluster::placement::all_shards;
 use crate::entity::driver::ShardDriver;
@@ -116,6 +116,10 @@ async fn next_due(node: &Node, driver: &ShardDriver, now: WallTime) -> Option<Wa
     let deadline = node.runtime().now() + SECOND;
     let pages = store_calls::limited(node, deadline, driver.store().due(&queries)).await.ok()?;
     // The store's index does not say when a failed message is retried.
-    let retries = driver.report().stuck.into_iter().map(|call| call.due).filter(|due| now < *due);
+    let retries = driver.report().stuck.into_iter().filter_map(|call| {
+        let CallState::BackingOff { until } = call.state else { return None };
+        // A backoff can also end between two jumps. The shard only notices that at the next one.
+        [until, until.saturating_add(SECOND)].into_iter().find(|at| now < *at)
+    });
     Some(pages.iter().flatten().map(|row| row.due.at).chain(retries).min().unwrap_or(WallTime::MAX))
 }
