@@ -140,5 +140,25 @@ pub(crate) fn explain(error: Error) -> StoreError {
     };
     let is_full = *error.code() == SqlState::DISK_FULL;
     let kind = if is_full { StoreErrorKind::Full } else { StoreErrorKind::Other };
-    StoreError::with_kind(kind, format!("{}; {advice}", error.message()))
+    let failure = StoreError::with_kind(kind, format!("{}; {advice}", error.message()));
+    let is_locked = *error.code() == SqlState::LOCK_NOT_AVAILABLE;
+    if is_locked { failure.with_source(LockTimeout) } else { failure }
 }
+
+/// The source of an error whose transaction was rolled back because it waited too long for a lock.
+#[derive(Debug)]
+pub(crate) struct LockTimeout;
+
+impl LockTimeout {
+    pub(crate) fn has_caused(error: &StoreError) -> bool {
+        std::error::Error::source(error).is_some_and(<dyn std::error::Error>::is::<Self>)
+    }
+}
+
+impl fmt::Display for LockTimeout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("another transaction holds the lock")
+    }
+}
+
+impl std::error::Error for LockTimeout {}

@@ -9,6 +9,7 @@ use ordu::store::{
 use ordu::{Blob, WallTime};
 
 use crate::call::{OutParameters, ProcedureCall};
+use crate::connection::LockTimeout;
 use crate::outbox_entry::OutboxEntry;
 use crate::pool::Pool;
 use crate::schema::Schema;
@@ -83,7 +84,23 @@ impl<'a> Procedures<'a> {
         self.scope.map_or(number.into(), |scope| scope.values[number as usize])
     }
 
+    /// Stores the `proposed` manifest unless there is one, and returns the stored one.
+    ///
+    /// Nodes that start together on a new database wait for the first one's transaction, which can
+    /// outlast the lock timeout of 2 s on a busy Citus cluster. The retries end before the node's
+    /// start times out, so that a lasting lock is still reported as such.
     pub(crate) async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
+        const RETRIES: usize = 9;
+        for _ in 0..RETRIES {
+            match self.try_prepare(proposed).await {
+                Err(error) if LockTimeout::has_caused(&error) => (),
+                result => return result,
+            }
+        }
+        self.try_prepare(proposed).await
+    }
+
+    async fn try_prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
         let call = self
             .call("ordu_prepare")
             .value(proposed.id.cast_signed())

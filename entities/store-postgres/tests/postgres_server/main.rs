@@ -294,6 +294,23 @@ async fn failed_connection_is_the_source_of_the_error() {
 }
 
 #[tokio::test]
+async fn start_outlasts_a_slow_first_start_of_another_node() {
+    let Some(server) = TestServer::start(&["max_prepared_transactions = 1", NO_FSYNC]) else {
+        return;
+    };
+    opened(server.url()).await;
+    server.sql("UPDATE ordu_manifest SET id = NULL");
+    server.sql("BEGIN; SELECT FROM ordu_manifest FOR UPDATE; PREPARE TRANSACTION 'slow'");
+    let release = async {
+        while !server.run("/bin/cat", &["log"]).contains("lock timeout") {
+            sleep(Duration::from_millis(100)).await;
+        }
+        server.sql("ROLLBACK PREPARED 'slow'");
+    };
+    tokio::join!(opened(server.url()), timeout(TIMEOUT, release)).1.unwrap();
+}
+
+#[tokio::test]
 async fn failed_commit_leaves_no_key_and_no_state_in_the_log() {
     let Some(server) = TestServer::start(&["max_prepared_transactions = 1", NO_FSYNC]) else {
         return;
