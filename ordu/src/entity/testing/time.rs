@@ -26,6 +26,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Timers, schedules and retries run in their order, and each sees its own due time in
 /// [`Turn::wall_time`](crate::Turn::wall_time). The messages and jobs that they start run before
 /// the next jump. Idempotency keys expire, and a long jump puts idle entities to sleep.
+/// If more than 64 stored calls of one shard are failing or paused at once, the retry of a message
+/// can run later than it was due.
 ///
 /// Only idle time is skipped, so the cost depends on the number of firings and of shards. While a
 /// turn or a job waits, time passes normally; use `#[tokio::test(start_paused = true)]` to make
