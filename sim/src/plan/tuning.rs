@@ -142,7 +142,7 @@ impl Tuning {
         }
         // Low capacity, so that most children cannot run on their preferred node, or at all.
         let random = &mut Random::new(seed ^ 0xf111_ed00);
-        if random.below(4) == 0 {
+        if random.below(4) == 0 && self.max_children.is_none() {
             self.max_children = Some(one_of(&[1, 3, 10, 20], random));
         }
         // Heartbeats are short, as in a large cluster.

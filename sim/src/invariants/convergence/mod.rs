@@ -46,7 +46,7 @@ impl Core {
             config.role.runs_children()
                 && config.kinds.contains(&spec.kind)
                 && spec.needs.iter().all(|need| need.is_met_by(&config.id, &config.labels))
-                && config.max_children.is_none_or(|most| world.load(*host) < most)
+                && config.max_children.is_none_or(|most| occupied_slots(world, *host) < most)
                 && (spec.budget.is_none() || !gave_up.contains(&&config.id))
         };
         self.may_run(world) && gave_up.len() < nodes && self.hosts.iter().any(can)
@@ -78,6 +78,27 @@ impl Core {
     pub(crate) fn first(&self) -> Option<Host> {
         self.hosts.first().copied()
     }
+}
+
+/// Counts the children that use up `Config::max_children` on `host`.
+///
+/// A child that keeps failing has no process during its backoff, but keeps its slot, because its
+/// restart must not exceed the limit. No other child may hold a slot without a process, so a node
+/// that leaks slots still fails the checks. Unsupervised processes do not count.
+fn occupied_slots(world: &WorldState, host: Host) -> usize {
+    let runs = world.processes.running().filter(|run| run.host == host);
+    let mut children: BTreeSet<ChildId> = runs.filter_map(|run| run.child).collect();
+    let is_claimed_here = |child: ChildId| {
+        let explanation = world.node(host).and_then(|node| node.explain(scope(), child).ok());
+        let mut claims = explanation.into_iter().flat_map(|explanation| explanation.claims);
+        claims.any(|claim| claim.visible && *claim.rank.process.node() == host.id())
+    };
+    for (child, view) in world.children(host) {
+        if !world.processes.is_steady(&view.kind) && is_claimed_here(child) {
+            children.insert(child);
+        }
+    }
+    children.len()
 }
 
 /// Checks that `core` has converged. Returns the first promise that does not hold yet.

@@ -263,6 +263,32 @@ pub(super) fn mixed_kinds(script: &mut Script) {
     script.wait_until_detected();
 }
 
+/// The cluster has more children than slots, and some slots belong to children that keep failing.
+/// Each slot that a restart of a node or a termination frees must go to a waiting child.
+pub(super) fn crowded_cluster(script: &mut Script) {
+    let slots = 1 + script.below(3) as usize;
+    let slots = *script.tuning().max_children.get_or_insert(slots);
+    let hosts = script.shuffled();
+    for &host in &hosts {
+        let kind = script.one_of(&["crash-after-50ms", "ends-after-50ms", "never-starts"]);
+        script.start_kind(host, kind, Restart::Permanent, None);
+        script.wait_within((1, 500));
+    }
+    if script.one_in(8) {
+        // An unsupervised process takes no slot.
+        script.spawn(hosts[0], "alias");
+    }
+    let requesters = hosts.iter().cycle().take(slots * hosts.len());
+    let children = Vec::from_iter(requesters.map(|&host| script.start(host, None)));
+    script.wait_within((100, 5_000));
+    let child = script.one_of(&children);
+    script.request(hosts[1], ClientRequest::Terminate { child });
+    if script.one_in(2) {
+        script.kill_and_boot(hosts[2], (10, 10_000));
+    }
+    script.wait_until_detected();
+}
+
 /// A partitioned node terminates children and then crashes. The terminations that it acknowledged
 /// must hold.
 pub(super) fn isolated_terminate(script: &mut Script) {

@@ -106,6 +106,8 @@ aims! {
         "S19: old lease requests and replies arrive again";
     ContendedNames = "contended-names", claims::contended_names,
         "S19: all nodes start one named child, and one is cut off";
+    CrowdedCluster = "crowded-cluster", claims::crowded_cluster,
+        "L6, L8, S40: children compete for slots with children that keep failing";
 }
 
 #[cfg(feature = "world")]

@@ -153,6 +153,25 @@ fn full_node_leaves_children_to_next_one() {
     }
 }
 
+/// A child keeps its slot during its backoff, so a full cluster reports the next child as stranded.
+/// That child runs as soon as a failing child ends.
+#[test]
+fn failing_child_keeps_its_slot_until_it_ends() {
+    for mut world in clusters_with(5, 2, |builder| with_capacity(builder, 1, 1)) {
+        let first = world.start_child(N1, spec("crash-after-50ms")).unwrap().child;
+        world.run_for(secs(7));
+        world.start_child(N1, spec("crash-after-50ms")).unwrap();
+        world.run_for(secs(60));
+        let (waiting, _) = start_unplaceable(&mut world, N1, spec("ok"));
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.node(N2).unwrap().stranded(scope()), [waiting]);
+
+        world.terminate(N2, first).unwrap();
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.running_child(waiting).len(), 1);
+    }
+}
+
 /// B131.
 #[test]
 fn children_with_one_placement_key_run_on_one_node() {
