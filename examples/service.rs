@@ -12,7 +12,6 @@
 //! | `SHOP_SECRET`, `SHOP_SECRET_FILE` | The secret of the cluster, or a file that contains it. |
 //! | `SHOP_DATA` | A directory for the store. Default: none. |
 //! | `SHOP_REPLICAS` | The nodes that form the store, separated by commas. Default: this one. |
-//! | `SHOP_DUMPS` | A directory for flight dumps. Default: no flight recorder. |
 //! | `SHOP_CONSOLE` | The address of the console. Default: `127.0.0.1:8080`. |
 //! | `SHOP_TOKEN` | The token of the console. Required beyond loopback. |
 
@@ -22,7 +21,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fs, io, iter};
 
-use ordu::config::{DnsSeeds, FlightRecorder};
+use ordu::config::DnsSeeds;
 use ordu::{Node, NodeBuilder};
 use ordu_console::{AccessLevel, Console};
 use ordu_store_raft::Raft;
@@ -107,9 +106,6 @@ fn configure() -> Result<NodeBuilder> {
     };
     if let Some(secret) = secret {
         builder = builder.secret(secret.parse()?);
-    }
-    if let Some(directory) = variable("SHOP_DUMPS") {
-        builder = builder.flight_recorder(FlightRecorder::new(directory));
     }
     let Some(directory) = variable("SHOP_DATA") else { return Ok(builder.kind::<Cart>(())) };
     let replicas = variable("SHOP_REPLICAS").unwrap_or(name);

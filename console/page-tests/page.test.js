@@ -1,17 +1,13 @@
-// Tests the page against real programs. The tests of one source share a page, and run in order.
+// Tests the page against real programs. The tests of one program share a page, and run in order.
 
 import assert from "node:assert/strict";
-import { mkdtemp, readdir, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { after, afterEach, before, describe, test } from "node:test";
 import { addressOf, freeAddresses, launch, start, stopAll, until } from "./harness.js";
 
 const TOKEN = "a-token+for/the-page";
-const dumps = await mkdtemp(join(tmpdir(), "ordu-page-"));
 const { browser, page, errors } = await launch();
 
-after(() => Promise.all([browser.close(), stopAll(), rm(dumps, { recursive: true })]));
+after(() => Promise.all([browser.close(), stopAll()]));
 afterEach(() => assert.deepEqual(errors.splice(0), []));
 
 const button = (name, within = page) => within.getByRole("button", { name, exact: true });
@@ -46,15 +42,15 @@ function ink(id) {
 }
 
 describe("live", () => {
-  let url, urlB, startA, nodeB;
+  let url, startA, nodeB;
 
   before(async () => {
     const [peersA, peersB, consoleA, consoleB] = await freeAddresses(4);
-    const shared = { SHOP_TOKEN: TOKEN, SHOP_DUMPS: dumps };
+    const shared = { SHOP_TOKEN: TOKEN };
     const service = (variables) => start("examples/service", [], { ...shared, ...variables });
     startA = () => service({ SHOP_NODE: "a", SHOP_LISTEN: peersA, SHOP_CONSOLE: consoleA });
     startA();
-    [url, urlB] = [`http://${consoleA}/`, `http://${consoleB}/`];
+    url = `http://${consoleA}/`;
     await until("the console", () => fetch(`${url}readyz`).then(({ ok }) => ok, () => false));
     const addresses = { SHOP_LISTEN: peersB, SHOP_CONSOLE: consoleB, SHOP_SEEDS: peersA };
     nodeB = service({ SHOP_NODE: "b", ...addresses });
@@ -142,14 +138,6 @@ describe("live", () => {
     await shows("a", "drained");
     await until("dots only on b", async () => (await ink("a")) === 0 && (await ink("b")) > 0);
     await sees("#timeline", /moved from a to b/);
-  });
-
-  test("both nodes write the dumps for the recorded source", async () => {
-    const headers = { authorization: `Bearer ${TOKEN}`, "content-type": "application/json" };
-    const body = JSON.stringify({ action: "dump" });
-    assert.ok((await fetch(`${urlB}api/action`, { method: "POST", headers, body })).ok);
-    await act("Dump");
-    await sees("#notice", dumps);
   });
 
   test("moves pause and resume", async () => {
@@ -390,52 +378,5 @@ describe("entities", () => {
     await link("Cluster").click();
     await shows("a", "128 shards");
     await until("dots on a", () => ink("a"));
-  });
-});
-
-describe("recorded", () => {
-  before(async () => {
-    const files = (await readdir(dumps)).map((name) => join(dumps, name));
-    await page.goto(await addressOf(start("ordu-sim", ["open", ...files])));
-  });
-  after(stopAll);
-
-  test("the slider goes through the incident, and explains a child at each moment", async () => {
-    await sees(".source", "recorded");
-    await page.getByLabel("Observer").selectOption("a");
-    const slider = page.getByRole("slider");
-    await slider.press("Home");
-    await sees("#legend", /\b0 running/);
-    await slider.press("End");
-    await shows("a", "drained");
-    await page.getByRole("searchbox").fill("cart/0");
-    await page.locator(".results button").press("Enter");
-    await sees("#panel", "The child runs on b.");
-    assert.equal(await button("Restart").count(), 0);
-    await slider.press("Home");
-    await sees("#panel", "does not exist at this moment");
-    await slider.press("End");
-    await sees("#panel", "The child runs on b.");
-  });
-
-  test("another dump gives another observer", async () => {
-    await sees('.member[data-node="a"]', "observer");
-    await page.getByLabel("Observer").selectOption("b");
-    await sees('.member[data-node="b"]', "observer");
-  });
-
-  test("time steps back, passes at the chosen speed, and pauses", async () => {
-    const overview = async () => (await fetch(new URL("api/overview", page.url()))).json();
-    const end = (await overview()).time_ms;
-    await button("Step back").press("Enter");
-    await until("an earlier time", async () => (await overview()).time_ms < end);
-    const earlier = (await overview()).time_ms;
-    await page.getByLabel("Speed").selectOption("0.1");
-    await until("the speed", async () => (await overview()).controls.speed === 0.1);
-    await button("Play").press("Enter");
-    await until("a later time", async () => earlier < (await overview()).time_ms);
-    await button("Pause").press("Enter");
-    await button("Play").waitFor();
-    assert.ok((await overview()).controls.paused);
   });
 });

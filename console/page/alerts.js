@@ -20,13 +20,12 @@ export function health() {
   const { ready, problems } = cluster.health;
   const down = cluster.members.filter(({ status }) => status === "down").map(({ id }) => id);
   if (ready && problems.length === 0) {
-    const subject = cluster.source === "live" ? "The cluster" : cluster.observer;
-    const healthy = `${subject} reports no problems.`;
+    const healthy = "The cluster reports no problems.";
     if (down.length === 0) {
       return html`<p class="problem"><i class="mark good"></i><span>${healthy}</span></p>`;
     }
     const verb = down.length === 1 ? "is" : "are";
-    return line("info", `${down.join(", ")} ${verb} down. ${subject} reports nothing else.`);
+    return line("info", `${down.join(", ")} ${verb} down. The cluster reports nothing else.`);
   }
   return [
     ready ? nothing : line("warning", `${cluster.observer || "The node"} is not ready.`),
@@ -40,8 +39,7 @@ function alert(problems) {
   const subjects = new Map(problems.map(({ subject }) => [JSON.stringify(subject), subject]));
   const links = [...subjects.values()].filter(Boolean).slice(0, SUBJECTS_MAX).map(subjectLink);
   const showAll = html`<a class="quiet" href="#">show all</a>`;
-  // A recording is opened to learn what went wrong, so its details are unfolded.
-  return html`<details class="alert ${severity}" ?open=${state.cluster.source !== "live"}>
+  return html`<details class="alert ${severity}">
     <summary>
       ${mark(severity)}<b>${title}</b>
       ${code === "calls-paused" ? showAll : links} ${code === "calls-stuck" ? showAll : nothing}

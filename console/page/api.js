@@ -1,8 +1,8 @@
 // Requests to the console. All URLs are relative, so the page works under any prefix.
 
 const TOKEN_KEY = `ordu-token:${new URL(".", location.href).pathname}`;
-/** The longest silence of a working stream. A live source sends its time every second. */
-const SILENCE_MS = { live: 10_000, other: 25_000 };
+/** The longest silence of a working stream. The console sends its time every second. */
+const SILENCE_MS = 10_000;
 const RETRY_MS = { first: 500, last: 5_000 };
 const LAST_LINE_BYTES = 200;
 
@@ -97,18 +97,16 @@ export async function follow({ onEvent, onLost, askToken }) {
   let retryMs = RETRY_MS.first;
   for (;;) {
     const abort = new AbortController();
-    let silenceMs = SILENCE_MS.other;
     let timer;
     const watch = () => {
       clearTimeout(timer);
-      timer = setTimeout(() => abort.abort(), silenceMs);
+      timer = setTimeout(() => abort.abort(), SILENCE_MS);
     };
     let failure = new Error("the stream has ended");
     try {
       watch();
       const response = await send("stream", { signal: abort.signal });
       for await (const [name, data] of readEvents(response, watch)) {
-        if (data.source === "live") silenceMs = SILENCE_MS.live;
         retryMs = RETRY_MS.first;
         onEvent(name, data);
       }

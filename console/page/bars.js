@@ -1,11 +1,10 @@
-// The parts around the ring: header, legend, controls of time, and timeline.
+// The parts around the ring: header, legend and timeline.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { search, seek, select, steer } from "./commands.js";
-import { badge, count, mark, number, seconds, time } from "./format.js";
-import { can, changed, nodes, state } from "./state.js";
+import { search, select } from "./commands.js";
+import { badge, count, mark, number, time } from "./format.js";
+import { changed, nodes, state } from "./state.js";
 
-const SPEEDS = [0.1, 0.25, 0.5, 1, 2, 5, 10];
 const STATES = ["running", "waiting", "stranded", "quarantined"];
 const EVENTS_PER_PAGE = 50;
 
@@ -19,8 +18,8 @@ export function header() {
     <img src="page/icon.svg" alt="Ordu" width="24" height="24">
     <h1>${cluster?.cluster ?? "Ordu"}</h1>
     ${cluster?.entities.kinds.length > 0 ? navigation() : ""}
-    ${cluster ? html`<span class="source">${lost ? badge("stale") : cluster.source}</span>` : ""}
-    ${cluster ? observer(cluster) : ""}
+    ${cluster ? html`<span class="freshness">${lost ? badge("stale") : "live"}</span>` : ""}
+    ${cluster ? html`<span class="quiet">seen from node ${cluster.observer}</span>` : ""}
     <input id="search" type="search" placeholder="Search by key or name  ( / )"
       aria-label="Search" autocomplete="off" spellcheck="false" .value=${query}
       @input=${(event) => search(event.target.value)} @keydown=${enter}>`;
@@ -33,16 +32,6 @@ function navigation() {
   </nav>`;
 }
 
-function observer({ observer, controls }) {
-  if (!can("observe")) return html`<span class="quiet">seen from node ${observer}</span>`;
-  const choose = (event) => steer({ control: "observe", node: event.target.value });
-  const option = (id) => html`<option .value=${id} .selected=${id === observer}>${id}</option>`;
-  const all = [...new Set([...controls.observers, observer])];
-  return html`<label class="quiet">
-    Observer <select @change=${choose}>${all.map(option)}</select>
-  </label>`;
-}
-
 export function legend() {
   const entry = (word) =>
     html`<button class="plain" @click=${() => search(`state:${word}`)}>
@@ -50,37 +39,6 @@ export function legend() {
     </button>`;
   const subject = html`<span class="quiet">Children and shards:</span>`;
   return [state.shards.size > 0 ? subject : nothing, STATES.map(entry)];
-}
-
-export function controls() {
-  const { controls, time_ms } = state.cluster;
-  if (!controls) return nothing;
-  const { paused, speed, start_ms, end_ms } = controls;
-  const now = state.seeking ?? time_ms;
-  const position = `${seconds(now - start_ms)} of ${seconds(end_ms - start_ms)}`;
-  const button = (name, text, click) =>
-    can(name) ? html`<button class=${name} @click=${click}>${text}</button>` : nothing;
-  const speeds = [...new Set([...SPEEDS, speed])].sort((a, b) => a - b);
-  const option = (value) =>
-    html`<option .value=${value} .selected=${value === speed}>${value}×</option>`;
-  const setSpeed = (event) => steer({ control: "speed", speed: Number(event.target.value) });
-  return html`
-    <div class="slider">
-      <input type="range" aria-label="Time" aria-valuetext=${position} ?disabled=${!can("seek")}
-        step="any" min=${start_ms} max=${end_ms} .value=${now}
-        @input=${(event) => seek(event.target.valueAsNumber)}>
-      <span class="time">${position}</span>
-    </div>
-    <div class="buttons">
-      ${button("pause", paused ? "Play" : "Pause", () =>
-        steer({ control: "pause", paused: !paused }),
-      )}
-      ${button("step_back", "Step back", () => steer({ control: "step_back" }))}
-      ${can("speed")
-        ? html`<select aria-label="Speed" @change=${setSpeed}>${speeds.map(option)}</select>`
-        : ""}
-      <span class="quiet grow">at ${time(now)}</span>
-    </div>`;
 }
 
 let events = [];

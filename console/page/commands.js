@@ -1,4 +1,4 @@
-// What the operator can do: select, search, act on the cluster, and control time.
+// What the operator can do: select, search, and act on the cluster.
 
 import { get, post } from "./api.js";
 import { confirm, notify } from "./dialogs.js";
@@ -7,8 +7,6 @@ import { changed, state } from "./state.js";
 /** The interval between two requests of one kind. A request for details reads all children. */
 const DETAIL_INTERVAL_MS = 700;
 const NAMES_INTERVAL_MS = 200;
-/** The time after a seek in which its result arrives on the stream. */
-const SEEK_SETTLES_MS = 800;
 const NAMES_MAX = 20;
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
@@ -107,25 +105,4 @@ export async function act(action, question) {
   if (!(await confirm(question))) return;
   const outcome = await request("action", action);
   if (outcome) notify(outcome.text);
-}
-
-/** Changes time or the observer. The page shows the result, so there is no notice. */
-export function steer(control) {
-  return request("control", control);
-}
-
-let seekTimer;
-const sendSeek = coalesce(async () => {
-  const time_ms = state.seeking;
-  if (time_ms === null) return;
-  await steer({ control: "seek", time_ms });
-  if (time_ms !== state.seeking) return;
-  clearTimeout(seekTimer);
-  seekTimer = setTimeout(() => changed({ seeking: null }), SEEK_SETTLES_MS);
-}, 0);
-
-export function seek(timeMs) {
-  clearTimeout(seekTimer);
-  changed({ seeking: Math.round(timeMs) });
-  sendSeek();
 }

@@ -2,9 +2,6 @@
 
 import { html } from "./vendor/lit-html.js";
 
-/** A time above this value counts from 1970, and any other from the start of a run. */
-const WALL_CLOCK_MS = 1e11;
-
 export const number = new Intl.NumberFormat("en").format;
 
 const NO_BREAK_SPACE = "\u00a0";
@@ -29,7 +26,7 @@ export function moment(atMs, nowMs) {
 }
 
 export function time(ms) {
-  return ms < WALL_CLOCK_MS ? seconds(ms) : new Date(ms).toTimeString().slice(0, 8);
+  return new Date(ms).toTimeString().slice(0, 8);
 }
 
 export function words(snakeCase) {

@@ -3,7 +3,7 @@
 import { nothing, render } from "./vendor/lit-html.js";
 import { follow, setToken } from "./api.js";
 import { health } from "./alerts.js";
-import { controls, header, legend, timeline } from "./bars.js";
+import { header, legend, timeline } from "./bars.js";
 import { refreshDetail, search, select } from "./commands.js";
 import { askToken } from "./dialogs.js";
 import { entitySheet } from "./entity.js";
@@ -30,7 +30,7 @@ function sheet() {
 }
 
 onChange(() => {
-  const parts = state.cluster ? { legend, controls, panel, sheet, timeline } : {};
+  const parts = state.cluster ? { legend, panel, sheet, timeline } : {};
   const focused = document.activeElement;
   for (const [id, part] of Object.entries({ header, health, ...parts })) {
     render(part(), document.getElementById(id));

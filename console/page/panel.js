@@ -30,7 +30,7 @@ function memberLink(id) {
   return id && html`<button class="link" @click=${() => select({ member: id })}>${id}</button>`;
 }
 
-/** Returns a button that asks before it acts, if the source supports the action. */
+/** Returns a button that asks before it acts, if the client may use the action. */
 function action(body, verb, subject, text) {
   if (!can(body.action)) return nothing;
   const isDestructive = DESTRUCTIVE.includes(body.action);
@@ -189,9 +189,6 @@ function memberActions({ id, status, cordon, children }) {
     cordon
       ? button("uncordon", "Uncordon", `${id} accepts children again, and a drain stops.`)
       : button("cordon", "Cordon", `${id} keeps its children, and accepts no new ones.`),
-    id === state.cluster.observer
-      ? action({ action: "dump" }, "Dump", id, `${id} writes a flight dump on its machine.`)
-      : nothing,
   ];
 }
 

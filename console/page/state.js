@@ -28,8 +28,6 @@ export const state = {
   ticked: new Set(),
   /** The search for changed entities: `{since, keys, isDone}`, or `null`. */
   changes: null,
-  /** The position of the slider while a seek is under way. */
-  seeking: null,
 };
 
 let draw = () => {};
@@ -79,7 +77,7 @@ function patch(map, changes) {
   for (const id of changes?.removed ?? []) map.delete(id);
 }
 
-/** Returns whether the source supports an action or a control. */
+/** Returns whether the client may use an action. */
 export function can(name) {
   return state.cluster.can.includes(name);
 }

@@ -14,7 +14,6 @@ use crate::guard::Guard;
 use crate::live::Live;
 use crate::routes;
 use crate::server::Server;
-use crate::source::Source;
 
 /// The minimum length of a token. The console does not limit the rate of guesses.
 const TOKEN_BYTES_MIN: usize = 16;
@@ -26,13 +25,11 @@ const TOKEN_BYTES_MIN: usize = 16;
 #[derive(Clone)]
 #[must_use = "a console serves nothing before `serve` or `router`"]
 pub struct Console {
-    source: Arc<dyn Source>,
+    live: Arc<Live>,
     tokens: Vec<(AccessLevel, String)>,
     /// The access of all clients if there are no tokens.
     anonymous: Option<AccessLevel>,
     hosts: Vec<String>,
-    /// The source again, if it has entities.
-    live: Option<Arc<Live>>,
     allows_private_timers: bool,
 }
 
@@ -44,18 +41,11 @@ impl Console {
     ///
     /// Panics outside a tokio runtime.
     pub fn new(node: Node) -> Self {
-        let live = Live::start(node);
-        Self { live: Some(Arc::clone(&live)), ..Self::with_source(live) }
-    }
-
-    /// Returns the console of another source, such as a simulation.
-    pub fn with_source(source: Arc<dyn Source>) -> Self {
         Self {
-            source,
+            live: Live::start(node),
             tokens: Vec::new(),
             anonymous: None,
             hosts: Vec::new(),
-            live: None,
             allows_private_timers: false,
         }
     }
@@ -105,10 +95,11 @@ impl Console {
             Guard::Tokens(self.tokens)
         };
         #[cfg(feature = "entities")]
-        let entity_routes = crate::entities::router(self.live, self.allows_private_timers);
+        let entity_routes =
+            crate::entities::router(Arc::clone(&self.live), self.allows_private_timers);
         #[cfg(not(feature = "entities"))]
         let entity_routes = Router::new();
-        Ok(routes::router(self.source, guard, entity_routes))
+        Ok(routes::router(self.live, guard, entity_routes))
     }
 
     /// Serves the console on `address` over plain HTTP, in a task that runs until [`Server::stop`].

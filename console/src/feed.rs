@@ -8,17 +8,15 @@ use axum::body::Bytes;
 use futures_util::stream::{self, Stream};
 use serde::Serialize;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use crate::live::Live;
 use crate::model::{ApiError, ErrorCode, Snapshot, Update};
-use crate::source::Source;
 
 const STREAMS_MAX: usize = 32;
-/// The shortest and the longest interval between two updates of a changing source.
+/// The shortest and the longest interval between two updates.
 const INTERVAL: Duration = Duration::from_millis(250);
 const INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// The longest silence on a stream. Proxies close silent connections.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// The latest snapshot, or why there is none; `None` before the first one.
 type Latest = Option<Result<Arc<Frame>, ApiError>>;
@@ -38,40 +36,38 @@ struct Frame {
 /// Only the latest frame exists. A stream that has missed a frame sends the whole snapshot, so a
 /// slow reader has no queue.
 pub(crate) struct Feed {
-    source: Arc<dyn Source>,
+    live: Arc<Live>,
     is_for_operators: bool,
     /// The channel, which the task owns.
     channel: Mutex<Weak<watch::Sender<Latest>>>,
 }
 
 impl Feed {
-    pub(crate) fn new(source: Arc<dyn Source>, is_for_operators: bool) -> Self {
-        Self { source, is_for_operators, channel: Mutex::default() }
+    pub(crate) fn new(live: Arc<Live>, is_for_operators: bool) -> Self {
+        Self { live, is_for_operators, channel: Mutex::default() }
     }
 
     /// Returns a snapshot that offers only what the client may do, so that the page shows no button
     /// that would be refused.
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, ApiError> {
-        let mut snapshot = self.source.snapshot().await?;
+        let mut snapshot = self.live.snapshot().await?;
         if !self.is_for_operators {
             snapshot.can.clear();
         }
         Ok(snapshot)
     }
 
-    /// Opens a stream of server-sent events, which starts with a snapshot.
+    /// Opens a stream of server-sent events, which starts with a snapshot. An update follows at
+    /// least every few seconds, so proxies don't close the connection as idle.
     pub(crate) async fn open(
         self: &Arc<Self>,
     ) -> Result<impl Stream<Item = Result<Bytes, Infallible>> + use<>, ApiError> {
         let mut latest = self.subscribe()?;
         let first = latest.wait_for(Option::is_some).await.ok().and_then(|first| first.clone());
-        first.ok_or_else(|| ApiError::new(ErrorCode::Unavailable, "the source has failed"))??;
+        first.ok_or_else(|| ApiError::new(ErrorCode::Unavailable, "the node cannot be read"))??;
         latest.mark_changed();
         Ok(stream::unfold((latest, None), |(mut latest, sent): (_, Option<u64>)| async move {
-            let Ok(changed) = timeout(SILENCE_MAX, latest.changed()).await else {
-                return Some((Ok(Bytes::from_static(b":\n\n")), (latest, sent)));
-            };
-            changed.ok()?;
+            latest.changed().await.ok()?;
             let frame = latest.borrow_and_update().clone()?.ok()?;
             let follows = sent.is_some_and(|sent| sent + 1 == frame.number);
             let bytes = match frame.update.as_ref().filter(|_| follows) {
@@ -98,12 +94,12 @@ impl Feed {
         Ok(sender.subscribe())
     }
 
-    /// Publishes frames until the last stream has closed, or the source has failed.
+    /// Publishes frames until the last stream has closed, or the node cannot be read.
     async fn run(self: Arc<Self>, sender: Arc<watch::Sender<Latest>>) {
         let mut version = None;
         let mut last = None::<Arc<Frame>>;
         while self.has_streams(&sender) {
-            let current = Some(self.source.version());
+            let current = Some(self.live.version());
             let began = Instant::now();
             if version != current {
                 version = current;
@@ -143,4 +139,26 @@ fn encode(event: &str, data: &impl Serialize) -> Bytes {
     serde_json::to_writer(&mut bytes, data).expect("all keys of the model are strings");
     bytes.extend_from_slice(b"\n\n");
     bytes.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn task_runs_only_while_a_stream_is_open() {
+        let node = ordu::test::node().start().await.unwrap();
+        node.wait_ready().await.unwrap();
+        let feed = Arc::new(Feed::new(Live::start(node), false));
+        let has_task = async || {
+            sleep(2 * INTERVAL_MAX).await;
+            feed.channel.lock().unwrap().upgrade().is_some()
+        };
+        for _ in 0..2 {
+            assert!(!has_task().await, "no page is open");
+            let stream = feed.open().await.unwrap();
+            assert!(has_task().await, "a page is open");
+            drop(stream);
+        }
+    }
 }

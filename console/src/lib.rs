@@ -12,12 +12,9 @@
 //! * A [`Console`] serves the routes by itself, or returns them for the router of a program.
 //! * Each token has an [`AccessLevel`], which limits what its holder may do.
 //! * The [`model`] defines the JSON that the page and the command line `ordu` read.
-//! * A [`Source`] provides the model. Besides a running node, it can be a simulation or a replay.
-//!   [`convert`] and [`Timeline`] contain what all sources have in common.
 //!
 //! The default feature `cli` builds the command line, and a library can leave it out. The feature
-//! `entities` adds the routes and the numbers of entities, and `flight` adds the action that writes
-//! a flight dump.
+//! `entities` adds the routes and the numbers of entities.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
@@ -28,7 +25,7 @@
 
 mod access;
 mod console;
-pub mod convert;
+mod convert;
 #[cfg(feature = "entities")]
 mod entities;
 mod feed;
@@ -41,11 +38,8 @@ mod page;
 mod prometheus;
 mod routes;
 mod server;
-mod source;
 mod timeline;
 
 pub use crate::access::AccessLevel;
 pub use crate::console::{Console, ConsoleError};
 pub use crate::server::Server;
-pub use crate::source::Source;
-pub use crate::timeline::Timeline;

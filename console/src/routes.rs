@@ -17,9 +17,9 @@ use crate::feed::Feed;
 use crate::guard::Guard;
 use crate::hex::from_hex;
 use crate::http::{HttpResult, bad_request, body, json, limit_of, parameters};
+use crate::live::Live;
 use crate::model::{ApiError, ErrorCode, NameQuery};
 use crate::page::{FILES, HTML, INDEX};
-use crate::source::Source;
 
 /// The default and the maximum number of names on a page.
 const NAMES_DEFAULT: usize = 1_000;
@@ -37,7 +37,7 @@ const HEADERS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
 ];
 
-type Shared = State<Arc<dyn Source>>;
+type Shared = State<Arc<Live>>;
 
 /// Only the snapshots for operators offer actions, so they have a feed of their own.
 #[derive(Clone)]
@@ -53,14 +53,10 @@ impl Feeds {
 }
 
 /// Returns all routes. There is no fallback, because it would conflict with that of a host program.
-pub(crate) fn router(
-    source: Arc<dyn Source>,
-    guard: Guard,
-    entity_routes: Router<Arc<dyn Source>>,
-) -> Router {
+pub(crate) fn router(live: Arc<Live>, guard: Guard, entity_routes: Router<Arc<Live>>) -> Router {
     let feeds = Feeds {
-        operators: Arc::new(Feed::new(Arc::clone(&source), true)),
-        others: Arc::new(Feed::new(Arc::clone(&source), false)),
+        operators: Arc::new(Feed::new(Arc::clone(&live), true)),
+        others: Arc::new(Feed::new(Arc::clone(&live), false)),
     };
     let routes = [
         ("/metrics", AccessLevel::Monitor, get(metrics)),
@@ -72,7 +68,6 @@ pub(crate) fn router(
         ("/api/names", AccessLevel::Monitor, get(names)),
         ("/api/plan", AccessLevel::Monitor, get(plan)),
         ("/api/action", AccessLevel::Operator, post(action)),
-        ("/api/control", AccessLevel::Operator, post(control)),
     ];
     let guarded = restricted(routes)
         .merge(entity_routes)
@@ -88,7 +83,7 @@ pub(crate) fn router(
         open = open.route(path, get(([(CONTENT_TYPE, content_type)], content)));
     }
     let routes = open.merge(guarded).method_not_allowed_fallback(wrong_method);
-    routes.route_layer(map_response(add_headers)).with_state(source)
+    routes.route_layer(map_response(add_headers)).with_state(live)
 }
 
 async fn authenticate(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> HttpResult {
@@ -114,17 +109,17 @@ async fn index(OriginalUri(uri): OriginalUri) -> Response {
     }
 }
 
-async fn liveness(State(source): Shared) -> Result<&'static str, ApiError> {
-    source.liveness().await.map(|()| "ok\n")
+async fn liveness(State(live): Shared) -> Result<&'static str, ApiError> {
+    live.liveness().await.map(|()| "ok\n")
 }
 
-async fn readiness(State(source): Shared) -> Result<&'static str, ApiError> {
-    source.readiness().await.map(|()| "ready\n")
+async fn readiness(State(live): Shared) -> Result<&'static str, ApiError> {
+    live.readiness().await.map(|()| "ready\n")
 }
 
-async fn metrics(State(source): Shared) -> HttpResult {
+async fn metrics(State(live): Shared) -> HttpResult {
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
-    Ok(([(CONTENT_TYPE, content_type)], source.metrics().await?).into_response())
+    Ok(([(CONTENT_TYPE, content_type)], live.metrics().await?).into_response())
 }
 
 async fn snapshot(State(feeds): State<Feeds>, Extension(access): Granted) -> HttpResult {
@@ -143,16 +138,16 @@ async fn stream(State(feeds): State<Feeds>, Extension(access): Granted) -> HttpR
     Ok((headers, Body::from_stream(feeds.select(access).open().await?)).into_response())
 }
 
-async fn health(State(source): Shared) -> HttpResult {
-    Ok(json(&source.health().await?))
+async fn health(State(live): Shared) -> HttpResult {
+    Ok(json(&live.health().await?))
 }
 
-async fn child(State(source): Shared, uri: Uri) -> HttpResult {
+async fn child(State(live): Shared, uri: Uri) -> HttpResult {
     let [id] = parameters(&uri, ["id"])?;
-    Ok(json(&source.child(child_id(&id.unwrap_or_default())?).await?))
+    Ok(json(&live.child(child_id(&id.unwrap_or_default())?).await?))
 }
 
-async fn names(State(source): Shared, uri: Uri) -> HttpResult {
+async fn names(State(live): Shared, uri: Uri) -> HttpResult {
     let [registry, prefix, after, limit] =
         parameters(&uri, ["registry", "prefix", "after", "limit"])?;
     let after = from_hex(&after.unwrap_or_default());
@@ -161,24 +156,19 @@ async fn names(State(source): Shared, uri: Uri) -> HttpResult {
     let limit = limit_of(limit, NAMES_DEFAULT, NAMES_MAX)?;
     let registry = registry.unwrap_or_else(|| "default".to_owned());
     let query = NameQuery { registry, prefix: prefix.unwrap_or_default(), after, limit };
-    Ok(json(&source.names(query).await?))
+    Ok(json(&live.names(query).await?))
 }
 
-async fn plan(State(source): Shared, uri: Uri) -> HttpResult {
+async fn plan(State(live): Shared, uri: Uri) -> HttpResult {
     let [supervisor, without] = parameters(&uri, ["supervisor", "without"])?;
     let without = without.as_deref().map(node_id).transpose()?;
-    Ok(json(&source.plan(supervisor, without).await?))
+    Ok(json(&live.plan(supervisor, without).await?))
 }
 
-async fn action(State(source): Shared, request: Request) -> HttpResult {
+async fn action(State(live): Shared, request: Request) -> HttpResult {
     let action = body(request).await?;
     tracing::info!(?action, "the console has received an action");
-    Ok(json(&source.act(action).await?))
-}
-
-async fn control(State(source): Shared, request: Request) -> HttpResult {
-    let control = body(request).await?;
-    Ok(json(&source.control(control).await?))
+    Ok(json(&live.act(action).await?))
 }
 
 async fn unknown_route() -> ApiError {

@@ -18,7 +18,6 @@ use crate::wire::message::ClaimKey;
 
 /// A process that claims a name or a child.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Claimant {
     pub(crate) rank: Rank,
     /// Whether the process is running. `false` while the process is starting, waiting for a lease,
@@ -50,8 +49,6 @@ impl Claimant {
 /// Most names have a single unsupervised claimant with no value or priority. The `Plain` variant
 /// stores such a claimant in 24 bytes instead of 200.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(feature = "flight", serde(from = "Vec<Claimant>", into = "Vec<Claimant>"))]
 enum Claimants {
     /// A single claimant. [`Claimant::plain`] rebuilds the claimant from the two fields.
     Plain(ProcessId, Stamp),
@@ -92,7 +89,6 @@ impl From<Claimants> for Vec<Claimant> {
 /// * The claimants of a key are sorted by the conflict rule, best first.
 /// * `contested` contains exactly the keys on which claimants conflict.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct ClaimIndex {
     claim_keys: Table<ClaimKey, Claimants>,
     contested: Set<ClaimKey>,

@@ -47,7 +47,6 @@ const NOTIFIED_MAX: usize = 1_024;
 const REPEATS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Conflicts {
     /// The local processes that have lost a conflict and are stopping or stopped, by process
     /// number.
@@ -80,7 +79,6 @@ pub(crate) struct Conflicts {
 
 /// A process on this node that has lost a conflict.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct FrozenLoser {
     claim_key: ClaimKey,
     winner: ProcessId,
@@ -92,7 +90,6 @@ struct FrozenLoser {
 
 /// Records that a local process has won a conflict and merged the state of the losing process.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct MergedLoser {
     /// The sequence number of the conflict that led to this merge. The losing process can restart
     /// and lose another conflict, which then has a higher sequence number.
@@ -143,13 +140,6 @@ impl LocalState<'_> {
 }
 
 impl Conflicts {
-    #[cfg(feature = "flight")]
-    pub(crate) fn visit_payloads(&mut self, mut visit: impl FnMut(&mut Blob)) {
-        let states = self.frozen.values_mut().filter_map(|loser| loser.state.as_mut());
-        states.flatten().for_each(&mut visit);
-        self.transfers.visit_payloads(visit);
-    }
-
     /// Returns whether a process on this node has lost a conflict. A message from the winner is
     /// enough, even if the winner's claim has not arrived yet.
     pub(crate) fn has_losers(&self) -> bool {

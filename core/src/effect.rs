@@ -14,7 +14,6 @@ use crate::wire::message::Message;
 /// In the variants, the field `number` is the local id of a process. The field `rank_inputs`
 /// decides which process wins a conflict over a child or name.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum Effect {
     /// Write an entry to this node's journal. `key` is already encoded.
     Put { key: Blob, value: Blob },

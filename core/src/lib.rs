@@ -55,8 +55,6 @@ pub mod crdt;
 pub mod driver;
 #[cfg(feature = "node")]
 mod effect;
-#[cfg(feature = "flight")]
-pub mod flight;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod internal;
@@ -98,8 +96,6 @@ pub use crate::api::{
     StartedChild, StateLoss, StopReason, Target, UnknownRegistry, ViewChange, WaitError,
     WriteError, transport,
 };
-#[cfg(feature = "flight")]
-pub use crate::codec::file_header::DecodeError;
 #[cfg(feature = "secret")]
 pub use crate::connection::crypto::credentials::Credentials;
 #[cfg(feature = "secret")]

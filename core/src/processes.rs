@@ -18,7 +18,6 @@ use crate::wire::message::{ClaimKey, Operation, Refusal};
 
 /// The names and groups of this node's processes.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Registry {
     /// The processes are boxed, so that the map moves few bytes when it removes a process.
     processes: Map<u64, Box<LocalProcess>>,
@@ -29,7 +28,6 @@ pub(crate) struct Registry {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct LocalProcess {
     /// The values that decide whether the process wins a conflict over a name. `rank_inputs.origin`
     /// is set only for a supervised process.

@@ -9,7 +9,6 @@ x-environment: &environment
   SHOP_SEEDS: shop-0:4000,shop-1:4000,shop-2:4000
   SHOP_REPLICAS: shop-0,shop-1,shop-2
   SHOP_DATA: /data
-  SHOP_DUMPS: /data/dumps
   SHOP_CONSOLE: 0.0.0.0:8080
   SHOP_SECRET: ${SHOP_SECRET:?set it to the output of openssl rand -hex 32}
   SHOP_TOKEN: ${SHOP_TOKEN:?set it to the output of openssl rand -hex 32}

@@ -57,7 +57,6 @@ spec:
             - { name: SHOP_LISTEN, value: "0.0.0.0:4000" }
             - { name: SHOP_REPLICAS, value: "shop-0,shop-1,shop-2" }
             - { name: SHOP_DATA, value: /data }
-            - { name: SHOP_DUMPS, value: /data/dumps }
             - { name: SHOP_CONSOLE, value: "0.0.0.0:8080" }
             - name: SHOP_SECRET
               valueFrom: { secretKeyRef: { name: shop, key: secret } }

@@ -120,8 +120,6 @@ pub mod admin {
     };
     #[cfg(feature = "entities")]
     pub use crate::entity::collections::stored::StoredCollection;
-    #[cfg(feature = "flight")]
-    pub use crate::telemetry::flight::DumpFlightError;
 }
 
 /// Tests of processes, without a socket or a thread. A [`Network`](test::Network) runs several
@@ -179,8 +177,6 @@ pub mod placement {
 
 /// What a [`NodeBuilder`] takes beyond the basics: credentials, discovery, voters and runtimes.
 pub mod config {
-    #[cfg(feature = "flight")]
-    pub use ordu_core::flight::Payloads;
     pub use ordu_core::quorum::Quorum;
     pub use ordu_core::resolution::{ConflictRule, Contender, Rule};
     pub use ordu_core::transport::{
@@ -197,8 +193,6 @@ pub mod config {
     pub use crate::driver::discovery::{DiscoverError, Discovery, SeedFile};
     pub use crate::driver::voter_store::{VoterFile, VoterStorage};
     pub use crate::driver::watchdog::OnLeaseExpiry;
-    #[cfg(feature = "flight")]
-    pub use crate::telemetry::flight::FlightRecorder;
 }
 
 /// What a node shows: views of the cluster, health, numbers, and the details of events.

@@ -72,8 +72,6 @@ mod fuzz;
 pub mod invariants;
 #[cfg(all(feature = "madsim", madsim, unix))]
 pub mod kit;
-#[cfg(feature = "console")]
-pub mod page;
 pub mod plan;
 #[cfg(feature = "world")]
 mod run;

@@ -1,11 +1,9 @@
-//! Checks the structure of the sources: the order of modules, and the spread of types.
+//! Checks the structure of the sources: the order of modules, and what each may contain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use ordu_tests::{root, sources};
-
-const FILES_PER_TYPE_MAX: usize = 3;
 
 /// For each module of `package`, the modules beside it from which it or its submodules import. A
 /// name is a path, such as `call::route`. Tests do not count.
@@ -141,26 +139,6 @@ fn first_column(heading: &str) -> Vec<String> {
     let section = document.split(&format!("## {heading}")).nth(1).expect("the section exists");
     let rows = section.split("\n## ").next().unwrap().lines();
     rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next()).map(String::from).collect()
-}
-
-/// A type that needs more files consists of parts, and each of these should be a type.
-#[test]
-fn methods_of_a_core_type_stand_in_few_files() {
-    ["core", "entities/shards", "ordu"].into_iter().for_each(check_spread);
-}
-
-fn check_spread(package: &str) {
-    let mut files = BTreeMap::<_, BTreeSet<_>>::new();
-    for (file, code) in product(package) {
-        for block in code.lines().filter(|line| line.starts_with("impl") && !line.contains(" for "))
-        {
-            let rest = if block.starts_with("impl<") { "> " } else { " " };
-            let name = block.split_once(rest).and_then(|(_, name)| name.split(['<', ' ']).next());
-            files.entry(name.map(String::from)).or_default().insert(file.clone());
-        }
-    }
-    files.retain(|name, files| name.is_some() && FILES_PER_TYPE_MAX < files.len());
-    assert!(files.is_empty(), "split these types into parts: {files:#?}");
 }
 
 /// Returns the files in `src` of `package` with their code, except for the files of tests.

@@ -30,7 +30,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "ordu",
             "ordu-conformance",
-            "ordu-console",
             "ordu-core",
             "ordu-shards",
             "ordu-transport-mem",

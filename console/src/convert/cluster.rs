@@ -1,48 +1,23 @@
 //! Reads a snapshot from a state machine.
 //!
 //! Reading blocks a live node. So the functions that read only copy, and others make the text. The
-//! children are apart from the other facts, so that a source can reuse them.
+//! children are apart from the other facts, so that snapshots can share them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ordu::internal::ShardKind;
 use ordu_core::placement::{Cordon, CordonView};
-use ordu_core::{
-    ChildId, ChildView, LinkView, MemberStatus, MemberView, Node, NodeId, QuorumView, Scope,
-};
+use ordu_core::{ChildId, ChildView, LinkView, MemberView, Node, NodeId, QuorumView, Scope};
 
 use crate::convert::scopes::ScopeNames;
 use crate::convert::text::{millis, name_text, variant};
-use crate::model::{
-    Child, ChildState, Health, Link, Member, Problem, Severity, Snapshot, Supervisor,
-};
-
-/// Returns the cluster as `machine` sees it. Takes time proportional to the number of children and
-/// names.
-///
-/// The caller sets `source`, `cluster`, `time_ms`, `can`, `events` and `controls`, and `observer`
-/// if the node has not joined yet. The health report covers quorums and children.
-pub fn snapshot(machine: &Node, scopes: &ScopeNames) -> Snapshot {
-    let children = seen_children(machine);
-    let supervisors = children.iter().map(|(scope, _)| *scope).collect();
-    let facts = Facts::read(machine, scopes, supervisors);
-    let mut snapshot = facts.snapshot(scopes, &ChildTable::new(&children, &facts, scopes));
-    let registries = machine.names().map(|(scope, ..)| scope).chain(scopes.registries());
-    snapshot.registries = sorted_names(scopes, registries.collect());
-    snapshot.health.problems = problems(&snapshot);
-    snapshot
-}
+use crate::model::{Child, ChildState, Link, Member, Snapshot, Supervisor};
 
 fn sorted_names(scopes: &ScopeNames, wanted: BTreeSet<Scope>) -> Vec<String> {
     let mut names: Vec<String> = wanted.into_iter().map(|scope| scopes.name(scope)).collect();
     names.sort_unstable();
     names
-}
-
-/// Returns whether `node` hands over its children. Its state machine is still ready then.
-fn is_leaving(members: &[MemberView], node: &NodeId) -> bool {
-    members.iter().any(|view| view.node == *node && view.status == MemberStatus::Leaving)
 }
 
 /// Children with their supervisors.
@@ -55,8 +30,6 @@ pub(crate) fn seen_children(machine: &Node) -> SeenChildren {
 /// All of a snapshot except the list of children.
 #[derive(Debug)]
 pub(crate) struct Facts {
-    observer: Option<NodeId>,
-    is_ready: bool,
     members: Vec<MemberView>,
     voters: BTreeSet<NodeId>,
     cordons: Vec<CordonView>,
@@ -82,12 +55,8 @@ impl Facts {
             stuck.extend(quarantined.map(|view| (view.child, ChildState::Quarantined)));
         }
         let members: Vec<MemberView> = machine.members().map(|(_, view)| view).collect();
-        let observer = machine.member_id().map(|me| me.node().clone());
         let supervisor = |scope| (scope, machine.quorum_of(scope), machine.are_moves_paused(scope));
         Self {
-            is_ready: machine.is_ready()
-                && observer.as_ref().is_some_and(|me| !is_leaving(&members, me)),
-            observer,
             members,
             voters: machine.voter_set().map(|set| set.nodes.clone()).unwrap_or_default(),
             cordons: machine.cordons(),
@@ -97,7 +66,8 @@ impl Facts {
         }
     }
 
-    /// Returns a snapshot without problems. Its cost does not depend on the number of children.
+    /// Returns a snapshot with only the members, supervisors, registries and children. Its cost
+    /// does not depend on the number of children.
     pub(crate) fn snapshot(&self, scopes: &ScopeNames, table: &ChildTable) -> Snapshot {
         let supervisor = |(scope, quorum, paused): &(Scope, QuorumView, bool)| Supervisor {
             name: scopes.name(*scope),
@@ -112,8 +82,6 @@ impl Facts {
         let mut supervisors: Vec<Supervisor> = self.supervisors.iter().map(supervisor).collect();
         supervisors.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Snapshot {
-            observer: self.observer.as_ref().map(NodeId::to_string).unwrap_or_default(),
-            health: Health { ready: self.is_ready, problems: Vec::new() },
             members: self.members.iter().map(|view| self.member(view, table)).collect(),
             links: self.links.iter().map(link).collect(),
             supervisors,
@@ -217,36 +185,4 @@ pub(super) fn row(view: &ChildView, supervisor: String, stuck: Option<ChildState
         state: if node.is_some() { ChildState::Running } else { stuck.unwrap_or_default() },
         node,
     }
-}
-
-/// Returns the problems that the other fields of `snapshot` show.
-fn problems(snapshot: &Snapshot) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    let mut add = |code: &str, title: &str, text| {
-        problems.push(Problem {
-            code: code.to_owned(),
-            severity: Severity::Error,
-            title: title.to_owned(),
-            text,
-            subject: None,
-        });
-    };
-    for Supervisor { name, has_quorum, up, of, .. } in &snapshot.supervisors {
-        if !has_quorum {
-            let text = format!("supervisor {name} has no quorum: {up} of {of} are up");
-            add("no-quorum", "A supervisor has no quorum", text);
-        }
-    }
-    for state in [ChildState::Stranded, ChildState::Quarantined] {
-        let count = snapshot.children.iter().filter(|child| child.state == state).count();
-        if 0 < count {
-            let subject = if count == 1 { "child is" } else { "children are" };
-            add(
-                state.as_str(),
-                &format!("Children are {}", state.as_str()),
-                format!("{count} {subject} {}", state.as_str()),
-            );
-        }
-    }
-    problems
 }

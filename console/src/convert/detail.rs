@@ -18,7 +18,11 @@ use crate::model::{ApiError, Child, ChildDetail, ChildState};
 /// # Errors
 ///
 /// Fails if the node is not ready, or does not know the child.
-pub fn child(machine: &Node, scopes: &ScopeNames, child: ChildId) -> Result<ChildDetail, ApiError> {
+pub(crate) fn child(
+    machine: &Node,
+    scopes: &ScopeNames,
+    child: ChildId,
+) -> Result<ChildDetail, ApiError> {
     let found = machine.children().find(|(_, id, _)| *id == child);
     let (scope, _, view) = found.ok_or(ChildError::Unknown { child })?;
     let explanation = machine.explain(scope, child)?;

@@ -1,7 +1,7 @@
 //! Reads the [model](crate::model) from the state machine of a node.
 //!
-//! All sources have state machines: the simulator runs them, and a replay rebuilds them. The
-//! functions here leave out what a state machine does not know, such as the time and the events.
+//! The functions here leave out what a state machine does not know, such as the time and the
+//! events.
 
 mod cluster;
 mod detail;
@@ -14,28 +14,12 @@ use ordu_core::{Holder, Name, Node, NodeId, WriteError};
 
 use crate::convert::text::name_text;
 use crate::hex::to_hex;
-use crate::model::{Action, ApiError, ErrorCode, NameEntry, NameQuery, Names, Plan, PlannedMove};
+use crate::model::{Action, ApiError, ErrorCode, NameEntry, Names, Plan, PlannedMove};
 
-pub use self::cluster::snapshot;
 pub(crate) use self::cluster::{ChildTable, Facts, SeenChildren, seen_children};
-pub use self::detail::child;
-pub use self::scopes::ScopeNames;
-pub use self::text::{child_id, node_id};
-
-/// Returns one page of the names in a registry. Takes time proportional to the number of all names.
-///
-/// # Errors
-///
-/// Fails if the registry is unknown.
-pub fn names(machine: &Node, scopes: &ScopeNames, query: &NameQuery) -> Result<Names, ApiError> {
-    let registry = scopes.registry(&query.registry)?;
-    let is_wanted = |name: &[u8]| name.starts_with(query.prefix.as_bytes()) && *name > *query.after;
-    let entries = machine.names().filter(|entry| entry.0 == registry);
-    let entries = entries.filter(|(_, name, _)| is_wanted(name.as_bytes()));
-    let mut entries: Vec<_> = entries.map(|(_, name, holder)| (name.clone(), holder)).collect();
-    entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-    Ok(page(&entries, query.limit))
-}
+pub(crate) use self::detail::child;
+pub(crate) use self::scopes::ScopeNames;
+pub(crate) use self::text::{child_id, node_id};
 
 /// Returns the first `limit` of the sorted `entries`. A further entry means that more pages follow.
 pub(crate) fn page(entries: &[(Name, Holder)], limit: usize) -> Names {
@@ -57,7 +41,7 @@ pub(crate) fn page(entries: &[(Name, Holder)], limit: usize) -> Names {
 /// # Errors
 ///
 /// Fails if the supervisor is unknown, or if `without` is not a member.
-pub fn plan(
+pub(crate) fn plan(
     machine: &Node,
     scopes: &ScopeNames,
     supervisor: Option<&str>,
@@ -103,7 +87,7 @@ pub fn plan(
 /// # Errors
 ///
 /// Fails if the action would change nothing, or if its child or node is unknown.
-pub fn check_action(machine: &Node, action: &Action) -> Result<(), ApiError> {
+pub(crate) fn check_action(machine: &Node, action: &Action) -> Result<(), ApiError> {
     let refused = |text: String| Err(ApiError::new(ErrorCode::Refused, text));
     if let Action::Release { child: id } = action {
         let detail = child(machine, &ScopeNames::default(), child_id(id)?)?;

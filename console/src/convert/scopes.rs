@@ -13,14 +13,14 @@ use crate::model::{ApiError, ErrorCode};
 ///
 /// The model shows a scope without a known name as `#` and its hash.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct ScopeNames {
+pub(crate) struct ScopeNames {
     supervisors: BTreeMap<Scope, String>,
     registries: BTreeMap<Scope, String>,
 }
 
 impl ScopeNames {
     /// Returns the table of these names.
-    pub fn new<S: Into<String>>(
+    pub(crate) fn new<S: Into<String>>(
         supervisors: impl IntoIterator<Item = S>,
         registries: impl IntoIterator<Item = S>,
     ) -> Self {
@@ -39,7 +39,7 @@ impl ScopeNames {
     /// # Errors
     ///
     /// Fails if the supervisor is not in this table, and has no children.
-    pub fn supervisor(&self, machine: &Node, name: &str) -> Result<Scope, ApiError> {
+    pub(crate) fn supervisor(&self, machine: &Node, name: &str) -> Result<Scope, ApiError> {
         let scope = scope_of(name);
         if self.supervisors.contains_key(&scope) || machine.children().any(|child| child.0 == scope)
         {
@@ -47,17 +47,6 @@ impl ScopeNames {
         }
         let known = list(self.supervisors.values());
         let message = format!("unknown supervisor {name:?}; known are {known}");
-        Err(ApiError::new(ErrorCode::NotFound, message))
-    }
-
-    /// Returns the scope of the registry that the model calls `name`.
-    pub(super) fn registry(&self, name: &str) -> Result<Scope, ApiError> {
-        let scope = scope_of(name);
-        if self.registries.contains_key(&scope) || scope != Scope::named(name) {
-            return Ok(scope);
-        }
-        let known = list(self.registries.values());
-        let message = format!("unknown registry {name:?}; known are {known}");
         Err(ApiError::new(ErrorCode::NotFound, message))
     }
 

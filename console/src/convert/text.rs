@@ -13,7 +13,7 @@ use crate::model::{ApiError, ErrorCode};
 /// # Errors
 ///
 /// Fails unless `text` has 32 hexadecimal digits.
-pub fn child_id(text: &str) -> Result<ChildId, ApiError> {
+pub(crate) fn child_id(text: &str) -> Result<ChildId, ApiError> {
     let bytes = from_hex(text).and_then(|bytes| bytes.try_into().ok());
     let message = "invalid child id: expected 32 hexadecimal digits";
     bytes.map(ChildId::from_bytes).ok_or_else(|| ApiError::new(ErrorCode::BadRequest, message))
@@ -24,7 +24,7 @@ pub fn child_id(text: &str) -> Result<ChildId, ApiError> {
 /// # Errors
 ///
 /// Fails if `text` is empty or too long, or contains a control character.
-pub fn node_id(text: &str) -> Result<NodeId, ApiError> {
+pub(crate) fn node_id(text: &str) -> Result<NodeId, ApiError> {
     NodeId::new(text).map_err(|error| ApiError::new(ErrorCode::BadRequest, error))
 }
 

@@ -63,7 +63,7 @@ pub(super) async fn call(
         gateway.change(Some(kind))?.run(&format!("call {method}"), Some(key), run).await?
     } else {
         let _permit = gateway.admit_call()?;
-        let (done, reply) = run(gateway.live()?.node().admin().entities(&kind)).await?;
+        let (done, reply) = run(gateway.live().node().admin().entities(&kind)).await?;
         (format!("{done} {kind} {}", key_text(key.as_bytes())), reply)
     };
     Ok(json(&Reply { text, reply: Json::from_stored(&reply) }))

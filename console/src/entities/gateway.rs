@@ -26,7 +26,7 @@ const CALLS_MAX: usize = 256;
 pub(super) type SharedGateway = State<Arc<Gateway>>;
 
 pub(super) struct Gateway {
-    live: Option<Arc<Live>>,
+    live: Arc<Live>,
     allows_private_timers: bool,
     streams: Arc<Semaphore>,
     changes: Arc<Semaphore>,
@@ -42,7 +42,7 @@ pub(super) struct Change<A = EntityAdmin> {
 }
 
 impl Gateway {
-    pub(super) fn new(live: Option<Arc<Live>>, allows_private_timers: bool) -> Self {
+    pub(super) fn new(live: Arc<Live>, allows_private_timers: bool) -> Self {
         Self {
             live,
             allows_private_timers,
@@ -58,7 +58,7 @@ impl Gateway {
 
     /// Also serves a kind that no member has, if the store has an entity of it.
     pub(super) async fn reader(&self, kind: Option<String>) -> Result<EntityAdmin, ApiError> {
-        let admin = self.live()?.node().admin().entities(&required(kind, "kind")?);
+        let admin = self.live.node().admin().entities(&required(kind, "kind")?);
         if admin.is_in_use() || !admin.keys(None, 1).await?.is_empty() {
             return Ok(admin);
         }
@@ -66,9 +66,9 @@ impl Gateway {
     }
 
     /// Returns a reader for each kind that a member has.
-    pub(super) fn readers(&self) -> Result<Vec<EntityAdmin>, ApiError> {
-        let node = self.live()?.node();
-        Ok(kind_names(node).iter().map(|kind| node.admin().entities(kind)).collect())
+    pub(super) fn readers(&self) -> Vec<EntityAdmin> {
+        let node = self.live.node();
+        kind_names(node).iter().map(|kind| node.admin().entities(kind)).collect()
     }
 
     pub(super) fn change(&self, kind: Option<String>) -> Result<Change, ApiError> {
@@ -78,7 +78,7 @@ impl Gateway {
     }
 
     pub(super) fn change_all_kinds(&self) -> Result<Change<Admin>, ApiError> {
-        let live = Arc::clone(self.live()?);
+        let live = Arc::clone(&self.live);
         let admin = live.node().admin();
         let _permit = Arc::clone(&self.changes).try_acquire_owned().map_err(|_| {
             ApiError::new(
@@ -101,8 +101,8 @@ impl Gateway {
         permit.map_err(|_| ApiError::new(ErrorCode::TooManyStreams, message))
     }
 
-    pub(super) fn live(&self) -> Result<&Arc<Live>, ApiError> {
-        self.live.as_ref().ok_or_else(|| ApiError::unsupported("show entities"))
+    pub(super) fn live(&self) -> &Live {
+        &self.live
     }
 }
 

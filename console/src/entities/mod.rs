@@ -1,4 +1,4 @@
-//! The routes that show and change entities. Only a running node has them.
+//! The routes that show and change entities.
 //!
 //! `model/json.rs` turns MessagePack into JSON and back, without the types. `gateway.rs` limits the
 //! concurrent requests, and logs each change.
@@ -23,7 +23,7 @@ use crate::live::Live;
 /// The largest JSON of one state. Its encoding has up to 2 MiB, and indentation adds much.
 const VALUE_BYTES_MAX: usize = 32 << 20;
 
-pub(crate) fn router<S>(live: Option<Arc<Live>>, allows_private_timers: bool) -> Router<S> {
+pub(crate) fn router<S>(live: Arc<Live>, allows_private_timers: bool) -> Router<S> {
     let routes = [
         ("/api/kinds", AccessLevel::Monitor, get(reads::kinds)),
         ("/api/keys", AccessLevel::Read, get(reads::keys)),

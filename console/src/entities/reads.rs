@@ -42,7 +42,7 @@ pub(super) async fn kinds(
     uri: Uri,
 ) -> HttpResult {
     let [fresh] = parameters(&uri, ["fresh"])?;
-    let mut kinds = gateway.live()?.kinds(flag_of(fresh, "fresh")?).await;
+    let mut kinds = gateway.live().kinds(flag_of(fresh, "fresh")?).await;
     if !access.includes(AccessLevel::Read) {
         kinds = kinds.into_iter().map(Kind::without_keys).collect();
     }
@@ -103,7 +103,7 @@ pub(super) async fn backlog(State(gateway): SharedGateway, uri: Uri) -> HttpResu
 pub(super) async fn find(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
     let [key] = parameters(&uri, ["key"])?;
     let key = key_of(key)?;
-    let readers = gateway.readers()?;
+    let readers = gateway.readers();
     let entities = try_join_all(readers.iter().map(|admin| admin.read(key.clone()))).await?;
     let found = readers.iter().zip(entities).filter(|(_, entity)| !entity.is_absent());
     Ok(json(&Vec::from_iter(found.map(|(admin, _)| admin.kind()))))

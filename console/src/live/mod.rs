@@ -1,4 +1,4 @@
-//! The source that shows a running node.
+//! Reads the model from a running node, and carries out actions on its cluster.
 
 #[cfg(feature = "entities")]
 pub(crate) mod entities;
@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use ordu::admin::{DrainError, EvictError};
 use ordu::inspect::Events;
 use ordu::{ChildId, ExitReason, Node, NodeId, Supervisor};
@@ -31,7 +30,6 @@ use crate::model::{
     Plan, Snapshot,
 };
 use crate::prometheus;
-use crate::source::Source;
 
 /// The shortest and the longest interval between two comparisons of the children without a page.
 const RECORD_INTERVAL: Duration = Duration::from_secs(1);
@@ -190,7 +188,6 @@ impl Live {
                 format!("resumed the moves of supervisor {supervisor}")
             }
             Action::AcceptLostWrites {} => entities::accept_lost_writes(&self.node).await?,
-            Action::Dump {} => return self.dump().await,
         };
         Ok(Outcome::new(text))
     }
@@ -241,39 +238,24 @@ impl Live {
             Err(error) => Err(ApiError::new(ErrorCode::Refused, error)),
         }
     }
-
-    #[cfg(feature = "flight")]
-    async fn dump(&self) -> Result<Outcome, ApiError> {
-        let path = self.node.admin().dump_flight().await;
-        let path = path.map_err(|error| ApiError::new(ErrorCode::Refused, error))?;
-        let text = format!("wrote {} on {}", path.display(), self.node.id());
-        Ok(Outcome { path: Some(path.display().to_string()), ..Outcome::new(text) })
-    }
-
-    #[cfg(not(feature = "flight"))]
-    async fn dump(&self) -> Result<Outcome, ApiError> {
-        Err(ApiError::unsupported("write a dump without the feature `flight` of ordu-console"))
-    }
 }
 
-#[async_trait]
-impl Source for Live {
+/// What the routes ask of the node. The console drops a future if its client disconnects.
+impl Live {
+    /// Returns a number that changes whenever the snapshot may have changed.
     /// Links, health and cordons change without notice, so the version also rises each second.
-    fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         let seconds = self.began.elapsed().as_secs();
         ordu::internal::view_version(&self.node.admin())
             + self.changes.load(Ordering::Relaxed)
             + seconds
     }
 
-    async fn snapshot(&self) -> Result<Snapshot, ApiError> {
+    pub(crate) async fn snapshot(&self) -> Result<Snapshot, ApiError> {
         let reports = self.surveys.recent(&self.node, SURVEY_WAIT).await;
         let snapshot = self.recording.lock().await.snapshot(&self.node).await?;
         let own = self.recent_health(&snapshot).await;
-        let can = ACTIONS
-            .into_iter()
-            .chain(entities::ACTIONS)
-            .chain(cfg!(feature = "flight").then_some("dump"));
+        let can = ACTIONS.into_iter().chain(entities::ACTIONS);
         Ok(Snapshot {
             cluster: self.node.cluster().to_owned(),
             observer: self.node.id().to_string(),
@@ -284,7 +266,7 @@ impl Source for Live {
         })
     }
 
-    async fn child(&self, child: ChildId) -> Result<ChildDetail, ApiError> {
+    pub(crate) async fn child(&self, child: ChildId) -> Result<ChildDetail, ApiError> {
         let mut detail = self.explain(child).await?;
         detail.state_note = self.inspect(child, &mut detail).await.err();
         let mut recording = self.recording.lock().await;
@@ -292,7 +274,7 @@ impl Source for Live {
         Ok(ChildDetail { history: recording.timeline.history(child), ..detail })
     }
 
-    async fn names(&self, query: NameQuery) -> Result<Names, ApiError> {
+    pub(crate) async fn names(&self, query: NameQuery) -> Result<Names, ApiError> {
         let mut select = self.node.registry(&query.registry).select().prefix(query.prefix);
         if !query.after.is_empty() {
             select = select.after(query.after);
@@ -302,7 +284,9 @@ impl Source for Live {
         Ok(convert::page(&entries, query.limit))
     }
 
-    async fn plan(
+    /// Returns the moves of a rebalance of `supervisor`, or else of all supervisors, as if the
+    /// member `without` had left.
+    pub(crate) async fn plan(
         &self,
         supervisor: Option<String>,
         without: Option<NodeId>,
@@ -314,18 +298,19 @@ impl Source for Live {
         .await?
     }
 
-    async fn act(&self, action: Action) -> Result<Outcome, ApiError> {
+    pub(crate) async fn act(&self, action: Action) -> Result<Outcome, ApiError> {
         let outcome = self.carry_out(action).await?;
         self.record_action(&outcome.text).await;
         Ok(outcome)
     }
 
-    async fn health(&self) -> Result<Health, ApiError> {
+    pub(crate) async fn health(&self) -> Result<Health, ApiError> {
         let (own, reports) = tokio::join!(self.node.health(), self.node.admin().survey());
         Ok(survey::health(self.node.id(), &own, Some(&reports)))
     }
 
-    async fn liveness(&self) -> Result<(), ApiError> {
+    /// Answers `/healthz`.
+    pub(crate) async fn liveness(&self) -> Result<(), ApiError> {
         probe(async {
             if ordu::internal::with_machine(&self.node.admin(), |_| ()).await.is_ok() {
                 return Ok(());
@@ -340,7 +325,8 @@ impl Source for Live {
         .await
     }
 
-    async fn readiness(&self) -> Result<(), ApiError> {
+    /// Answers `/readyz`.
+    pub(crate) async fn readiness(&self) -> Result<(), ApiError> {
         probe(async {
             let read = |core: &ordu_core::Node| (core.is_ready(), core.bootstrap_progress());
             let (is_ready, progress) =
@@ -360,7 +346,7 @@ impl Source for Live {
         .await
     }
 
-    async fn metrics(&self) -> Result<String, ApiError> {
+    pub(crate) async fn metrics(&self) -> Result<String, ApiError> {
         Ok(prometheus::text(&self.node.fresh_stats().timeout(METRICS_TIMEOUT).await.metrics()))
     }
 }
@@ -377,7 +363,7 @@ async fn probe(check: impl Future<Output = Result<(), ApiError>>) -> Result<(), 
     timeout(PROBE_TIMEOUT, check).await.map_err(unresponsive)?
 }
 
-/// Records events and changes of children, until the node stops or the source is dropped.
+/// Records events and changes of children, until the node stops or the console is dropped.
 async fn record(live: Weak<Live>, mut events: Events) -> Option<()> {
     let mut comparison = std::pin::pin!(sleep(Duration::ZERO));
     loop {

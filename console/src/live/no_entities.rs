@@ -3,7 +3,7 @@
 use ordu::Node;
 
 use crate::live::survey::Reports;
-use crate::model::{ApiError, Entities};
+use crate::model::{ApiError, Entities, ErrorCode};
 
 pub(super) const ACTIONS: [&str; 0] = [];
 
@@ -19,5 +19,6 @@ impl Readings {
 }
 
 pub(super) async fn accept_lost_writes(_: &Node) -> Result<String, ApiError> {
-    Err(ApiError::unsupported("accept lost writes without the feature `entities` of ordu-console"))
+    let message = "accepting lost writes needs the feature `entities` of ordu-console";
+    Err(ApiError::new(ErrorCode::Unsupported, message))
 }

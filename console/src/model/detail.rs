@@ -1,10 +1,10 @@
-//! All that a source knows about one child.
+//! All that the console knows about one child.
 
 use serde::{Deserialize, Serialize};
 
 use crate::model::snapshot::{Child, Event};
 
-/// All that a source knows about one child.
+/// All that the console knows about one child.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChildDetail {
@@ -21,7 +21,7 @@ pub struct ChildDetail {
     pub explanation: serde_json::Value,
     /// Its latest events, oldest first. Each entry is one event.
     pub history: Vec<Event>,
-    /// The mailbox of its process, if the source can read it.
+    /// The mailbox of its process, if the console can read it.
     pub mailbox: Option<Mailbox>,
     /// The state of its process, if the process allows inspection.
     pub state: Option<serde_json::Value>,

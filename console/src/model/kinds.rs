@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::entities::EntityName;
 
-/// The entities of the cluster. Only a live source has any.
+/// The entities of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Entities {

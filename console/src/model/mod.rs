@@ -1,7 +1,7 @@
 //! The JSON model: a cluster at one moment, what has changed, and what an operator can do.
 //!
-//! All [sources](crate::Source) use the same model. Ids and states are strings, and times are
-//! milliseconds. A field with the value `None` is `null` in JSON, except in an [`Update`].
+//! Ids and states are strings, and times are milliseconds. A field with the value `None` is `null`
+//! in JSON, except in an [`Update`].
 
 mod detail;
 mod entities;
@@ -20,11 +20,12 @@ pub use self::entities::{
 pub use self::json::Json;
 pub use self::kinds::{Entities, Kind, Method, StuckCall};
 pub use self::lines::{ExportedEntity, Imported, Line, Timer};
+pub(crate) use self::requests::NameQuery;
 pub use self::requests::{
-    Action, ApiError, Control, ErrorCode, NameEntry, NameQuery, Names, Outcome, Plan, PlannedMove,
+    Action, ApiError, ErrorCode, NameEntry, Names, Outcome, Plan, PlannedMove,
 };
 pub use self::snapshot::{
-    Child, ChildState, Controls, Event, Health, Link, Member, Problem, Severity, Snapshot,
-    SourceKind, Subject, Supervisor,
+    Child, ChildState, Event, Health, Link, Member, Problem, Severity, Snapshot, Subject,
+    Supervisor,
 };
 pub use self::update::{Changes, Update};

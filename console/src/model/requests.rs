@@ -1,4 +1,4 @@
-//! Queries, actions and controls, with their results and errors.
+//! Queries and actions, with their results and errors.
 
 use serde::{Deserialize, Serialize};
 
@@ -49,61 +49,28 @@ pub enum Action {
         /// The name of the supervisor.
         supervisor: String,
     },
-    /// Writes a flight dump of the observer, on its machine.
-    Dump {},
     /// Lets all shards serve again that have halted because the store has lost writes.
     AcceptLostWrites {},
 }
 
-/// A change of the time or the observer of a replay. In JSON, the field `control`
-/// contains its name. Unknown fields are an error.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "control", rename_all = "snake_case", deny_unknown_fields)]
-pub enum Control {
-    /// Goes to another time.
-    Seek {
-        /// The time, within the range in [`Controls`](super::Controls).
-        time_ms: u64,
-    },
-    /// Goes back one step. The source defines the step.
-    StepBack {},
-    /// Sets how fast time passes.
-    Speed {
-        /// The seconds of the source in one real second.
-        speed: f64,
-    },
-    /// Stops time, or lets it continue.
-    Pause {
-        /// `true` stops the time of the simulation.
-        paused: bool,
-    },
-    /// Shows the cluster as another node sees it.
-    Observe {
-        /// The name of the simulated node.
-        node: String,
-    },
-}
-
-/// The result of an action or a control.
+/// The result of an action.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Outcome {
-    /// What the source has done, for people.
+    /// What the console has done, for people.
     pub text: String,
-    /// The file that the source has written on its machine.
-    pub path: Option<String>,
 }
 
 impl Outcome {
-    /// Returns an outcome without a file.
+    /// Returns an outcome with this `text`.
     pub fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into(), path: None }
+        Self { text: text.into() }
     }
 }
 
 /// A request for one page of the names in a registry.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct NameQuery {
+pub(crate) struct NameQuery {
     /// The name of the registry.
     pub registry: String,
     /// The text with which the names begin.
@@ -183,11 +150,6 @@ impl ApiError {
     pub fn new(code: ErrorCode, message: impl ToString) -> Self {
         Self { code, message: message.to_string() }
     }
-
-    /// Returns the error of a source that cannot do `what`, for example "show entities".
-    pub fn unsupported(what: &str) -> Self {
-        Self::new(ErrorCode::Unsupported, format!("this source cannot {what}"))
-    }
 }
 
 /// The kind of an [`ApiError`], with its HTTP status.
@@ -213,7 +175,7 @@ pub enum ErrorCode {
     TooLarge = 413,
     /// The maximum number of streams is open.
     TooManyStreams = 429,
-    /// The source never does this.
+    /// The console was built without the feature that the request needs.
     Unsupported = 501,
     /// The node is not ready, or has stopped.
     Unavailable = 503,

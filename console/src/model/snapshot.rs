@@ -10,23 +10,21 @@ use crate::model::kinds::Entities;
 
 /// A cluster at one moment, as one node sees it.
 ///
-/// Clones share the children and the events. A source that reuses these lists while they are
-/// unchanged saves the comparison of their entries.
+/// Clones share the children and the events. Snapshots reuse these lists while they are
+/// unchanged, which saves the comparison of their entries.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Snapshot {
-    /// Where the data comes from. It never changes.
-    pub source: SourceKind,
     /// The name of the cluster. It never changes.
     pub cluster: String,
     /// The node that sees the cluster in this way.
     pub observer: String,
-    /// The time on the clock of the source. A live source counts from 1970-01-01 UTC.
+    /// The time on the observer's wall clock, since 1970-01-01 UTC.
     pub time_ms: u64,
-    /// The names of the [actions](super::Action) and [controls](super::Control) that the source
-    /// supports and the client may use. `repair` stands for all changes to entities.
+    /// The names of the [actions](super::Action) that the client may use. `repair` stands for all
+    /// changes to entities.
     pub can: Vec<String>,
-    /// The health of the cluster. A replay has only that of the observer.
+    /// The health of the cluster.
     pub health: Health,
     /// The members, sorted by id.
     pub members: Vec<Member>,
@@ -43,21 +41,6 @@ pub struct Snapshot {
     pub entities: Entities,
     /// The latest events, sorted by id.
     pub events: Arc<Vec<Event>>,
-    /// The state of a replay; `None` for a live source.
-    pub controls: Option<Controls>,
-}
-
-/// Where a snapshot comes from.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SourceKind {
-    /// A running node.
-    #[default]
-    Live,
-    /// The replay of a failed simulation.
-    Simulated,
-    /// The replay of flight dumps.
-    Recorded,
 }
 
 /// What is wrong with a node or its cluster.
@@ -163,7 +146,7 @@ pub struct Link {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Supervisor {
-    /// The name. If the source does not know it, `#` and the hash of the name.
+    /// The name. If the observer does not know it, `#` and the hash of the name.
     pub name: String,
     /// `eventual`, `stopping` or `exclusive`.
     pub mode: String,
@@ -248,20 +231,4 @@ pub struct Event {
     pub child: Option<String>,
     /// The member that all these events concern.
     pub member: Option<String>,
-}
-
-/// The state of a replay.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Controls {
-    /// The earliest time that a seek can reach.
-    pub start_ms: u64,
-    /// The latest time that a seek can reach.
-    pub end_ms: u64,
-    /// The seconds of the source that pass in one real second.
-    pub speed: f64,
-    /// Whether time stands still.
-    pub paused: bool,
-    /// The nodes that can be the observer.
-    pub observers: Vec<String>,
 }

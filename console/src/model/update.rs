@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::model::kinds::Entities;
-use crate::model::snapshot::{Child, Controls, Event, Health, Link, Member, Snapshot, Supervisor};
+use crate::model::snapshot::{Child, Event, Health, Link, Member, Snapshot, Supervisor};
 
 /// What has changed between two snapshots. JSON omits the unchanged fields.
 ///
@@ -14,14 +14,8 @@ use crate::model::snapshot::{Child, Controls, Event, Health, Link, Member, Snaps
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Update {
-    /// The time of the later snapshot. It is lower than before after a step back.
+    /// The time of the later snapshot.
     pub time_ms: u64,
-    /// The name of the node that now supplies the view.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub observer: Option<String>,
-    /// The requests that the page may now send.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub can: Option<Vec<String>>,
     /// The new health.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
@@ -46,9 +40,6 @@ pub struct Update {
     /// The new events, and the ids of the removed ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub events: Option<Changes<Event, u64>>,
-    /// The new state of the simulation's controls.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub controls: Option<Controls>,
 }
 
 /// The changes of a list of entries `T`, which have ids of type `I`.
@@ -61,7 +52,7 @@ pub struct Changes<T, I> {
 }
 
 impl Update {
-    /// Compares two snapshots of one source. Takes time proportional to the number of children,
+    /// Compares two snapshots of one node. Takes time proportional to the number of children,
     /// unless the snapshots share them.
     pub fn between(old: &Snapshot, new: &Snapshot) -> Self {
         fn changed<T: Clone + PartialEq>(old: &T, new: &T) -> Option<T> {
@@ -69,8 +60,6 @@ impl Update {
         }
         Self {
             time_ms: new.time_ms,
-            observer: changed(&old.observer, &new.observer),
-            can: changed(&old.can, &new.can),
             health: changed(&old.health, &new.health),
             members: changed(&old.members, &new.members),
             links: changed(&old.links, &new.links),
@@ -79,7 +68,6 @@ impl Update {
             children: Changes::between(&old.children, &new.children, |child| &child.id),
             entities: changed(&old.entities, &new.entities),
             events: Changes::between(&old.events, &new.events, |event| &event.id),
-            controls: changed(&old.controls, &new.controls).flatten(),
         }
     }
 }

@@ -7,12 +7,10 @@ use std::mem;
 use std::sync::{Arc, OnceLock};
 
 use ordu::internal::ShardKind;
-use ordu_core::{
-    ChildId, ChildView, MemberStatus, MemberView, Name, Node, NodeId, Output, ProcessId, ViewChange,
-};
+use ordu_core::{ChildId, ChildView, MemberStatus, MemberView, Name, NodeId, ProcessId};
 
+use crate::convert::SeenChildren;
 use crate::convert::text::{name_text, variant};
-use crate::convert::{SeenChildren, seen_children};
 use crate::model::{Event, Severity};
 use crate::timeline::describe::{Label, Occurrence, describe};
 
@@ -33,8 +31,8 @@ const TEXT_BYTES_MAX: usize = 512;
 ///
 /// It keeps 500 entries, in which similar events are counted together. It also keeps the last
 /// 32,768 single events of children, and the last two processes of each child.
-#[derive(Clone, Debug, Default)]
-pub struct Timeline {
+#[derive(Debug, Default)]
+pub(crate) struct Timeline {
     /// The entries, each with the text that similar events have in common.
     entries: VecDeque<(Event, Option<String>)>,
     /// The entries as snapshots share them.
@@ -43,12 +41,10 @@ pub struct Timeline {
     recorded: u64,
     members: BTreeMap<NodeId, MemberView>,
     children: BTreeMap<ChildId, Track>,
-    /// Whether the node copies the state of the cluster. Children that appear then are not new.
-    is_joining: bool,
 }
 
 /// What the timeline remembers of a child.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Track {
     name: Option<Name>,
     is_shard: bool,
@@ -69,48 +65,20 @@ impl Track {
 }
 
 impl Timeline {
-    /// Returns an empty timeline, for a node that has not handled any input.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Returns an empty timeline for a node that already knows members and children, such as the
-    /// first state of a flight dump.
-    pub fn starting_at(machine: &Node) -> Self {
-        let mut timeline = Self::new();
-        let members = machine.members().map(|(_, view)| view).collect();
-        timeline.compare(None, members, &seen_children(machine));
-        timeline
-    }
-
-    /// Records an output of the state machine. Only events and changes of the read view matter.
-    pub fn record(&mut self, time_ms: u64, output: &Output) {
-        if let Output::Event(event) = output {
-            self.record_event(time_ms, event);
-        } else if let Output::View(ViewChange::Member { node, view }) = output {
-            match view {
-                Some(view) => self.members.insert(node.clone(), view.clone()),
-                None => self.members.remove(node),
-            };
-        } else if let Output::View(ViewChange::Child { child, view, .. }) = output {
-            self.record_child((!self.is_joining).then_some(time_ms), *child, view.as_ref());
-        }
-    }
-
-    /// Records an event that no node reports, such as a fault that a user has caused.
-    pub fn note(&mut self, time_ms: u64, severity: Severity, kind: &str, text: String) {
+    /// Records an event that no node reports, such as an operator's action.
+    pub(crate) fn note(&mut self, time_ms: u64, severity: Severity, kind: &str, text: String) {
         self.add(time_ms, kind, Occurrence::new(severity, text));
     }
 
     /// Returns the entries for [`Snapshot::events`](crate::model::Snapshot::events). Calls return
     /// the same list until the next event.
-    pub fn events(&self) -> Arc<Vec<Event>> {
+    pub(crate) fn events(&self) -> Arc<Vec<Event>> {
         let copy = || Arc::new(self.entries.iter().map(|(event, _)| event.clone()).collect());
         Arc::clone(self.shared.get_or_init(copy))
     }
 
     /// Returns the last 100 events of `child`, oldest first.
-    pub fn history(&self, child: ChildId) -> Vec<Event> {
+    pub(crate) fn history(&self, child: ChildId) -> Vec<Event> {
         let own = self.child_events.iter().rev().filter(|(id, _)| *id == child);
         let mut history: Vec<_> = own.take(HISTORY_MAX).map(|(_, event)| event.clone()).collect();
         history.reverse();
@@ -118,9 +86,6 @@ impl Timeline {
     }
 
     pub(crate) fn record_event(&mut self, time_ms: u64, event: &ordu_core::Event) {
-        if matches!(event, ordu_core::Event::Joined { .. } | ordu_core::Event::Ready { .. }) {
-            self.is_joining = matches!(event, ordu_core::Event::Joined { .. });
-        }
         let occurrence = describe(event, &|child| self.label(child));
         self.add(time_ms, &variant(event), occurrence);
     }
@@ -262,4 +227,44 @@ fn shortened(text: String) -> String {
     }
     let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
     format!("{}…", &text[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use ordu_core::{Incarnation, MemberId};
+
+    use super::*;
+
+    #[test]
+    fn timeline_is_grouped_and_bounded() {
+        let id = |number: u64| ChildId::from_bytes(u128::from(number).to_be_bytes());
+        let run = |timeline: &mut Timeline, time_ms, number, node: &str| {
+            let member_id = MemberId::new(NodeId::new(node).unwrap(), Incarnation::NONE);
+            let view =
+                ChildView::new(id(number), "cart".into(), Some(ProcessId { member_id, number }));
+            timeline.record_child(Some(time_ms), id(number), Some(&view));
+        };
+        let mut timeline = Timeline::default();
+        (0..3).for_each(|number| run(&mut timeline, number, number, "a"));
+        run(&mut timeline, 10, 0, "b");
+        let node = NodeId::new("a").unwrap();
+        let view = MemberView::new(node.clone(), Incarnation::NONE, MemberStatus::Down);
+        timeline.members.insert(node, view);
+        (1..3).for_each(|number| run(&mut timeline, 30, number, "b"));
+        let events = timeline.events();
+        let texts: Vec<&str> = events.iter().map(|event| event.text.as_str()).collect();
+        let moved = "child 00000000 moved from a to b";
+        assert_eq!(texts, ["3 children started on a", moved, "2 children failed over from a to b"]);
+        assert_eq!((&events[0].child, &events[1].child), (&None, &Some(id(0).to_string())));
+        assert!(Arc::ptr_eq(&events, &timeline.events()));
+        run(&mut timeline, 40, 1, "a");
+        let kinds = timeline.history(id(1)).into_iter().map(|event| event.kind);
+        assert!(kinds.eq(["child_started", "child_failed_over", "child_returned"]));
+
+        for step in 1..=33_000 {
+            run(&mut timeline, step * 2_000, 0, if step % 2 == 0 { "b" } else { "c" });
+        }
+        assert_eq!(timeline.events().len(), 500);
+        assert_eq!((timeline.history(id(0)).len(), timeline.history(id(1)).len()), (100, 0));
+    }
 }

@@ -21,7 +21,7 @@ const CALLERS: &[AccessLevel] = &[AccessLevel::Call, AccessLevel::Operator];
 const OPERATORS: &[AccessLevel] = &[AccessLevel::Operator];
 
 /// Every route with data, and who may use it.
-const ROUTES: [(&str, &str, &[AccessLevel]); 27] = [
+const ROUTES: [(&str, &str, &[AccessLevel]); 26] = [
     ("GET", "metrics", MONITORS),
     ("GET", "api/snapshot", MONITORS),
     ("GET", "api/overview", MONITORS),
@@ -31,7 +31,6 @@ const ROUTES: [(&str, &str, &[AccessLevel]); 27] = [
     ("GET", "api/names", MONITORS),
     ("GET", "api/plan", MONITORS),
     ("POST", "api/action", OPERATORS),
-    ("POST", "api/control", OPERATORS),
     ("GET", "api/kinds", MONITORS),
     ("GET", "api/keys", READERS),
     ("GET", "api/backlog", READERS),

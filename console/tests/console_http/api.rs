@@ -4,10 +4,7 @@ use std::sync::atomic::Ordering;
 
 use ordu::NodeId;
 use ordu::store::MemoryStore;
-use ordu_console::convert::{self, ScopeNames};
-use ordu_console::model::{
-    ChildDetail, ChildState, Health, NameQuery, Names, Outcome, Plan, Snapshot,
-};
+use ordu_console::model::{ChildDetail, ChildState, Health, Names, Outcome, Plan, Snapshot};
 use ordu_console::{AccessLevel, Console};
 use serde_json::json;
 
@@ -15,7 +12,7 @@ use crate::cluster::{
     Blocker, Counter, IS_UNBLOCKED, TIMEOUT, builder, converge, pair, quarantine,
     register_children, serve, start, started, wait_until,
 };
-use crate::http::{Http, JSON};
+use crate::http::Http;
 use crate::rooms::Room;
 
 async fn snapshot(http: &Http) -> Snapshot {
@@ -37,7 +34,7 @@ async fn snapshot_shows_the_whole_cluster() {
 
     let seen = snapshot(&http).await;
     assert_eq!((seen.cluster.as_str(), seen.observer.as_str()), ("shop", "a"));
-    assert!(seen.health.ready && seen.controls.is_none() && seen.can.contains(&"drain".into()));
+    assert!(seen.health.ready && seen.can.contains(&"drain".into()));
     assert_eq!((seen.children.len(), &seen.members[1].labels["zone"]), (21, &"b".to_owned()));
     for view in a.supervisor("default").children() {
         let child = seen.children.iter().find(|child| child.id == view.id.to_string()).unwrap();
@@ -63,23 +60,12 @@ async fn snapshot_shows_the_whole_cluster() {
     assert_eq!(plan("without=").await.paused, [jobs.name.as_str()]);
     assert!(plan("supervisor=default").await.paused.is_empty());
 
-    // The other sources read the same children and names from a state machine.
-    let admin = a.admin();
-    let converted = ordu::internal::with_machine(&admin, |machine| {
-        let scopes = ScopeNames::new(["default"], ["default"]);
-        let registry = "default".to_owned();
-        let prefix = "cart/1".to_owned();
-        let query = NameQuery { registry, prefix, after: b"cart/10".to_vec(), limit: 3 };
-        (convert::snapshot(machine, &scopes), convert::names(machine, &scopes, &query))
-    });
-    let (converted, names) = converted.await.unwrap();
-    assert_eq!((converted.children, converted.registries), (seen.children, seen.registries));
+    assert_eq!(seen.registries, ["default"]);
     let page: Names = http.get("api/names?prefix=cart%2F1&limit=2").await.json();
     let next = format!("api/names?prefix=cart/1&limit=3&after={}", page.next.unwrap());
     let page: Names = http.get(&next).await.json();
     let texts: Vec<&str> = page.names.iter().map(|entry| entry.name.as_str()).collect();
     assert_eq!(texts, ["cart/11", "cart/12", "cart/13"]);
-    assert_eq!(names, Ok(page));
     assert_eq!(http.get("api/names?limit=20").await.json::<Names>().next, None);
     assert_eq!(http.get("api/names?limit=&registry=").await.json::<Names>().names.len(), 20);
 
@@ -196,18 +182,15 @@ async fn bad_requests_get_typed_errors() {
         (json!({"action": "drain"}), "400 bad_request"),
         (json!({"action": "drain", "node": "z"}), "404 not_found"),
         (json!({"action": "drain", "node": "a", "dry_run": true}), "400 bad_request"),
-        (json!({"action": "dump", "dry_run": true}), "400 bad_request"),
+        (json!({"action": "accept_lost_writes", "dry_run": true}), "400 bad_request"),
         (json!({"action": "uncordon", "node": "a"}), "409 refused"),
         (json!({"action": "uncordon", "node": "z"}), "404 not_found"),
         (json!({"action": "release", "child": unknown}), "404 not_found"),
         (json!({"action": "pause_moves", "supervisor": "other"}), "404 not_found"),
-        (json!({"action": "dump"}), "409 refused"),
         (json!({"action": "cordon", "node": "a".repeat(64 << 10)}), "413 too_large"),
     ] {
         assert_eq!(http.act(action).await.error(), error);
     }
-    let step = http.send("POST", "api/control", &[JSON], r#"{"control":"step_back"}"#).await;
-    assert_eq!(step.error(), "501 unsupported");
 }
 
 #[tokio::test]

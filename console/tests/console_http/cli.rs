@@ -1,13 +1,12 @@
 //! Runs each command of `ordu` as a user does.
 
+use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::{Command, Output};
 use std::time::Duration;
-use std::{env, fs};
 
 use ordu::Context;
-use ordu::config::FlightRecorder;
 use ordu::store::MemoryStore;
 use ordu_console::model::Imported;
 use ordu_console::{AccessLevel, Console};
@@ -51,8 +50,7 @@ impl Cli {
 
 #[tokio::test]
 async fn commands_show_and_change_the_cluster() {
-    let directory = env::temp_dir().join(format!("ordu-console-{}", std::process::id()));
-    let (a, b, _) = pair(builder("a").flight_recorder(FlightRecorder::new(&directory))).await;
+    let (a, b, _) = pair(builder("a")).await;
     let cli = Cli {
         url: serve(Console::new(a.clone()).token(AccessLevel::Operator, TOKEN)).await.url,
         token: TOKEN,
@@ -88,9 +86,6 @@ async fn commands_show_and_change_the_cluster() {
     cli.text("uncordon b").await;
     assert_eq!(a.admin().cordons().await.unwrap(), []);
 
-    let dump = cli.json("dump").await;
-    assert!(fs::exists(dump["path"].as_str().unwrap()).unwrap());
-    fs::remove_dir_all(directory).unwrap();
     assert!(cli.text("completion bash").await.contains("uncordon"));
 }
 

@@ -1,24 +1,17 @@
-//! The stream of updates, and the timeline that other sources fill.
+//! The stream of updates.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::Router;
-use axum::body::{Body, BodyDataStream};
+use axum::body::{Body, BodyDataStream, Bytes};
 use axum::extract::Request;
 use axum::response::Response;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
-use ordu::inspect::{ChildView, Incarnation, MemberId, MemberStatus, MemberView};
 use ordu::store::MemoryStore;
-use ordu::{ChildId, NodeId, ProcessId};
-use ordu_console::model::{
-    ApiError, Changes, ChildDetail, NameQuery, Names, Plan, Snapshot, Update,
-};
-use ordu_console::{AccessLevel, Console, Source, Timeline};
-use ordu_core::{Output, Scope, ViewChange};
+use ordu_console::model::{Changes, Snapshot, Update};
+use ordu_console::{AccessLevel, Console};
 use tokio::io::AsyncBufReadExt;
 use tokio::time::{sleep, timeout};
 use tower_service::Service;
@@ -82,61 +75,23 @@ async fn updates_lead_to_the_same_cluster_as_a_snapshot() {
     while next().await.is_some() {}
 }
 
-/// A source with a time that the test sets. It counts its snapshots.
-#[derive(Default)]
-struct Clock {
-    time_ms: AtomicU64,
-    snapshots: AtomicU64,
-}
-
-#[async_trait]
-impl Source for Clock {
-    fn version(&self) -> u64 {
-        self.time_ms.load(Ordering::Relaxed)
-    }
-
-    async fn snapshot(&self) -> Result<Snapshot, ApiError> {
-        self.snapshots.fetch_add(1, Ordering::Relaxed);
-        let mut snapshot = Snapshot::default();
-        snapshot.time_ms = self.version();
-        Ok(snapshot)
-    }
-
-    async fn child(&self, _: ChildId) -> Result<ChildDetail, ApiError> {
-        Err(ApiError::unsupported("explain"))
-    }
-
-    async fn names(&self, _: NameQuery) -> Result<Names, ApiError> {
-        Err(ApiError::unsupported("list names"))
-    }
-
-    async fn plan(&self, _: Option<String>, _: Option<NodeId>) -> Result<Plan, ApiError> {
-        Err(ApiError::unsupported("plan"))
-    }
-}
-
 async fn open(router: &mut Router) -> Response {
     let request = Request::get("http://localhost/api/stream").body(Body::empty());
     router.call(request.expect("the request is valid")).await.expect("routers never fail")
 }
 
+async fn next_bytes(stream: &mut BodyDataStream) -> Bytes {
+    stream.next().await.expect("the stream is open").expect("streams never fail")
+}
+
 async fn next_event(stream: &mut BodyDataStream) -> String {
-    let bytes = stream.next().await.expect("the stream is open").expect("streams never fail");
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy(&next_bytes(stream).await).into_owned()
 }
 
 #[tokio::test(start_paused = true)]
 async fn streams_share_their_work_and_have_no_queue() {
-    let clock = Arc::new(Clock::default());
-    let mut router =
-        Console::with_source(clock.clone()).without_token(AccessLevel::Monitor).router().unwrap();
-    let tick = async || {
-        clock.time_ms.fetch_add(1, Ordering::Relaxed);
-        sleep(Duration::from_secs(1)).await;
-        clock.snapshots.load(Ordering::Relaxed)
-    };
-    assert_eq!(tick().await, 0, "no page is open");
-
+    let node = started(ordu::test::node()).await;
+    let mut router = Console::new(node).without_token(AccessLevel::Monitor).router().unwrap();
     let mut streams = Vec::new();
     for _ in 0..32 {
         let mut stream = open(&mut router).await.into_body().into_data_stream();
@@ -144,53 +99,20 @@ async fn streams_share_their_work_and_have_no_queue() {
         streams.push(stream);
     }
     assert_eq!(open(&mut router).await.status(), 429);
-    for time_ms in 2..5 {
-        assert_eq!(tick().await, time_ms, "each change costs one snapshot");
-        let update = format!("event: update\ndata: {{\"time_ms\":{time_ms}}}\n\n");
-        assert_eq!(next_event(&mut streams[0]).await, update);
+    for _ in 0..3 {
+        let first = next_bytes(&mut streams[0]).await;
+        let second = next_bytes(&mut streams[1]).await;
+        assert!(first.starts_with(b"event: update\ndata: {\"time_ms\":"), "{first:?}");
+        assert_eq!(first.as_ptr(), second.as_ptr(), "each update is encoded only once");
     }
-    let late = next_event(&mut streams[1]).await;
-    assert!(late.starts_with("event: snapshot") && late.contains("\"time_ms\":4"), "{late}");
-    assert_eq!(next_event(&mut streams[1]).await, ":\n\n");
+    let late = next_event(&mut streams[2]).await;
+    assert!(late.starts_with("event: snapshot"), "a slow reader skips the updates: {late}");
+    assert!(next_event(&mut streams[2]).await.starts_with("event: update"));
 
     streams.clear();
-    assert_eq!(tick().await, 4, "all pages are closed");
+    sleep(Duration::from_secs(5)).await;
     let mut stream = open(&mut router).await.into_body().into_data_stream();
-    assert!(next_event(&mut stream).await.contains("\"time_ms\":5"));
-}
-
-#[test]
-fn timeline_of_outputs_is_grouped_and_bounded() {
-    let id = |number: u64| ChildId::from_bytes(u128::from(number).to_be_bytes());
-    let runs = |number, node: &str| {
-        let member_id = MemberId::new(NodeId::new(node).unwrap(), Incarnation::NONE);
-        let view = ChildView::new(id(number), "cart".into(), Some(ProcessId { member_id, number }));
-        let scope = Scope::named("default");
-        let child = id(number);
-        Output::View(ViewChange::Child { scope, child, view: Some(view) })
-    };
-    let mut timeline = Timeline::new();
-    (0..3).for_each(|number| timeline.record(number, &runs(number, "a")));
-    timeline.record(10, &runs(0, "b"));
-    let node = NodeId::new("a").unwrap();
-    let view = Some(MemberView::new(node.clone(), Incarnation::NONE, MemberStatus::Down));
-    timeline.record(20, &Output::View(ViewChange::Member { node, view }));
-    (1..3).for_each(|number| timeline.record(30, &runs(number, "b")));
-    let events = timeline.events();
-    let texts: Vec<&str> = events.iter().map(|event| event.text.as_str()).collect();
-    let moved = "child 00000000 moved from a to b";
-    assert_eq!(texts, ["3 children started on a", moved, "2 children failed over from a to b"]);
-    assert_eq!((&events[0].child, &events[1].child), (&None, &Some(id(0).to_string())));
-    assert!(Arc::ptr_eq(&events, &timeline.events()));
-    timeline.record(40, &runs(1, "a"));
-    let kinds = timeline.history(id(1)).into_iter().map(|event| event.kind);
-    assert!(kinds.eq(["child_started", "child_failed_over", "child_returned"]));
-
-    for step in 1..=33_000 {
-        timeline.record(step * 2_000, &runs(0, if step % 2 == 0 { "b" } else { "c" }));
-    }
-    assert_eq!(timeline.events().len(), 500);
-    assert_eq!((timeline.history(id(0)).len(), timeline.history(id(1)).len()), (100, 0));
+    assert!(next_event(&mut stream).await.starts_with("event: snapshot"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,8 +7,6 @@ use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::codec;
 use crate::crdt::DeltaLimits;
 use crate::placement::Rebalance;
@@ -23,7 +21,7 @@ use crate::types::limits::{
 use crate::types::{Address, Blob, Labels, Name, NodeId, Role, Scope, hash64};
 
 /// The configuration of a [`Node`](crate::Node), fixed at its start.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Config {
     /// The stable name of the node.
@@ -167,7 +165,7 @@ pub struct Config {
 }
 
 /// Settings that only the simulator, tests and the crate `ordu` change.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Tuning {
     /// Whether a node without seeds waits for [`Input::Seeds`](crate::Input::Seeds) before it
     /// starts a cluster. The wait lasts at most the failure timeout.
@@ -301,17 +299,13 @@ impl Config {
             return Err(ConfigError::NotListed { node: self.id.clone() });
         }
         self.check_modes()?;
-        let missing_rule = self.rule.is_missing().then(|| self.rule.name());
-        let codes = [
-            ("conflict rule", self.rule.invalid_name(), missing_rule),
-            ("placement strategy", self.strategies.invalid_name(), self.strategies.missing()),
+        let invalid_names = [
+            ("conflict rule", self.rule.invalid_name()),
+            ("placement strategy", self.strategies.invalid_name()),
         ];
-        for (what, invalid, missing) in codes {
+        for (what, invalid) in invalid_names {
             if let Some(name) = invalid {
                 return Err(ConfigError::InvalidName { what, name: name.to_owned() });
-            }
-            if let Some(name) = missing {
-                return Err(ConfigError::CodeMissing { what, name: name.to_owned() });
             }
         }
         Ok(())
@@ -467,16 +461,6 @@ pub enum ConfigError {
         /// The name of the rule or strategy.
         name: String,
     },
-    /// The configuration names a conflict rule or placement strategy, but lacks its implementation.
-    /// Serialization keeps only the names of rules and strategies, so set their implementations
-    /// again after deserializing a configuration.
-    #[error("the code of the {what} {name:?} is missing; supply it")]
-    CodeMissing {
-        /// What is missing: "conflict rule" or "placement strategy".
-        what: &'static str,
-        /// The name of the rule or strategy.
-        name: String,
-    },
     /// The [`Access`](crate::driver::Access) or the seed of an embedded node is unusable.
     #[error("cannot secure the connections of this node: {reason}")]
     Access {
@@ -552,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn strategies_need_a_valid_name_and_their_code() {
+    fn strategies_need_a_valid_name() {
         let what = "placement strategy";
         let long = "x".repeat(65);
         let with = |name: &str| {
@@ -567,10 +551,6 @@ mod tests {
             assert_eq!(with(name).check(), Err(refusal));
         }
         assert_eq!((with("ring/2").check(), with(&long[1..]).check()), (Ok(()), Ok(())));
-
-        let stored: Config = codec::decode(&codec::encode(&with("ring/2"))).unwrap();
-        assert_eq!(stored, with("ring/2"));
-        assert_eq!(stored.check(), Err(ConfigError::CodeMissing { what, name: "fine/1".into() }));
     }
 
     #[test]

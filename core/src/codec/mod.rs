@@ -1,10 +1,8 @@
-//! The binary encoding of messages, journal entries and files.
+//! The binary encoding of messages, journal entries and voter records.
 //!
 //! The format is bincode 2 with serde, in the standard configuration. Other modules do not depend
 //! on bincode.
 
-#[cfg(feature = "flight")]
-pub(crate) mod file_header;
 pub(crate) mod ordered;
 
 use alloc::vec::Vec;
@@ -82,8 +80,7 @@ fn decode_whole<T: DeserializeOwned, const MEMORY_MAX: usize>(
 
 /// Appends the encoding of `value` to `bytes`.
 pub fn encode_onto<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
-    let writer = BoundedWriter { bytes, max: usize::MAX };
-    bincode::serde::encode_into_writer(value, writer, bincode::config::standard())
+    bincode::serde::encode_into_writer(value, Appender(bytes), bincode::config::standard())
         .expect("encoding into memory does not fail");
 }
 
@@ -94,49 +91,6 @@ pub fn encode_blob<T: Serialize>(value: &T) -> Blob {
         Ok(len) => Blob::from(&buffer[..len]),
         Err(_) => encode(value).into(),
     }
-}
-
-/// Encodes `value`. Stops and returns `None` if the encoding exceeds `max` bytes.
-#[cfg(feature = "flight")]
-pub(crate) fn encode_within<T: Serialize>(value: &T, max: usize) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let writer = BoundedWriter { bytes: &mut bytes, max };
-    bincode::serde::encode_into_writer(value, writer, bincode::config::standard()).ok()?;
-    Some(bytes)
-}
-
-/// The maximum length of the input of [`decode_first`], in bytes.
-#[cfg(feature = "flight")]
-pub(crate) const FILE_BYTES_MAX: usize = 128 << 20;
-
-/// Decodes the value at the start of `bytes`. Returns the value and its encoded length.
-///
-/// Memory use is limited even if a length prefix in the input is invalid. The limit is 16 MiB for
-/// an input shorter than 1 MiB, and 2 GiB for a longer input.
-///
-/// # Errors
-///
-/// Fails if `bytes` do not start with a `T`, or exceed 128 MiB.
-#[cfg(feature = "flight")]
-pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
-    // Use only two different memory limits, because the compiler generates a separate decoder of
-    // `T` for each limit.
-    if bytes.len() < 0x10_0000 {
-        decode_with_limit::<T, 0x100_0000>(bytes)
-    } else {
-        decode_large(bytes)
-    }
-}
-
-/// Like [`decode_first`], but the memory limit is 2 GiB for every input. The compiler generates a
-/// separate decoder of `T` for each limit. This function has one limit instead of two, so it needs
-/// less machine code.
-#[cfg(feature = "flight")]
-pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
-    if FILE_BYTES_MAX < bytes.len() {
-        return Err(WireError::TooLong { bytes: bytes.len(), max: FILE_BYTES_MAX });
-    }
-    decode_with_limit::<T, 0x7fff_ffff>(bytes)
 }
 
 /// Decodes the string at the start of `bytes` without an allocation. Returns the string and its
@@ -166,19 +120,13 @@ pub(crate) fn decode_with_limit<T: DeserializeOwned, const CLAIMED_BYTES_MAX: us
     bincode::serde::decode_from_slice(bytes, config).map_err(|_| WireError::Malformed)
 }
 
-/// A writer that appends to `bytes`, and fails if the buffer would exceed `max` bytes.
-struct BoundedWriter<'a> {
-    bytes: &'a mut Vec<u8>,
-    max: usize,
-}
+/// A writer that appends to a buffer.
+struct Appender<'a>(&'a mut Vec<u8>);
 
-impl Writer for BoundedWriter<'_> {
+impl Writer for Appender<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        if self.max - self.bytes.len() < bytes.len() {
-            return Err(EncodeError::UnexpectedEnd);
-        }
-        self.bytes.extend_from_slice(bytes);
+        self.0.extend_from_slice(bytes);
         Ok(())
     }
 }

@@ -22,7 +22,6 @@ const ATTEMPTS_MAX: usize = 32;
 ///
 /// Invariant: `earliest` is no later than the end of any held lease.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct LeaseHolder {
     voters: Voters,
     /// Id of the last lease request that this node has sent.
@@ -41,7 +40,6 @@ pub(crate) struct LeaseHolder {
 
 /// A lease request, and the answers of the voters.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct LeaseAttempt {
     /// The time at which the request was sent. All leases granted for this request start at this
     /// time.
@@ -52,7 +50,6 @@ struct LeaseAttempt {
 }
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct VoterReply {
     have: Version,
     /// This node's claims for which the voter has refused a lease.
@@ -64,7 +61,6 @@ struct VoterReply {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct HolderClaim {
     number: u64,
     /// The journal version at which the claim was written. Rewriting the claim with the same ballot
@@ -81,7 +77,6 @@ struct HolderClaim {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 enum ClaimState {
     /// The claim still awaits grants from a majority of the voters.
     Pending { give_up_at: Time },
@@ -117,7 +112,6 @@ impl VoterReply {
 
 /// A report or request of a [`LeaseHolder`] to its node. `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum LeaseOutput {
     /// A majority granted a lease. `until` is the expiry time. The process with local id `number`
     /// may now run.

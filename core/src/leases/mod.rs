@@ -47,7 +47,6 @@ pub(crate) use crate::leases::voter::Voter;
 
 /// The parts of a claim entry that voters and lease holders use.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct ClaimSummary {
     pub(crate) number: u64,
     pub(crate) ballot: u64,

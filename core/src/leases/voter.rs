@@ -26,7 +26,6 @@ const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// Invariant: [`IncarnationClaims::open`] contains exactly the keys of an incarnation's claims that
 /// have no promise.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Voter {
     promise: Duration,
     /// The earliest time at which the voter grants leases. By this time, all leases that the voter
@@ -41,7 +40,6 @@ pub(crate) struct Voter {
 /// The claims of an incarnation, and the time until which this voter reserves leases for that
 /// incarnation.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct IncarnationClaims {
     until: Time,
     open: Set<ChildKey>,
@@ -54,7 +52,6 @@ struct IncarnationClaims {
 
 /// The claims on one child, and the incarnation to which this voter has promised the lease.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct KeyState {
     /// The highest ballot of any claim to which this voter has promised the lease. `promised` is
     /// the incarnation that made that claim.

@@ -14,7 +14,6 @@ use crate::types::{Map, MemberId, NodeId, Set, Time};
 
 /// The journals that a bootstrapping node still lacks.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Bootstrap {
     /// The last time that the bootstrap made progress. Progress means that this node receives
     /// missing journal entries or a member's first digest.
@@ -29,7 +28,6 @@ pub(crate) struct Bootstrap {
 
 /// What a member's digest has listed.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Report {
     /// The version of the member's own journal.
     own_head: Version,

@@ -14,7 +14,6 @@ use crate::wire::ProtocolRange;
 use crate::wire::message::Hello;
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Greeter {
     /// The name of the rule that resolves conflicts.
     rule: String,

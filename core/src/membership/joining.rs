@@ -12,7 +12,6 @@ use crate::types::{Incarnation, Stamp, Time};
 use crate::wire::message::Welcome;
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Joining {
     /// The time at which the node started to wait for answers to [`Message::Join`]. The wait begins
     /// when the node starts. It begins again when the node establishes its first session.

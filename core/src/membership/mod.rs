@@ -54,7 +54,6 @@ pub(crate) use crate::membership::members::Members;
 
 /// An action that [`Membership`] requests from its node. The node carries out the actions in order.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 #[must_use]
 pub(crate) enum MembershipOutput {
     /// Send `message` to the node `to`, in an envelope with [`Members::incarnation`] and
@@ -131,7 +130,6 @@ const REASON_CHARS_MAX: usize = 4_096;
 /// With n members, handling the envelope of a received message, or a row of a heartbeat, takes
 /// O(log n) time.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Membership {
     settings: MembershipSettings,
     random: Random,
@@ -156,7 +154,6 @@ pub(crate) struct Membership {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct MembershipSettings {
     id: NodeId,
     address: Address,
@@ -193,7 +190,6 @@ enum Familiarity {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 enum JoinPhase {
     Joining(Joining),
     Joined,

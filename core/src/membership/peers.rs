@@ -19,7 +19,6 @@ const COMPLAINTS_MAX: u32 = 16;
 const COMPLAINTS_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Peers {
     /// Includes this node once it has joined.
     nodes: Map<NodeId, NodeRecord>,
@@ -30,7 +29,6 @@ pub(super) struct Peers {
 
 /// What this node knows about a node, across all incarnations.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct NodeRecord {
     address: Option<Address>,
     session: Option<PeerSession>,
@@ -52,7 +50,6 @@ pub(super) struct NodeRecord {
 }
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct PeerSession {
     since: Time,
     /// The time at which the last frame arrived on the session.

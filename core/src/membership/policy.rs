@@ -13,7 +13,6 @@ use crate::wire::entry::EvictionEntry;
 use crate::wire::message::Excluded;
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Policy {
     /// The nodes that may be members; `None` permits all.
     listed: Option<BTreeSet<NodeId>>,

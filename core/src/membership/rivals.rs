@@ -17,7 +17,6 @@ use crate::wire::message::HeartbeatRow;
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Rivals {
     rival: Option<Rival>,
     /// The minimum time for which this node keeps its incarnation, even if a peer reports a higher
@@ -30,7 +29,6 @@ pub(super) struct Rivals {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Rival {
     member_id: MemberId,
     since: Time,

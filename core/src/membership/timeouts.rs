@@ -15,7 +15,6 @@ const UNREACHABLE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 const LAG_TIMEOUTS_MAX: u32 = 10;
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Timeouts {
     heartbeat_interval: Duration,
     failure_timeout: Duration,

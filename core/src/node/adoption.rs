@@ -41,7 +41,6 @@ const STAND_INS_MAX: usize = 8;
 const UNKNOWN_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Adoption {
     writers: Map<MemberId, InactiveWriter>,
     /// The undecodable entries that this node has copied from the journals of stopped or silent
@@ -51,7 +50,6 @@ pub(super) struct Adoption {
 }
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct InactiveWriter {
     /// How many members after the top-ranked one may copy an entry by now.
     stand_ins: usize,

@@ -9,7 +9,6 @@ use crate::wire::entry::{MemberEntry, MemberPhase};
 
 /// The fields of this node's [`MemberEntry`] that can change, as last written.
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Announcement {
     presence: MemberPhase,
     /// Whether the node has reached its maximum number of children.

@@ -18,7 +18,6 @@ use crate::wire::message::Message;
 
 /// The outputs of replication that wait behind a large change, in order.
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Backlog {
     /// Each [`ReplicationOutput::Changed`] holds at least one change. The changes are stored in
     /// reverse order, so that the next one can be popped from the end.

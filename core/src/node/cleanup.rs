@@ -69,7 +69,6 @@ const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 /// Decides when the tombstones in this node's journal can be deleted.
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Cleanup {
     retention: RetentionMark,
     phase: Phase,
@@ -84,7 +83,6 @@ pub(super) struct Cleanup {
 }
 
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 enum Phase {
     #[default]
     Idle,
@@ -94,7 +92,6 @@ enum Phase {
 
 /// A member's reply to the first survey.
 #[derive(Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Report {
     /// The version of the member's copy of this node's journal.
     seen: Version,
@@ -105,7 +102,6 @@ struct Report {
 
 /// What this node held between the two surveys.
 #[derive(Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Snapshot {
     /// The versions of the tombstones in this node's journal that will be deleted.
     tombstones: Set<Version>,

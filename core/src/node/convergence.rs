@@ -28,7 +28,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// All waiting requests share one check. A request counts only the rounds that have started after
 /// it arrived.
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct ConvergenceCheck {
     /// The number of the last round.
     round: u64,

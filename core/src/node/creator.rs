@@ -12,7 +12,6 @@ use crate::wire::entry::{EndedEntry, Key, SpecEntry};
 
 /// Gives each child that is created on this node a unique id.
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Creator {
     created: u64,
 }

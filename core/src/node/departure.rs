@@ -12,7 +12,6 @@ use crate::types::{ChildKey, MemberId, NodeId, Time};
 use crate::wire::entry::{Key, MemberPhase};
 
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Departure {
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.
     reason: Option<ExitReason>,

@@ -14,14 +14,12 @@ use crate::types::{Address, Map, MemberId, NodeId};
 use crate::wire::entry::Key;
 
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Joins {
     /// The target nodes of all open requests, ordered by name within each request.
     targets: Vec<JoinTarget>,
 }
 
 #[derive(Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct JoinTarget {
     request_id: u64,
     node: NodeId,

@@ -15,7 +15,6 @@ use crate::wire::message::{LeaseReply, LeaseRequest, Message, Proposal};
 
 /// Connects the state machines of [`leases`](crate::leases) to the journals and the members.
 #[derive(Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Leasing {
     /// The current voters. The configuration only provides the initial set.
     voters: Option<Voters>,

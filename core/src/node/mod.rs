@@ -78,8 +78,6 @@ use core::cell::RefCell;
 use core::mem;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{
     BootstrapProgress, ChildError, ChildView, Config, ExitReason, Explanation, Failing, Holder,
     Input, LeaveError, LinkView, MemberView, Output, Quarantined, RequestError, StartDelay, Target,
@@ -136,7 +134,7 @@ const TIME_MAX: Time = Time::from_micros(u64::MAX / 2);
 const LEASE_STEP_MAX: Duration = Duration::from_millis(1);
 
 /// The purpose of a timer of a [`Node`].
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum TimerKind {
     /// Sends heartbeats and detects failures.
     Membership,
@@ -210,8 +208,7 @@ pub struct Tables {
 /// To embed Ordu, use a [`Driver`](crate::driver::Driver). It adds sessions and messages between
 /// processes, and takes over most of these duties.
 ///
-/// The same inputs at the same times give the same outputs and the same
-/// [`state_hash`](Self::state_hash) on every machine.
+/// The same inputs at the same times give the same outputs on every machine.
 ///
 /// # Example
 ///
@@ -232,7 +229,6 @@ pub struct Tables {
 /// # Ok::<(), ordu_core::IdError>(())
 /// ```
 #[derive(Debug)]
-#[cfg_attr(feature = "flight", derive(Serialize, Deserialize))]
 pub struct Node {
     config: Config,
     now: Time,
@@ -991,43 +987,6 @@ impl Node {
         self.requests.audit()?;
         self.leasing.voter().map_or(Ok(()), Voter::audit)?;
         Ok(())
-    }
-}
-
-/// For the flight recorder.
-#[cfg(feature = "flight")]
-impl Node {
-    /// Returns a hash of the whole state. Equal states have equal hashes on every machine.
-    ///
-    /// Use this method only in tests and replays, because it reads the whole state.
-    pub fn state_hash(&self) -> u64 {
-        crate::types::hash64(&crate::codec::encode(self))
-    }
-
-    /// Copies the conflict rule and the placement strategies from `config` into a deserialized
-    /// node. The rule and the strategies are trait objects, so a serialized node contains only
-    /// their names. Returns `false` if those names differ from the names in `config`.
-    pub(crate) fn supply_code(&mut self, config: &Config) -> bool {
-        let rule = &config.rule;
-        let strategies = &config.strategies;
-        if *rule != self.config.rule || *strategies != self.config.strategies {
-            return false;
-        }
-        assert!(!rule.is_missing() && strategies.missing().is_none(), "the code is there");
-        self.config.rule = rule.clone();
-        self.config.strategies = strategies.clone();
-        true
-    }
-
-    /// Discards the pending outputs, and calls `visit` on each stored copy of a process's state.
-    ///
-    /// The flight recorder calls this method on a snapshot of the node. The snapshot keeps no
-    /// outputs, because it must not depend on how many outputs have already been polled.
-    pub(crate) fn redact(&mut self, mut visit: impl FnMut(&mut Blob)) {
-        self.outputs.clear();
-        assert!(self.effects.is_empty(), "no effects are pending between two inputs");
-        self.conflicts.visit_payloads(&mut visit);
-        self.supervisor.runs_mut().visit_payloads(&mut visit);
     }
 }
 

@@ -11,7 +11,6 @@ use crate::types::{Blob, Map, Name, NodeId, Set, Time};
 
 /// What the node has last derived from its membership.
 #[derive(Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct PlacementView {
     candidates: CandidateSet,
     /// The members as last reported to users through `Output::View`.

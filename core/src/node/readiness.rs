@@ -17,7 +17,6 @@ use crate::wire::message::{Digest, DigestRow};
 
 /// Whether this node has the state of the cluster.
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Readiness {
     /// The progress of copying the cluster's state after joining; `None` if no copying is in
     /// progress.

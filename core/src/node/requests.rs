@@ -16,7 +16,6 @@ use crate::wire::message::Forwarded;
 
 /// The open requests, and the replies of the current input.
 #[derive(Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Requests {
     open: Map<u64, Pending>,
     index: WaitIndex,
@@ -25,12 +24,10 @@ pub(super) struct Requests {
     replies: VecDeque<Output>,
     /// The requests in `replies` that report a running process. Each names the process and the
     /// [`Generation`] of its child. The list is empty between two inputs.
-    #[cfg_attr(feature = "flight", serde(skip))]
     revisable: Vec<(u64, Pending, (ProcessId, Generation))>,
 }
 
 #[derive(Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Pending {
     deadline: Time,
     wait: Wait,
@@ -38,7 +35,6 @@ pub(super) struct Pending {
 
 /// The ids of the open requests, by their deadline and by what they wait for.
 #[derive(Debug, Default, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct WaitIndex {
     deadlines: Set<(Time, u64)>,
     by_child: Set<(ChildKey, u64)>,

@@ -17,7 +17,6 @@ type DecodedEntry = (Key, Option<Blob>);
 
 /// The claims of the incarnations that are up, plus the journal changes still to be applied.
 #[derive(Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct View {
     /// The incarnations that are up. Once `outdated` is empty, `claims` contains no claims of other
     /// incarnations.

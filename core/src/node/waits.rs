@@ -12,7 +12,6 @@ use crate::types::{ChildKey, Generation, Map, MemberId, Name, ProcessId};
 /// The condition that a request waits for. In each variant, `key` identifies the child that the
 /// request is about.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum Wait {
     /// Waits until a child runs and two members hold its specification.
     ///
@@ -91,7 +90,6 @@ impl Wait {
 /// Detects duplicate requests from peers, which occur if the network delivers a frame twice. The
 /// struct contains the ids of the recent requests of each incarnation, oldest first.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct RecentRequests {
     by_incarnation: Map<MemberId, VecDeque<u64>>,
 }

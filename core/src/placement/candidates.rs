@@ -15,8 +15,6 @@ use crate::wire::entry::MemberEntry;
 ///
 /// Invariant: the ring contains exactly the nodes in `members`, with their weights.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(feature = "flight", serde(from = "Parts"))]
 pub(crate) struct CandidateSet {
     /// The entries that the members have published about themselves.
     members: Map<NodeId, MemberEntry>,
@@ -27,16 +25,11 @@ pub(crate) struct CandidateSet {
     capacity_changed: Map<NodeId, Time>,
     cluster_health: ClusterHealth,
     pub(crate) restrictions: Restrictions,
-    #[cfg_attr(feature = "flight", serde(skip))]
     pub(crate) ring: Ring,
 }
 
-/// The serialized fields of a [`CandidateSet`].
-type Parts = (Map<NodeId, MemberEntry>, Map<NodeId, Time>, ClusterHealth, Restrictions);
-
 /// The restrictions that operators have put on the placement of children.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Restrictions {
     pub(crate) cordons: Map<NodeId, Cordon>,
     /// The rollouts of new code, by kind of child. Each value is the percentage of that kind's
@@ -46,7 +39,6 @@ pub(crate) struct Restrictions {
 
 /// What this node knows about the state of the cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct ClusterHealth {
     /// Whether this node may place children. Before it places any child, the node waits until
     /// enough members are up and their `MemberEntry` records have arrived. This wait has a time
@@ -254,13 +246,6 @@ impl CandidateSet {
     }
 }
 
-impl From<Parts> for CandidateSet {
-    fn from((members, capacity_changed, cluster_health, restrictions): Parts) -> Self {
-        let ring = Ring::default().with_members(weights(members.iter()));
-        Self { ring, members, capacity_changed, cluster_health, restrictions }
-    }
-}
-
 fn weights<'a>(
     members: impl Iterator<Item = (&'a NodeId, &'a MemberEntry)>,
 ) -> Vec<(NodeId, Weight)> {
@@ -277,7 +262,7 @@ mod tests {
     use ordu_fixtures::golden::Samples;
 
     use super::*;
-    use crate::codec::{decode, encode};
+    use crate::codec::encode;
     use crate::spec::{Budget, Requirement};
     use crate::supervisor::{Child, Creation, RecentSettings};
     use crate::types::{Address, ChildId, Incarnation, MemberId};
@@ -372,10 +357,7 @@ mod tests {
         let mut set = set_of(&[A]);
         assert_eq!(set.ring.owner(b"key"), Some(&node("a")));
         update(&mut set, &[B], ALL);
-        let decoded: CandidateSet = decode(&encode(&set)).unwrap();
-        for set in [&set, &decoded] {
-            assert!(set.ring.candidates(b"key").eq([&node("b")]));
-        }
+        assert!(set.ring.candidates(b"key").eq([&node("b")]));
         update(&mut set, &[], ALL);
         assert_eq!(set.ring.owner(b"key"), None);
     }

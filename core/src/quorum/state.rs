@@ -44,7 +44,6 @@ pub struct QuorumView {
 
 /// The quorums of all supervisors that use a mode other than `Mode::Eventual`.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(Serialize, Deserialize))]
 pub(crate) struct Quorums {
     /// The time at which this node started.
     began: Time,
@@ -52,7 +51,6 @@ pub(crate) struct Quorums {
 }
 
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(feature = "flight", derive(Serialize, Deserialize))]
 pub(crate) struct QuorumState {
     pub(crate) mode: Mode,
     pub(crate) tally: Tally,

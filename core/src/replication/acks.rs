@@ -4,7 +4,6 @@ use crate::crdt::Version;
 use crate::types::{Map, MemberId, MemberKey, Set};
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Acks {
     /// The highest acknowledged version, keyed first by the acknowledging member and then by the
     /// owner of the journal.

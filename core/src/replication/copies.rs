@@ -29,7 +29,6 @@ const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
 /// Invariant: no incarnation is in both `held` and `forgotten`.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Copies {
     held: Map<MemberId, CopyState>,
     forgotten: ForgottenKeys,
@@ -124,7 +123,6 @@ impl Copies {
 
 /// A copy of a journal, and its synchronisation state.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct CopyState {
     copy: JournalCopy,
     silence: Duration,
@@ -147,7 +145,6 @@ pub(super) struct CopyState {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct PendingRequest {
     of: NodeId,
     from: Version,
@@ -341,7 +338,6 @@ impl CopyState {
 ///
 /// Invariant: `order` contains each element of `keys` once.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct ForgottenKeys {
     keys: Set<MemberKey>,
     order: VecDeque<MemberKey>,

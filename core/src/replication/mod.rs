@@ -54,7 +54,6 @@ use crate::wire::message::Message;
 const TOMBSTONES_MIN: usize = 1_024;
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReplicationSettings {
     /// `batch_max` of `Config::tuning`.
     pub batch_max: usize,
@@ -75,7 +74,6 @@ pub struct ReplicationSettings {
 /// An action that [`Replication`] requests from the node. The node must carry out the actions in
 /// order.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 #[must_use]
 pub enum ReplicationOutput {
     /// Send `message` to the peer `to`. The message may be lost, duplicated or delayed.
@@ -104,7 +102,6 @@ pub enum ReplicationOutput {
 /// [`poll_timeout`]: Self::poll_timeout
 /// [`handle_timeout`]: Self::handle_timeout
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub struct Replication {
     settings: ReplicationSettings,
     random: Random,
@@ -130,7 +127,6 @@ pub struct Replication {
 
 /// A peer with an open session.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct PeerState {
     member_id: MemberId,
     /// The journals that this node sends to the peer. This node's own journal is added once the

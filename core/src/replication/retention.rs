@@ -22,7 +22,6 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(20);
 /// Invariants: times and heads never decrease. Only the first sample may be older than
 /// [`DELETE_RETENTION`].
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct RetentionMark {
     notes: VecDeque<(Time, Version)>,
 }

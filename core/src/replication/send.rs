@@ -38,7 +38,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Invariants: `need` is at most `sent`. The versions in `in_flight` are in ascending order. They
 /// are all above `need` and at most `sent`. `bytes` is the total size of the deltas in `in_flight`.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Stream {
     /// The peer has received all entries up to this version. Some of these entries may become
     /// readable on the peer only after later deltas arrive.

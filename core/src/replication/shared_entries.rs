@@ -14,7 +14,6 @@ use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 /// Two invariants hold. Each entry contains at least one write. If this node's journal may contain
 /// an obsolete write of a key, then the key is in `cleanup_candidates` or in `changed`.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct SharedEntries {
     entries: Map<SharedKey, SharedEntry>,
     cleanup_candidates: Set<SharedKey>,

@@ -6,7 +6,6 @@ use crate::types::{Time, quotient};
 
 /// A token bucket, which limits the work that a faulty or malicious peer can cause.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct TokenBucket {
     used: u32,
     /// The time of the last refill. The next refill interval starts at this time.

@@ -1,6 +1,5 @@
 //! Conflict rules, which choose the winner when two processes claim the same child or name.
 
-use alloc::string::String;
 use alloc::sync::Arc;
 use core::cmp::Ordering;
 use core::fmt;
@@ -151,9 +150,6 @@ pub trait ConflictRule: Send + Sync {
 
 /// The rule that chooses the winner when two processes claim the same name or child. Default:
 /// [`Rule::oldest`].
-///
-/// Only the name of a rule is serialized. After deserialization, the caller must supply a custom
-/// rule again; see [`Dump::config`](crate::flight::Dump::config).
 #[derive(Clone, Default)]
 pub struct Rule(Kind);
 
@@ -164,8 +160,7 @@ enum Kind {
     Newest,
     User {
         name: Arc<str>,
-        /// The rule's implementation. It is `None` after deserialization.
-        code: Option<Arc<dyn ConflictRule>>,
+        code: Arc<dyn ConflictRule>,
     },
 }
 
@@ -192,8 +187,8 @@ impl Rule {
         self,
         wrap: impl FnOnce(Arc<dyn ConflictRule>) -> R,
     ) -> Self {
-        let Kind::User { name, code: Some(code) } = self.0 else { return self };
-        Self(Kind::User { name, code: Some(Arc::new(wrap(code))) })
+        let Kind::User { name, code } = self.0 else { return self };
+        Self(Kind::User { name, code: Arc::new(wrap(code)) })
     }
 
     /// Returns the name of the rule, including its version, for example `oldest/1`. Nodes with
@@ -204,12 +199,6 @@ impl Rule {
             Kind::Newest => Self::NEWEST,
             Kind::User { name, .. } => name,
         }
-    }
-
-    /// Returns whether this is a custom rule that lacks its implementation. A deserialized custom
-    /// rule has only its name.
-    pub fn is_missing(&self) -> bool {
-        matches!(self.0, Kind::User { code: None, .. })
     }
 
     /// Checks the name of the rule. Returns `None` if the name is valid, and the invalid name
@@ -233,18 +222,11 @@ impl Rule {
     ///
     /// `compare(a, b)` and `compare(b, a)` never contradict each other, even if a custom rule gives
     /// contradictory results.
-    ///
-    /// # Panics
-    ///
-    /// Panics if this is a deserialized custom rule, which has no comparison function.
     pub fn compare(&self, a: &Rank, b: &Rank) -> Ordering {
         match &self.0 {
             Kind::Oldest => a.cmp(b),
             Kind::Newest => b.origin.cmp(&a.origin).then_with(|| a.cmp(b)),
-            Kind::User { name, code } => {
-                let Some(code) = code else {
-                    panic!("the code of the conflict rule {name} is missing")
-                };
+            Kind::User { code, .. } => {
                 let one = a.contender();
                 let other = b.contender();
                 if one == other {
@@ -268,10 +250,6 @@ impl Rule {
     /// result does not depend on their previous order, even if a custom rule is cyclic.
     ///
     /// Makes O(n log n) comparisons for n claims, and O(n²) with a custom rule.
-    ///
-    /// # Panics
-    ///
-    /// Panics like [`compare`](Self::compare).
     pub fn sort<C: AsRef<Rank>>(&self, claims: &mut [C]) {
         if self.is_built_in() {
             claims.order_by(|a, b| self.compare(a.as_ref(), b.as_ref()));
@@ -291,7 +269,7 @@ impl<R: ConflictRule + 'static> From<R> for Rule {
     /// Wraps a custom conflict rule in a `Rule`. [`Config::check`](crate::Config::check) validates
     /// the name of the rule.
     fn from(rule: R) -> Self {
-        Self(Kind::User { name: Arc::from(rule.name()), code: Some(Arc::new(rule)) })
+        Self(Kind::User { name: Arc::from(rule.name()), code: Arc::new(rule) })
     }
 }
 
@@ -307,22 +285,5 @@ impl Eq for Rule {}
 impl fmt::Debug for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
-    }
-}
-
-impl Serialize for Rule {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.name().serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Rule {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let name = String::deserialize(deserializer)?;
-        Ok(Self(match name.as_str() {
-            Self::OLDEST => Kind::Oldest,
-            Self::NEWEST => Kind::Newest,
-            _ => Kind::User { name: Arc::from(name), code: None },
-        }))
     }
 }

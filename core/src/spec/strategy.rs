@@ -2,10 +2,7 @@
 
 use alloc::string::String;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use core::fmt;
-
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ring::Weight;
 use crate::spec::child::ChildSpec;
@@ -153,11 +150,8 @@ impl<'a> Candidate<'a> {
 }
 
 /// The user-defined placement strategies of a node, by name.
-///
-/// Only the names are serialized. After deserialization, the implementations of the strategies must
-/// be supplied again; see [`Dump::config`](crate::flight::Dump::config).
 #[derive(Clone, Default)]
-pub struct UserStrategies(Map<Arc<str>, Option<Arc<dyn PlacementStrategy>>>);
+pub struct UserStrategies(Map<Arc<str>, Arc<dyn PlacementStrategy>>);
 
 impl Placement {
     /// Returns the implementation of the strategy. Returns `None` if the strategy is user-defined
@@ -171,7 +165,7 @@ impl UserStrategies {
     /// Adds `strategy`. Replaces an earlier strategy with the same name.
     /// [`Config::check`](crate::Config::check) validates the names of strategies.
     pub fn insert(&mut self, strategy: impl PlacementStrategy + 'static) {
-        self.0.insert(Arc::from(strategy.name()), Some(Arc::new(strategy)));
+        self.0.insert(Arc::from(strategy.name()), Arc::new(strategy));
     }
 
     /// Replaces the implementation of each strategy with the result of `wrap`.
@@ -179,7 +173,7 @@ impl UserStrategies {
         mut self,
         wrap: impl Fn(Arc<dyn PlacementStrategy>) -> S,
     ) -> Self {
-        for code in self.0.values_mut().flatten() {
+        for code in self.0.values_mut() {
             *code = Arc::new(wrap(Arc::clone(code)));
         }
         self
@@ -190,16 +184,9 @@ impl UserStrategies {
         self.0.keys().map(|name| &**name)
     }
 
-    /// Returns the strategy called `name`. Returns `None` if the name is unknown or has no
-    /// implementation. Deserialization restores only the names.
+    /// Returns the strategy called `name`. Returns `None` if the name is unknown.
     pub fn code(&self, name: &str) -> Option<&dyn PlacementStrategy> {
-        self.0.get(name)?.as_deref()
-    }
-
-    /// Returns the name of the first strategy that lacks its implementation. Deserialization
-    /// restores only the names of the strategies, not their implementations.
-    pub fn missing(&self) -> Option<&str> {
-        self.0.iter().find(|(_, code)| code.is_none()).map(|(name, _)| &**name)
+        self.0.get(name).map(|code| &**code)
     }
 
     /// Returns the first invalid name. A name must have 1 to 64 bytes, contain no control
@@ -222,18 +209,5 @@ impl Eq for UserStrategies {}
 impl fmt::Debug for UserStrategies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.names()).finish()
-    }
-}
-
-impl Serialize for UserStrategies {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.names())
-    }
-}
-
-impl<'de> Deserialize<'de> for UserStrategies {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let names = Vec::<String>::deserialize(deserializer)?;
-        Ok(Self(names.into_iter().map(|name| (Arc::from(name), None)).collect()))
     }
 }

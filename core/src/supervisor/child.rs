@@ -28,7 +28,6 @@ const PARENTS_MAX: usize = 64;
 const MOVES_MAX: usize = 8;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct JournalEntry<E> {
     pub(crate) member_id: MemberId,
     pub(crate) entry: E,
@@ -68,7 +67,6 @@ impl ChildClaim {
 /// A member's announcement that it holds the state of a child's stopped process. The child's next
 /// process can fetch the state from that member.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Handover {
     pub(crate) member_id: MemberId,
     /// The member's local number for the state. This is the number of the stopped process, unless
@@ -105,7 +103,6 @@ impl Handover {
 
 /// The last deleted claim on a child.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct DeletedClaim {
     pub(crate) generation: Generation,
     pub(crate) node: NodeId,
@@ -119,7 +116,6 @@ pub(crate) struct DeletedClaim {
 
 /// The link from a nested child to one generation of its parent.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct ParentTie {
     parent: ChildId,
     generation: Generation,
@@ -130,7 +126,6 @@ pub(crate) struct ParentTie {
 /// The state of a child, from all journals that this node holds. Each node has this record for each
 /// child of the cluster, so it must stay small.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Child {
     pub(crate) generations: Generations,
     /// The parent links of the active generations. The links of an ended generation are kept until

@@ -29,7 +29,6 @@ use crate::wire::entry::RankInputs;
 ///   once the child has ended and its process has stopped.
 /// * `loads` counts the children on each node, according to [`Child::location`].
 #[derive(Clone, Debug, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Children {
     /// The children are boxed, so that the table is small and cheap to resize.
     table: Table<ChildKey, Box<Child>>,
@@ -41,7 +40,6 @@ pub(crate) struct Children {
     changed_parents: Set<ChildKey>,
     loads: Loads,
     /// A cache that lets children share identical settings. It only saves memory.
-    #[cfg_attr(feature = "flight", serde(skip))]
     recent_settings: RecentSettings,
 }
 

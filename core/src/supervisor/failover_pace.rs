@@ -8,7 +8,6 @@
 use core::mem;
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct FailoverPace {
     doublings: u32,
     /// The number of children taken over since the last heartbeat.

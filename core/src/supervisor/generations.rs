@@ -31,7 +31,6 @@ use crate::types::{
 use crate::wire::entry::{EndedEntry, Entry as _, SpecEntry};
 
 #[derive(Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Settings {
     supervisor: Scope,
     /// The entry without the name and the arguments.
@@ -59,7 +58,6 @@ impl RecentSettings {
 
 /// The specification of one generation, in one journal.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Creation {
     generation: Generation,
     journal: MemberId,
@@ -150,7 +148,6 @@ impl Creation {
 
 /// The end of a generation, and of the earlier generations of the same creator.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct End {
     generation: Generation,
     entry: EndedEntry,
@@ -181,7 +178,6 @@ impl End {
 /// Invariants: `ends` is sorted by generation. If a generation is active, the first of `creations`
 /// is active.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Generations {
     creations: ShortList<Creation>,
     ends: ThinList<End>,

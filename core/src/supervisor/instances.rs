@@ -22,7 +22,6 @@ pub(super) const FAILING_MIN: u32 = 3;
 /// An `Instance` exists exactly as long as the claim is in this node's journal. It therefore
 /// outlives a restart of the process.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Instance {
     pub(crate) key: ChildKey,
     pub(crate) spec: ChildSpec,
@@ -59,7 +58,6 @@ pub(crate) struct Instance {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum RunPhase {
     /// The child waits for its lease, and no process runs.
     AwaitingLease,
@@ -92,7 +90,6 @@ impl RunPhase {
 
 /// How long a process may take to stop.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum StopLimit {
     /// The grace period of the child. Also the value while no process is stopping.
     Grace,
@@ -104,7 +101,6 @@ pub(crate) enum StopLimit {
 
 /// What happens to an `Instance` after its process has stopped.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum AfterStop {
     /// This node removes the child's `Instance`, and deletes its claim on the child with the given
     /// reason.
@@ -213,7 +209,6 @@ impl Instance {
 
 /// The claimed children by the number of their process.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Instances {
     /// The values are boxed to save memory, because up to about half of the map's slots are empty.
     by_number: Map<u64, Box<Instance>>,
@@ -343,14 +338,6 @@ impl Instances {
         self.change(number, |instance| instance.phase = phase);
     }
 
-    #[cfg(feature = "flight")]
-    pub(super) fn visit_payloads(&mut self, visit: impl FnMut(&mut Blob)) {
-        let instances = self.by_number.values_mut().map(|instance| &mut **instance);
-        instances
-            .flat_map(|instance| instance.state.iter_mut().chain(&mut instance.own_state))
-            .for_each(visit);
-    }
-
     pub(super) fn audit(&self, quorums: &Quorums) -> Result<(), String> {
         let mut instance_index = InstanceIndex::default();
         for (&number, instance) in &self.by_number {
@@ -383,7 +370,6 @@ impl Instances {
 
 /// Indexes for looking up this node's `Instance` records by child and by `RunPhase`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct InstanceIndex {
     by_child: Map<ChildKey, u64>,
     not_running: Set<u64>,

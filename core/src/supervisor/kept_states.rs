@@ -15,7 +15,6 @@ use crate::wire::message::{ChunkId, StateId};
 /// The final states of children that are moving away from this node. This node keeps each state so
 /// that the child's next node can fetch it.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct KeptStates {
     /// Each map key has two parts: the child, and the local id of the stopped process that the
     /// state comes from.
@@ -25,7 +24,6 @@ pub(crate) struct KeptStates {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct KeptState {
     bytes: Blob,
     generation: Generation,
@@ -206,10 +204,5 @@ impl KeptStates {
 
     pub(super) fn clear(&mut self) {
         self.states.clear();
-    }
-
-    #[cfg(feature = "flight")]
-    pub(super) fn visit_payloads(&mut self, visit: impl FnMut(&mut Blob)) {
-        self.states.values_mut().map(|state| &mut state.bytes).for_each(visit);
     }
 }

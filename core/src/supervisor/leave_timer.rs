@@ -8,7 +8,6 @@ use crate::types::Time;
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct LeaveTimer {
     /// When the leave began, a move last ended, or this node last sent a new chunk of a state.
     progress_at: Time,

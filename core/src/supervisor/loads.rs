@@ -19,7 +19,6 @@ pub(crate) struct ChildLocation {
 ///
 /// Invariant: no count is 0.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Loads(Map<(Option<PlacementGroup>, NodeId), usize>);
 
 impl Loads {

@@ -84,7 +84,6 @@ type Lookup = Option<Option<ProcessId>>;
 
 /// The work of all supervisors on this node.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Supervisor {
     placer: Placer,
     runs: Runs,

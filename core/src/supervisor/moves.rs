@@ -27,7 +27,6 @@ use crate::types::{ChildKey, Map, NodeId, Set, Time};
 use crate::wire::message::ClaimKey;
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Moves {
     /// The processes that wait for a slot in the window. Each is rechecked before it is moved.
     due: Set<u64>,

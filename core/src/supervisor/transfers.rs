@@ -26,7 +26,6 @@ pub(crate) fn send_chunk(to: &MemberId, id: ChunkId, state: &[u8]) -> Option<Eff
 
 /// The ongoing transfers of states to this node, at most one for each key `K`.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Transfers<K: Ord> {
     by_key: Map<K, Transfer>,
     /// The flow control window of each member from which this node fetches a state.
@@ -34,7 +33,6 @@ pub(crate) struct Transfers<K: Ord> {
 }
 
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Transfer {
     /// The member that has the state.
     pub(super) from: MemberId,
@@ -49,7 +47,6 @@ pub(crate) struct Transfer {
 
 /// Limits the bytes that this node has requested from one member and not yet received.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Window<K: Ord> {
     /// The bytes reserved for the transfers in progress: the sum of their [`Transfer::cost`].
     used: usize,
@@ -101,11 +98,6 @@ impl<K: Copy + Ord> Transfers<K> {
 
     pub(super) fn len(&self) -> usize {
         self.by_key.len()
-    }
-
-    #[cfg(feature = "flight")]
-    pub(crate) fn visit_payloads(&mut self, visit: impl FnMut(&mut Blob)) {
-        self.by_key.values_mut().flat_map(|transfer| &mut transfer.chunks).for_each(visit);
     }
 
     /// Starts to fetch `state` from the member `from`. Replaces an earlier transfer for `key`.

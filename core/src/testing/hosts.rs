@@ -16,7 +16,7 @@ use crate::wire::message::{Envelope, Lane};
 const BOOT: Input = Input::WallTime(WallTime::from_millis(1_000_000));
 
 /// The state that each process of a [`Host`] leaves when it stops.
-pub const FINAL_STATE: &str = "a secret state";
+const FINAL_STATE: &str = "the final state";
 
 /// Converts `signal` to an input. A frame is returned as `Err`, together with its sender.
 fn input_of<F>(signal: Signal<F>) -> Result<Input, (NodeId, F)> {

@@ -56,7 +56,7 @@ impl fmt::Display for Stamp {
 /// Source: Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots in Globally
 /// Distributed Databases", OPODIS 2014. Unlike in the paper, the time and the counter share one
 /// integer, and peers can advance the clock only by a bounded amount.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub struct HybridClock {
     wall: WallTime,
     last: Stamp,

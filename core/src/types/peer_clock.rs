@@ -37,7 +37,6 @@ pub(crate) enum PeerTimeout {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct PeerClock {
     /// The last [`Input::Lag`](crate::Input::Lag).
     lag: Duration,

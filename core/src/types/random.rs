@@ -2,16 +2,14 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 /// A deterministic generator of random numbers: xoshiro256++, seeded through SplitMix64.
 ///
 /// Invariant: the state is never all zero, because an all-zero state produces only zeros.
 ///
 /// Source: Blackman and Vigna, "Scrambled Linear Pseudorandom Number Generators", 2021. The
-/// generator is implemented here because it is short, and because its state must be serializable
-/// without `std`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// generator is implemented here because it is short, and because a seed must give the same
+/// numbers in every release.
+#[derive(Clone, Debug)]
 pub struct Random([u64; 4]);
 
 impl Random {

@@ -1,11 +1,8 @@
 //! An ordered set for which the compiler generates far less code than for a `BTreeSet`.
 
-use alloc::vec::Vec;
 use core::borrow::Borrow;
 use core::ops::RangeBounds;
 use core::{fmt, iter, mem};
-
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::types::map::{Keys, Map};
 
@@ -132,17 +129,5 @@ impl<T: Ord> FromIterator<T> for Set<T> {
         let mut set = Self::new();
         set.extend(items);
         set
-    }
-}
-
-impl<T: Serialize> Serialize for Set<T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self)
-    }
-}
-
-impl<'de, T: Deserialize<'de> + Ord> Deserialize<'de> for Set<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Vec::deserialize(deserializer).map(Self::from_iter)
     }
 }

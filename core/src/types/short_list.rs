@@ -4,10 +4,8 @@ use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
 use core::{mem, slice};
 
-use serde::{Deserialize, Serialize};
-
 /// A list that allocates only for two or more items.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) enum ShortList<T> {
     #[default]
     Empty,

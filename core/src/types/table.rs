@@ -5,7 +5,6 @@ use core::fmt;
 use core::hash::{BuildHasher, Hash};
 
 use hashbrown::HashMap;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use siphasher::sip::SipHasher13;
 
 use crate::types::hash::hash64_seeded;
@@ -47,8 +46,7 @@ impl BuildHasher for TableSecret {
 /// A hash map that iterates in the order of its keys.
 ///
 /// A lookup needs about one key comparison. In an ordered map with 100,000 keys, a lookup needs
-/// about twenty. Iteration is slow, because the table sorts its keys first. The table is serialized
-/// like an ordered map.
+/// about twenty. Iteration is slow, because the table sorts its keys first.
 #[derive(Clone)]
 pub(crate) struct Table<K, V>(HashMap<K, V, TableSecret>);
 
@@ -96,23 +94,6 @@ impl<K: Ord + fmt::Debug, V: fmt::Debug> fmt::Debug for Table<K, V> {
     }
 }
 
-impl<K: Ord + Serialize, V: Serialize> Serialize for Table<K, V> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.iter())
-    }
-}
-
-impl<'de, K, V> Deserialize<'de> for Table<K, V>
-where
-    K: Deserialize<'de> + Eq + Hash,
-    V: Deserialize<'de>,
-{
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let entries = Vec::<(K, V)>::deserialize(deserializer)?;
-        Ok(Self(entries.into_iter().collect()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use alloc::collections::{BTreeMap, BTreeSet};
@@ -121,7 +102,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::codec;
     use crate::types::id::Scope;
     use crate::types::name::Name;
     use crate::wire::message::ClaimKey;
@@ -167,10 +147,6 @@ mod tests {
                 prop_assert_eq!(table.0.len(), map.len());
             }
             prop_assert!(table.iter().eq(&map));
-
-            let bytes = codec::encode(&table);
-            prop_assert_eq!(&bytes, &codec::encode(&map), "encoded like an ordered map");
-            prop_assert_eq!(codec::decode::<Table<u16, u32>>(&bytes).unwrap(), table);
         }
     }
 }

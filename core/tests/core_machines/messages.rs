@@ -189,12 +189,13 @@ fn frames_of_a_newer_version_are_skipped_or_end_the_session() {
         cluster.signal(0, Signal::Tick);
         let now = cluster.now;
         let planes = &mut cluster[0].planes;
-        let before = planes.node().state_hash();
+        let before = format!("{:?}", planes.node());
         planes.handle_frame(now, id(1), Blob::from(frame));
         planes.flush();
         let outputs: Vec<_> = std::iter::from_fn(|| planes.poll_output()).collect();
         let disconnect = PlanesOutput::Node(Output::Disconnect { peer: id(1) });
         assert_eq!(outputs, Vec::from_iter((!survives).then_some(disconnect)), "{row}");
-        assert!(is_heard || planes.node().state_hash() == before, "{row} changes the state");
+        let after = format!("{:?}", planes.node());
+        assert!(is_heard || after == before, "{row} changes the state");
     }
 }

@@ -20,15 +20,6 @@ pub(crate) struct Arguments {
     port: Option<u16>,
     pub fast: bool,
     pub stay: bool,
-    pub dumps: Option<PathBuf>,
-}
-
-fn dump_directory(text: &str) -> Result<PathBuf, &'static str> {
-    if cfg!(feature = "dumps") {
-        Ok(text.into())
-    } else {
-        Err("add `--features dumps` before `--`")
-    }
 }
 
 impl Arguments {
@@ -43,8 +34,6 @@ impl Arguments {
                 .value_parser(ports),
             arg!(--fast "Do not pause before each act; the tour pauses only for people at a terminal"),
             arg!(--stay "Keep the cluster and its page running after the last act, until Ctrl-C"),
-            arg!(--dumps <DIR> "Write a flight dump of each remaining node into DIR before the last act")
-                .value_parser(dump_directory),
         ]);
         let mut given = command.get_matches();
         Self {
@@ -53,7 +42,6 @@ impl Arguments {
             port: given.remove_one("port"),
             fast: given.get_flag("fast"),
             stay: given.get_flag("stay"),
-            dumps: given.remove_one("dumps"),
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -22,7 +21,6 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct Cluster {
     names: Vec<String>,
     secret: Vec<u8>,
-    dumps: Option<PathBuf>,
     nodes: Vec<Option<NodeProcess>>,
     data: TempDir,
     /// The number of the last round of calls, and the number of answered calls in all rounds.
@@ -42,11 +40,7 @@ pub(crate) struct Census {
 
 impl Cluster {
     /// Starts all node processes, and waits until each sees all others.
-    pub(crate) async fn start(
-        names: Vec<String>,
-        ports: [u16; NODES],
-        dumps: Option<PathBuf>,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn start(names: Vec<String>, ports: [u16; NODES]) -> Result<Self, Failure> {
         let mut secret = vec![0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no random bytes: {error}"))?;
         let nodes = (0..NODES).map(|_| None).collect();
@@ -54,7 +48,6 @@ impl Cluster {
         let mut cluster = Self {
             names,
             secret,
-            dumps,
             nodes,
             data,
             round: Cell::default(),
@@ -83,7 +76,6 @@ impl Cluster {
             secret: self.secret.clone(),
             names: self.names.clone(),
             data: self.data.path().to_owned(),
-            dumps: self.dumps.clone(),
         };
         self.nodes[index] = Some(NodeProcess::start(&mut this_program(), &setup)?);
         Ok(())

@@ -19,7 +19,6 @@
 //! ```sh
 //! cargo run -p tour
 //! cargo run --release -p tour -- --json my-names.txt
-//! cargo run --release -p tour --features dumps -- --stay --dumps target/tour
 //! ```
 //!
 //! [`node`] shows how a program uses Ordu, and [`acts`] contains the faults.
@@ -108,7 +107,7 @@ async fn tour(
         progress.note("this build is not optimized; --release is faster, and runs more children");
     }
     progress.begin(&format!("starting {NODES} processes"));
-    let mut cluster = Cluster::start(names, ports, arguments.dumps.clone()).await?;
+    let mut cluster = Cluster::start(names, ports).await?;
     progress.note(&format!("watch the cluster at {}#cluster", console(&cluster).await?));
 
     let step = format!("starting {children} children");
@@ -127,10 +126,6 @@ async fn tour(
         if fault == Fault::Freeze && cfg!(not(unix)) {
             progress.note("skipping the act `freeze`, which needs the signals of Unix");
             continue;
-        }
-        if fault == Fault::Blackout && arguments.dumps.is_some() {
-            let paths: Vec<String> = cluster.ask_each(&cluster.live(), Request::Dump).await?;
-            progress.note(&format!("flight dumps: {}", paths.join(" ")));
         }
         tokio::time::sleep(if is_watched { PAUSE } else { Duration::ZERO }).await;
         let act = acts::play(&mut cluster, fault).await?;

@@ -8,8 +8,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-#[cfg(feature = "dumps")]
-use ordu::config::FlightRecorder;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
 use ordu::{Context, Node, NodeId, Secret, Turn};
@@ -36,9 +34,6 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the process checks its members for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The memory of the flight recorder.
-#[cfg(feature = "dumps")]
-const RECORDED_BYTES: usize = 96 << 20;
 
 /// Identifies a call to a child: the calling node, and the number of the tour's request.
 type CallId = (String, u64);
@@ -165,11 +160,6 @@ async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultContro
         .seeds(setup.seeds.clone())
         .transport(Arc::new(transport))
         .runtime(net);
-    #[cfg(feature = "dumps")]
-    let builder = match &setup.dumps {
-        Some(path) => builder.flight_recorder(FlightRecorder::new(path).max_bytes(RECORDED_BYTES)),
-        None => builder,
-    };
     Ok((builder.start().await?, cut))
 }
 
@@ -215,13 +205,6 @@ impl NodeService {
                     .serve("127.0.0.1:0")
                     .await?;
                 return Ok(server.url().into());
-            }
-            #[cfg(not(feature = "dumps"))]
-            Request::Dump => return Err("the tour was built without the feature `dumps`".into()),
-            #[cfg(feature = "dumps")]
-            Request::Dump => {
-                let path = self.node.admin().dump_flight().await?;
-                return Ok(path.display().to_string().into());
             }
         }
         Ok(Value::Null)

@@ -25,8 +25,6 @@ pub(crate) struct Setup {
     pub names: Vec<String>,
     /// The directory in which each node has its part of the store.
     pub data: PathBuf,
-    /// The directory for flight dumps. With `None`, the node records nothing.
-    pub dumps: Option<PathBuf>,
 }
 
 /// A request from the tour to a node process. The answer is a `Result`.
@@ -57,8 +55,6 @@ pub(crate) enum Request {
     Leave,
     /// Serves the console on a free port, and returns its URL.
     ServeConsole,
-    /// Writes a flight dump, and returns its path.
-    Dump,
 }
 
 /// The sums over all accounts.

@@ -84,7 +84,7 @@ fn tour_rejects_port_in_use() {
 fn tour_rejects_invalid_arguments() {
     for (arguments, named) in [
         (&["--jsno"][..], "--jsno"),
-        (&["--dumps"], "--dumps"),
+        (&["--port"], "--port"),
         (&["a", "second"], "second"),
         (&["--port", "0"], "65531"),
         (&["--port", "x"], "--port"),

@@ -21,8 +21,7 @@ use ordu_core::resolution::Rule;
 use ordu_core::ring::Weight;
 use ordu_core::transport::{BoxFuture, Runtime, Transport};
 use ordu_core::{
-    Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Scope, Time, Voters,
-    VotersError,
+    Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Scope, Voters, VotersError,
 };
 
 use crate::api::admin::survey::answer_surveys;
@@ -47,9 +46,6 @@ use crate::process::context::Context;
 use crate::process::runner::{Kinds, ProcessFn, function_code, process_code};
 use crate::process::{Process, Termination, kind_of};
 use crate::telemetry::callbacks::CallbackPanics;
-use crate::telemetry::flight::Flight;
-#[cfg(feature = "flight")]
-use crate::telemetry::flight::FlightRecorder;
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::observer::Observer;
 
@@ -72,7 +68,6 @@ pub struct NodeBuilder {
     /// The supervisors with [`OnLeaseExpiry::Abort`].
     watched: Set<Scope>,
     discoveries: Vec<Box<dyn Discovery>>,
-    flight: Option<MakeFlight>,
     transport: Option<Arc<dyn Transport>>,
     credential_files: Option<CredentialFiles>,
     /// What [`NodeBuilder::bind`] has started beside the transport.
@@ -80,10 +75,6 @@ pub struct NodeBuilder {
     runtime: Option<Arc<dyn Runtime>>,
     observer: Option<Arc<dyn Observer>>,
 }
-
-/// Creates the flight recorder of a state machine from its configuration, seed and creation time,
-/// and the runtime of the node.
-type MakeFlight = Box<dyn FnOnce(&Config, u64, Time, Arc<dyn Runtime>) -> Flight + Send>;
 
 impl NodeBuilder {
     pub(crate) fn new(node: String) -> Self {
@@ -106,7 +97,6 @@ impl NodeBuilder {
             voter_store: None,
             watched: Set::new(),
             discoveries: Vec::new(),
-            flight: None,
             transport: None,
             credential_files: None,
             parts: TcpParts::default(),
@@ -367,16 +357,6 @@ impl NodeBuilder {
         self
     }
 
-    /// Records the latest inputs of the node in memory, and writes them to a file after a conflict
-    /// or a panic. Default: off, because the recorder needs memory and a directory.
-    #[cfg(feature = "flight")]
-    pub fn flight_recorder(mut self, recorder: FlightRecorder) -> Self {
-        self.flight = Some(Box::new(|config, seed, created_at, runtime| {
-            Flight::new(recorder, config, seed, created_at, runtime)
-        }));
-        self
-    }
-
     /// Changes settings that have no method of their own, such as timeouts, intervals and limits.
     /// The defaults suit most clusters.
     ///
@@ -448,11 +428,6 @@ impl NodeBuilder {
         runtime.fill_random(&mut seed);
         let seed = u64::from_le_bytes(seed);
         let created_at = runtime.now();
-        let mut flight =
-            self.flight.map(|make| make(&config, seed, created_at, Arc::clone(&runtime)));
-        self.observer
-            .iter()
-            .for_each(|observer| observer.handle_creation(&config, seed, created_at));
         let seeds = config.seeds.clone();
 
         let is_tcp = self.parts.messages.is_some();
@@ -473,12 +448,12 @@ impl NodeBuilder {
         let node = Node::new(&config, [&runtime, &own_runtime], links, setup);
         let core = ordu_core::Node::new(config, seed, created_at);
         if let Some(layer) = self.layer {
-            layer.attach(&node, flight.as_mut());
+            layer.attach(&node);
         }
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
         let kinds = self.kinds;
         let effects = Effects::new(node.clone(), kinds, record_saver, watchdog);
-        let machine = Machine::new(node.clone(), core, flight, effects);
+        let machine = Machine::new(node.clone(), core, effects);
         node.engine().start(Box::new(machine));
         self.parts.start(&node);
         node.layer().start(&node);

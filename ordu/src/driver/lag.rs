@@ -40,7 +40,7 @@ impl LagMeter {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::{Arc, mpsc};
 
     use ordu_core::Input;
     use tokio::sync::Semaphore;
@@ -48,8 +48,6 @@ mod tests {
     use super::*;
     use crate::builder::test;
     use crate::node::testing::{at, test_node};
-    use crate::telemetry::observer::{Activity, Fact, Observer, Reading};
-    use crate::util::locks::lock;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -76,40 +74,25 @@ mod tests {
         assert_eq!(meter.measure(at(50), engine, None), Some(Duration::ZERO));
     }
 
-    #[derive(Default)]
-    struct Lags(Mutex<Vec<Duration>>);
-
-    impl Observer for Lags {
-        fn begin(&self, _: Activity) -> usize {
-            0
-        }
-
-        fn enter(&self, _: Option<usize>) -> Option<usize> {
-            None
-        }
-
-        fn note(&self, _: Option<usize>, _: Fact) {}
-
-        fn read_clock(&self, reading: Reading) -> Reading {
-            reading
-        }
-
-        fn handle_input(&self, _: Time, input: &Input, _: &ordu_core::Node) {
-            if let Input::Lag(lag) = input {
-                lock(&self.0).push(*lag);
-            }
-        }
-    }
-
     #[tokio::test(start_paused = true)]
     async fn state_machine_learns_of_a_lag_and_of_its_end() {
-        let lags = Arc::new(Lags::default());
-        let builder = crate::builder::with_observer(test::node(), Some(lags.clone()));
-        let node = builder.start().await.unwrap();
+        let node = test::node().start().await.unwrap();
         node.wait_ready().await.unwrap();
+        // The state machine has no query for its lag, but its `Debug` output shows it.
+        let (sender, states) = mpsc::channel();
+        let inspect = || {
+            let sender = sender.clone();
+            Mail::Inspect(Box::new(move |machine| sender.send(format!("{machine:?}")).unwrap()))
+        };
         node.engine().post(arrived_at(node.runtime().now()));
+        node.engine().post(inspect());
         tokio::time::advance(2 * SECOND).await;
         tokio::time::sleep(5 * SECOND).await;
-        assert_eq!(*lock(&lags.0), [2 * SECOND, Duration::ZERO]);
+        node.engine().post(inspect());
+        tokio::time::sleep(SECOND).await;
+        for lag in [2 * SECOND, Duration::ZERO] {
+            let state = states.try_recv().unwrap();
+            assert!(state.contains(&format!("PeerClock {{ lag: {lag:?},")), "{lag:?}: {state}");
+        }
     }
 }

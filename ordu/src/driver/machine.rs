@@ -1,10 +1,10 @@
-//! The state machine of a node, with its clocks, its flight recorder and its effects.
+//! The state machine of a node, with its clocks and its effects.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Event, Input, Output, Time, WallTime};
+use ordu_core::{Input, Time, WallTime};
 
 use crate::driver::effects::Effects;
 use crate::driver::go_away::end_calls;
@@ -14,14 +14,12 @@ use crate::engine::lifecycle::Phase;
 use crate::engine::mail::Mail;
 use crate::node::Node;
 use crate::telemetry::counters::Peak;
-use crate::telemetry::flight::Flight;
 
 /// The state machine of a node. Passes inputs to [`ordu_core::Node`], and its outputs to
 /// [`Effects`].
 pub(crate) struct Machine {
     node: Node,
     core: ordu_core::Node,
-    flight: Option<Flight>,
     effects: Effects,
     now: Time,
     /// The wall time that the core knows.
@@ -40,12 +38,7 @@ impl Machine {
 
     const EXIT_GRACE: Duration = Duration::from_secs(1);
 
-    pub(crate) fn new(
-        node: Node,
-        core: ordu_core::Node,
-        flight: Option<Flight>,
-        effects: Effects,
-    ) -> Self {
+    pub(crate) fn new(node: Node, core: ordu_core::Node, effects: Effects) -> Self {
         let now = node.runtime().now();
         let wall = None;
         let is_unflushed = false;
@@ -56,7 +49,6 @@ impl Machine {
         Self {
             node,
             core,
-            flight,
             effects,
             now,
             wall,
@@ -105,23 +97,12 @@ impl Machine {
 
     fn pass_to_core(&mut self, input: Input) {
         self.is_unflushed = input != Input::Flush;
-        if let Some(observer) = self.node.observer() {
-            observer.handle_input(self.now, &input, &self.core);
-        }
-        match &mut self.flight {
-            Some(flight) => flight.handle_input(&mut self.core, self.now, input),
-            None => self.core.handle(self.now, input),
-        }
+        self.core.handle(self.now, input);
     }
 
     fn carry_out(&mut self) {
-        let mut is_conflict = false;
         while let Some(output) = self.core.poll_output() {
-            is_conflict |= matches!(output, Output::Event(Event::Conflict(_)));
             self.effects.carry_out(self.now, output);
-        }
-        if let Some(flight) = self.flight.as_mut().filter(|_| is_conflict) {
-            flight.handle_conflict(&self.core, self.now);
         }
     }
 
@@ -182,7 +163,7 @@ impl MailHandler<Mail> for Machine {
             Mail::Inspect(inspect) => {
                 // Let the core handle expired timers first.
                 self.handle_input(Input::Tick);
-                inspect(&self.core, self.flight.as_ref());
+                inspect(&self.core);
             }
             Mail::Abort => {
                 // Flush the writes of completed requests that the driver task has not sent yet.

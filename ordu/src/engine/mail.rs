@@ -5,9 +5,7 @@ use std::sync::Arc;
 use ordu_core::{Command, Input, ProcessId, Reply, Time};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::telemetry::flight::Flight;
-
-pub(crate) type InspectFn = Box<dyn FnOnce(&ordu_core::Node, Option<&Flight>) + Send>;
+pub(crate) type InspectFn = Box<dyn FnOnce(&ordu_core::Node) + Send>;
 
 /// Starts an unsupervised process, which has this id.
 pub(crate) type Launch = Box<dyn FnOnce(ProcessId) + Send>;

@@ -82,7 +82,7 @@ impl Requests {
         read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
     ) -> Option<T> {
         let inspect = |answer: oneshot::Sender<T>| {
-            Mail::Inspect(Box::new(|machine, _| drop(answer.send(read(machine)))))
+            Mail::Inspect(Box::new(|machine| drop(answer.send(read(machine)))))
         };
         self.send_mail(inspect).await
     }

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `store`, `store_calls` | The trait `Store`, a store in memory, and calls with deadlines. |
 //! | `collections` | `Map` and `Log`. |
-//! | `telemetry` | Gauges, rates, and the events for flight dumps. |
+//! | `telemetry` | Gauges, rates, and stuck calls. |
 //! | `protocol` | The requests to shards, and their replies. |
 //! | `node_state` | What one node knows about its store, its clock and its open calls. |
 //! | `call` | The way from a handle to an entity. Subscribers of logs. |

@@ -24,13 +24,11 @@ use crate::entity::node_state::EntityStore;
 use crate::entity::ownership::{heartbeats, preflight, shard};
 use crate::entity::store::{Manifest, Store, StoreError};
 use crate::entity::store_calls;
-use crate::entity::telemetry::trace::EntityTrace;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::layer::LayerSetup;
 use crate::node::shard_kind::ShardKind;
 use crate::process::runner::ProcessFn;
-use crate::telemetry::flight::Flight;
 
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -193,7 +191,7 @@ impl EntitySetup {
         gauges.set_check_failure(None);
     }
 
-    fn start_driver(&self, node: &Node, store: Arc<dyn Store>, trace: Option<Arc<EntityTrace>>) {
+    fn start_driver(&self, node: &Node, store: Arc<dyn Store>) {
         let mut config =
             Config::new(self.kinds.iter().map(|kind| kind.machine_config(node)).collect());
         config.mailbox_capacity = node.mailbox_capacity();
@@ -201,7 +199,7 @@ impl EntitySetup {
         config.max_awake_bytes = self.settings.max_awake_bytes;
         set_bounds(&mut config, self.settings.bounds);
         config.paused_since = self.settings.starts_paused.then(|| node.cluster_time());
-        let driver = ShardDriver::new(node, store, &self.kinds, config, trace);
+        let driver = ShardDriver::new(node, store, &self.kinds, config);
         self.started.get_or_init(|| (Arc::downgrade(&driver), self.settings.shards));
         node.entity_store().set_local_shards(Arc::downgrade(&driver) as _);
         let own = node.clone();
@@ -246,15 +244,14 @@ impl LayerSetup for EntitySetup {
         }
     }
 
-    fn attach(self: Box<Self>, node: &Node, flight: Option<&mut Flight>) {
+    fn attach(self: Box<Self>, node: &Node) {
         let Some(store) = self.store.clone() else { return };
         node.layer_slot().get_or_init(|| {
             let store_id = Arc::clone(&self.store_id);
             EntityStore::new(node.id().clone(), store_id, self.has_kinds(), store.embedded())
         });
-        let trace = flight.map(EntityTrace::attach);
         node.entity_store().set_shards(self.settings.shards);
-        self.start_driver(node, Arc::clone(&store), trace);
+        self.start_driver(node, Arc::clone(&store));
         let node = node.clone();
         let embedded = node.entity_store().embedded().cloned();
         let run_store = embedded.map(|store| store.run(Arc::new(NodePeers(node.clone()))));

@@ -21,7 +21,6 @@ use crate::links::Link;
 use crate::node::Node;
 use crate::node::store_error::StoreError;
 use crate::telemetry::entity_reports::{EntityStats, KindStats};
-use crate::telemetry::flight::Flight;
 use crate::telemetry::problem::Problem;
 use crate::telemetry::queues::Queues;
 
@@ -37,7 +36,7 @@ pub(crate) trait LayerSetup: Any + Send {
     ) -> Result<(), StoreError>;
 
     /// Gives `node` its layer. This happens before the node can start a child.
-    fn attach(self: Box<Self>, node: &Node, flight: Option<&mut Flight>);
+    fn attach(self: Box<Self>, node: &Node);
 }
 
 /// What a running node asks of its layer. The defaults describe a node without entities.

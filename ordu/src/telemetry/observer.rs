@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use ordu_core::{Blob, ChildId, Config, Input, Name, ProcessId, Scope, Time, WallTime};
+use ordu_core::{Blob, ChildId, Name, ProcessId, Scope, Time, WallTime};
 
 /// Learns what the user code does on one node.
 ///
@@ -34,12 +34,6 @@ pub trait Observer: Send + Sync + 'static {
 
     /// Returns what a process reads from a clock that shows `reading`.
     fn read_clock(&self, reading: Reading) -> Reading;
-
-    /// Receives the arguments of the state machine, before its first input.
-    fn handle_creation(&self, _config: &Config, _seed: u64, _now: Time) {}
-
-    /// Receives each input before `machine` does.
-    fn handle_input(&self, _now: Time, _input: &Input, _machine: &ordu_core::Node) {}
 }
 
 /// Both clocks of a node at one moment.

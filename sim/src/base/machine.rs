@@ -18,10 +18,10 @@ pub trait Machine: Send {
         self.node()?.poll_timeout()
     }
 
-    /// Returns the node to check against the invariants and to record, if there is one.
+    /// Returns the node to check against the invariants, if there is one.
     ///
-    /// A wrapper of a node must pass every input to it unchanged. It may drop outputs, but must not
-    /// reorder them.
+    /// A wrapper of a node must pass every input to it unchanged, because the invariants compare
+    /// the state of the node with its inputs.
     fn node(&self) -> Option<&Node> {
         None
     }

@@ -126,8 +126,8 @@ const PROMISES: &[Promise] = &[
     promise("S28", Bounds, "ordu_core::limits")
         .says("one input causes a bounded number of outputs, and no frame exceeds its limit"),
     promise("S29", Panic, "ordu_core::Node::handle").says("no input makes a node panic"),
-    promise("S31", NonDeterminism, "ordu_core::Node::state_hash")
-        .says("a replay of the inputs of a node gives the same outputs and state"),
+    promise("S31", NonDeterminism, "ordu_core::Node")
+        .says("two runs of one plan have the same inputs and outputs"),
     promise("S32", Bounds, "ordu_core::Output::Send")
         .says("messages are bounded by requests and faults; without a fault a child runs once"),
     promise("S32", Bounds, "ordu_core::Node::poll_timeout")

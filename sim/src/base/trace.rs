@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fmt;
 
-use ordu_core::internal::{hash64, hash64_seeded};
+use ordu_core::internal::hash64_seeded;
 use ordu_core::{Input, Output, Time, wire};
 use serde::{Deserialize, Serialize};
 
@@ -56,28 +56,20 @@ impl Trace {
         self.hash
     }
 
-    /// Records `event` and returns its hash, which excludes the time and the machine.
-    pub(crate) fn record(&mut self, at: Time, host: Option<Host>, event: TraceEvent<'_>) -> u64 {
+    /// Adds `event` to the hash and to the last events.
+    pub(crate) fn record(&mut self, at: Time, host: Option<Host>, event: TraceEvent<'_>) {
         let full = self.tail.len() == TAIL_MAX;
         let mut bytes = if full { self.tail.pop_front() } else { None }.unwrap_or_default();
         bytes.clear();
         ordu_core::internal::encode_onto(&(at, host.map(Host::number)), &mut bytes);
-        let when_and_where = bytes.len();
         ordu_core::internal::encode_onto(&event, &mut bytes);
         self.hash = hash64_seeded(&bytes, self.hash);
         self.count += 1;
         if let Some(listener) = &mut self.listener {
             listener(&TraceEntry { at, host, traced: event });
         }
-        let hash = hash64(&bytes[when_and_where..]);
         self.tail.push_back(bytes);
-        hash
     }
-}
-
-/// Returns a hash of `output`, which does not depend on the time or the machine.
-pub(crate) fn hash_of(output: &Output) -> u64 {
-    hash64(&wire::encode(&TraceEvent::Output(Cow::Borrowed(output))))
 }
 
 impl TraceEntry<'_> {

@@ -357,7 +357,8 @@ impl FuzzCluster {
     }
 
     fn hash(&self) -> u64 {
-        let states = self.members.iter().flat_map(|member| member.node.state_hash().to_le_bytes());
+        let nodes = self.members.iter().map(|member| &member.node);
+        let states = nodes.flat_map(|node| format!("{node:?}").into_bytes());
         let frames = self.in_flight.iter().flat_map(|flight| flight.frame.iter().copied());
         hash64(&Vec::from_iter(states.chain(frames)))
     }

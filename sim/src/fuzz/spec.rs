@@ -197,11 +197,11 @@ impl SingleNode {
     }
 
     fn check_refused(&mut self, spec: &ChildSpec, error: StartChildError) {
-        let before = self.node.state_hash();
+        let before = format!("{:?}", self.node);
         let (request_id, outputs) = self.request_start(spec);
         let reply = Output::Reply { request_id, reply: Reply::Start(Err(error)) };
         assert_eq!(outputs, [reply], "a refusal has no other output");
-        assert_eq!(self.node.state_hash(), before, "a refusal changes nothing");
+        assert_eq!(format!("{:?}", self.node), before, "a refusal changes nothing");
     }
 
     fn check_started(&mut self, spec: &ChildSpec) -> SpecRun {

@@ -74,7 +74,7 @@ impl Counterexample {
 
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, steps_before, violation, plan, story, replay, events } = self;
+        let Self { seed, steps_before, violation, plan, story, replay, .. } = self;
         writeln!(f, "{} fails on seed {seed}: {}\n", violation.promise, violation.reason)?;
         let steps = plan.steps.len();
         let hosts = Vec::from_iter(plan.hosts().map(String::from)).join(", ");
@@ -100,11 +100,7 @@ impl fmt::Display for Counterexample {
             writeln!(f, "{:13}{skipped} more events", "")?;
         }
         last.iter().try_for_each(|event| writeln!(f, "{event}"))?;
-        write!(f, "\nreplay with: {replay}")?;
-        if events.is_some() {
-            write!(f, "\nsee it in a browser: {replay} -- -- --open")?;
-        }
-        Ok(())
+        write!(f, "\nreplay with: {replay}")
     }
 }
 

@@ -97,9 +97,10 @@ struct Conditions {
 }
 
 impl Program {
-    pub(super) fn run(&self, plan: &Plan, witness: &Witness) -> Trial {
+    pub(super) fn run(&self, plan: &Plan) -> Trial {
         let log = Log::default();
-        let fixtures = Fixtures { witness: witness.clone(), ..Fixtures::default() };
+        let fixtures = Fixtures::default();
+        let witness = &fixtures.witness;
         fixtures.values.get::<Gateway>().connect(witness);
         let ended = simulate_quietly(plan.seed, &log, async || {
             let store = fixtures.store.open(self.make_store.as_ref());

@@ -26,7 +26,6 @@ use crate::kit::release::Release;
 use crate::kit::runner::{ClientCode, Program, Trial};
 use crate::kit::story;
 use crate::kit::summary::Summary;
-use crate::kit::witness::Witness;
 use crate::plan::shrink::{FailedRun, shrink_with};
 use crate::plan::{Action, ClientRequest, Fault, Plan, Step, stress};
 use crate::shell::Medium;
@@ -249,13 +248,13 @@ impl Simulation {
 
     /// Runs all seeds, and prints the summary to standard error.
     ///
-    /// If the program has the argument `--open`, a failure writes its
-    /// [diagram](Counterexample::diagram) beside the program, and prints the address of that file.
-    /// With the feature `console`, it then serves the page of the console until the program ends.
+    /// After a failure, it writes the [diagram](Counterexample::diagram) of the failed run to a
+    /// file beside the test program.
     ///
     /// # Panics
     ///
-    /// Panics with the counterexample if a run fails, and like [`check`](Self::check).
+    /// Panics with the counterexample and the address of its diagram if a run fails, and like
+    /// [`check`](Self::check).
     #[track_caller]
     pub fn run(self) -> Summary {
         let announce = |seed, violation: &Violation| {
@@ -272,16 +271,10 @@ impl Simulation {
             }
             Err(counterexample) => counterexample,
         };
-        if std::env::args().any(|argument| argument == "--open") {
-            _ = writeln!(io::stderr(), "{counterexample}\n");
-            _ = match write_diagram(&counterexample) {
-                Ok(path) => writeln!(io::stderr(), "open file://{}", path.display()),
-                Err(error) => writeln!(io::stderr(), "cannot write the diagram: {error}"),
-            };
-            #[cfg(feature = "console")]
-            self.serve_console(&counterexample);
+        match write_diagram(&counterexample) {
+            Ok(path) => panic!("{counterexample}\nsequence diagram: file://{}", path.display()),
+            Err(error) => panic!("{counterexample}\ncannot write the sequence diagram: {error}"),
         }
-        panic!("{counterexample}")
     }
 
     /// Runs all seeds, and the first one twice.
@@ -309,7 +302,7 @@ impl Simulation {
         let mut summary = Summary::default();
         for seed in seeds(self.seeds) {
             let plan = self.plan(seed);
-            let trial = self.trial(&plan);
+            let trial = self.program.run(&plan);
             if trial.violation.is_some() || summary.runs() < repeats {
                 self.repeat(&plan, &trial)?;
             }
@@ -335,12 +328,8 @@ impl Simulation {
         self.program.releases.last_mut().expect("a simulation has a first release")
     }
 
-    fn trial(&self, plan: &Plan) -> Trial {
-        self.program.run(plan, &Witness::default())
-    }
-
     fn shrink(&self, mut failure: FailedRun<History>) -> FailedRun<History> {
-        let attempt = |plan| self.trial(&plan).into_failure(plan);
+        let attempt = |plan| self.program.run(&plan).into_failure(plan);
         // A long outage slows down every shrinking run, and few failures depend on one, so first
         // try the plan without it.
         if ms(self.duration) < failure.plan.ends_ms {
@@ -359,7 +348,7 @@ impl Simulation {
         if !self.program.expectations.iter().any(Expectation::needs_second_run) {
             return Ok(());
         }
-        let second = self.trial(plan);
+        let second = self.program.run(plan);
         let views: [fn(&Trial) -> Vec<String>; 3] =
             [story_lines, |trial| trial.history.writes().collect(), |trial| trial.log.written()];
         let found = views.iter().find_map(|view| first_difference(&view(first), &view(&second)));
@@ -374,20 +363,6 @@ impl Simulation {
             Violation::new(Class::NonDeterminism, deterministic().label(), reason, Time::ZERO);
         let failure = FailedRun { plan: plan.clone(), violation, record: second.history };
         Err(Box::new(Counterexample::of_history(plan, failure)))
-    }
-
-    /// Serves a console replay of the shrunk run. Returns only on an error, after printing it.
-    #[cfg(feature = "console")]
-    fn serve_console(&self, counterexample: &Counterexample) {
-        let witness = Witness::recording();
-        let history = self.program.run(counterexample.plan(), &witness).history;
-        let events = story::events(&history);
-        let story = events.iter().map(|event| (event.time(), event.to_string())).collect();
-        let violation = counterexample.violation();
-        let page = crate::page::Page::of_run(witness.dumps(), history.zero, story, violation);
-        let announce = |url: &str| writeln!(io::stderr(), "open {url}\nCtrl-C ends the test");
-        let Err(error) = page.and_then(|page| page.serve(None, announce));
-        _ = writeln!(io::stderr(), "{error}");
     }
 
     #[track_caller]

@@ -18,10 +18,8 @@ use std::time::Duration;
 
 use madsim::time::TimeHandle;
 use ordu::internal::{Activity, Blame, Fact, Observer, Reading};
-#[cfg(feature = "console")]
-use ordu_core::flight::{Dump, DumpReason, Recorder, RecorderSettings};
 use ordu_core::internal::hash64;
-use ordu_core::{Blob, ChildId, Config, Scope, Time};
+use ordu_core::{Blob, ChildId, Scope, Time};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
@@ -48,9 +46,6 @@ struct Testimony {
     last: Tick,
     /// The first error that no fault can cause, with the label of its check.
     mistake: Option<(&'static str, String)>,
-    /// The inputs of each incarnation, if the run records them.
-    #[cfg(feature = "console")]
-    recorders: Option<Vec<Recorder>>,
 }
 
 /// The timeout of a call that a client has yet to make.
@@ -75,19 +70,11 @@ pub(super) struct NodeWitness {
     witness: Witness,
     host: Host,
     release: usize,
-    #[cfg(feature = "console")]
-    recorder: Mutex<Option<usize>>,
 }
 
 impl Witness {
     pub(super) fn of_node(&self, host: Host, release: usize) -> Arc<NodeWitness> {
-        Arc::new(NodeWitness {
-            witness: self.clone(),
-            host,
-            release,
-            #[cfg(feature = "console")]
-            recorder: Mutex::default(),
-        })
+        Arc::new(NodeWitness { witness: self.clone(), host, release })
     }
 
     pub(super) fn set_zero(&self, zero: Time) {
@@ -215,22 +202,6 @@ impl OpenRequest<'_> {
 impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
         self.witness.update_request(self.number, |request, now| request.ended = Some(now));
-    }
-}
-
-#[cfg(feature = "console")]
-impl Witness {
-    /// Also records the inputs of the nodes, for [`dumps`](Self::dumps).
-    pub(super) fn recording() -> Self {
-        Self(Arc::new(Mutex::new(Testimony { recorders: Some(Vec::new()), ..<_>::default() })))
-    }
-
-    pub(super) fn dumps(&self) -> Vec<Dump> {
-        let recorders = locked(&self.0).recorders.take().unwrap_or_default();
-        recorders
-            .iter()
-            .filter_map(|recorder| recorder.dump(DumpReason::Demand, None).ok())
-            .collect()
     }
 }
 
@@ -475,22 +446,5 @@ impl Observer for NodeWitness {
             history.turns[turn].readings.push(reading);
         }
         reading
-    }
-
-    #[cfg_attr(not(feature = "console"), expect(unused_variables, reason = "nothing records"))]
-    fn handle_creation(&self, config: &Config, seed: u64, now: Time) {
-        #[cfg(feature = "console")]
-        if let Some(recorders) = &mut locked(&self.witness.0).recorders {
-            *locked(&self.recorder) = Some(recorders.len());
-            recorders.push(Recorder::new(config.clone(), seed, now, RecorderSettings::default()));
-        }
-    }
-
-    #[cfg(feature = "console")]
-    fn handle_input(&self, now: Time, input: &ordu_core::Input, machine: &ordu_core::Node) {
-        let Some(number) = *locked(&self.recorder) else { return };
-        if let Some(recorders) = &mut locked(&self.witness.0).recorders {
-            recorders[number].record(now, input, machine);
-        }
     }
 }

@@ -57,9 +57,6 @@ impl Finale<'_> {
         self.world.run_for(STABLE_FOR);
         self.assert_still_converged(&core);
         self.world.audit();
-        for &host in &core.hosts {
-            self.world.assert_replays(host);
-        }
         self.check_leave(&mut core);
     }
 

@@ -11,7 +11,10 @@ use crate::base::locks::locked;
 use crate::base::verdict::{Verdict, Violation};
 use crate::invariants::marks::Marks;
 use crate::plan::{Plan, ProfileChoice};
-use crate::run::{Report, Tally, run};
+use crate::run::{Report, Tally, replay, run};
+
+/// One seed in this many runs twice, to check that its run is deterministic (`S31`).
+const REPEAT_ONE_IN: u64 = 7;
 
 /// The options of a soak.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -110,7 +113,8 @@ pub fn soak(
             && locked(&shared).0.failures.len() < options.failures_max
     });
     in_parallel(seeds, options.jobs, |seed| {
-        let report = run(&Plan::draw(seed, options.choice.profile(seed)));
+        let plan = Plan::draw(seed, options.choice.profile(seed));
+        let report = if seed.is_multiple_of(REPEAT_ONE_IN) { replay(&plan) } else { run(&plan) };
         let (summary, done) = &mut *locked(&shared);
         summary.add(seed, report);
         done.insert(seed);

@@ -14,7 +14,6 @@ use crate::base::machine::{Machine, MachineMaker};
 use crate::base::pace::Pace;
 use crate::base::trace::TraceEvent;
 use crate::state::event::{Event, ScheduledEvent};
-use crate::state::recording::Recording;
 use crate::state::timeline::Timeline;
 
 /// The base limit on the number of outputs per input. [`OUTPUTS_PER_CHILD_MAX`] raises it.
@@ -64,7 +63,6 @@ pub(crate) struct RunningNode {
     lag: Duration,
     unflushed: bool,
     exit: Option<ExitReason>,
-    recording: Recording,
 }
 
 impl RunningNode {
@@ -83,10 +81,6 @@ impl RunningNode {
     /// Returns whether the node has received an input since its last flush.
     pub(crate) fn is_unflushed(&self) -> bool {
         self.unflushed
-    }
-
-    pub(crate) fn recording(&self) -> &Recording {
-        &self.recording
     }
 }
 
@@ -162,7 +156,6 @@ impl HostState {
             lag: Duration::ZERO,
             unflushed: true,
             exit: None,
-            recording: Recording::new(self.config.clone(), seed, local),
         });
         self.update_wake();
     }
@@ -342,23 +335,18 @@ impl HostState {
         let local = self.clock.local(now);
         timeline.record(host, TraceEvent::Input(Cow::Borrowed(input)));
         let running = self.running();
-        if let Some(node) = running.machine.node() {
-            running.recording.input(local, input, node);
-        }
         running.unflushed = true;
         running.machine.handle(local, input.clone());
 
         let mut outputs = Vec::new();
         while let Some(output) = running.machine.poll_output() {
-            let hash = timeline.record(host, TraceEvent::Output(Cow::Borrowed(&output)));
-            running.recording.output(hash);
+            timeline.record(host, TraceEvent::Output(Cow::Borrowed(&output)));
             outputs.push(output);
             if outputs.len() > OUTPUTS_MAX + OUTPUTS_PER_CHILD_MAX * children {
                 let reason = format!("one input of {host} caused {} outputs", outputs.len());
                 timeline.violate("S28", reason);
             }
         }
-        running.recording.done();
         self.update_wake();
         let count = u32::try_from(outputs.len()).unwrap_or(u32::MAX);
         self.busy_until = self.busy_until.max(now) + self.pace.per_output.saturating_mul(count);

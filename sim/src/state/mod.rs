@@ -12,7 +12,6 @@ pub(crate) mod hosts;
 pub(crate) mod messages;
 pub(crate) mod oracle;
 pub(crate) mod processes;
-mod recording;
 pub(crate) mod requests;
 mod sessions;
 pub(crate) mod timeline;
@@ -20,13 +19,12 @@ pub(crate) mod timeline;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use ordu_core::flight::Dump;
 use ordu_core::messages::ReadView;
 use ordu_core::placement::{Move, Rebalance};
 use ordu_core::{
     ChildError, ChildId, ChildView, Config, Event as NodeEvent, ExitReason, Explanation, Holder,
     LinkView, MemberStatus, MemberView, Node, NodeId, ProcessId, Quarantined, QuorumView, Reply,
-    Target, Time, VoterStore, wire,
+    Target, Time, VoterStore,
 };
 
 use crate::base::host::Host;
@@ -72,12 +70,9 @@ impl WorldState {
         self.timeline.now()
     }
 
-    /// Returns a hash of all events and of the state of every node. Equal seeds have equal hashes.
+    /// Returns a hash of all inputs, outputs and faults. Equal seeds have equal hashes.
     pub fn trace_hash(&self) -> u64 {
-        let states = Vec::from_iter(self.hosts.iter().filter_map(|(host, state)| {
-            Some((host.number(), state.node()?.machine().node().map_or(0, Node::state_hash)))
-        }));
-        ordu_core::internal::hash64_seeded(&wire::encode(&states), self.timeline.trace().hash())
+        self.timeline.trace().hash()
     }
 
     /// Returns the machines with a running node, except paused ones.
@@ -249,18 +244,6 @@ impl WorldState {
     /// Returns the result of a call or monitor, if there is one.
     pub fn result(&self, message: RequestHandle) -> Option<&MessageResult> {
         self.messages.reply(message)
-    }
-
-    /// Returns the flight recorder dump of `host`'s node, with payloads. If the node panicked, the
-    /// last input caused the panic.
-    ///
-    /// # Panics
-    ///
-    /// Panics if `host` does not run a core node.
-    #[track_caller]
-    pub fn dump(&self, host: Host) -> Dump {
-        let dump = self.running(host).recording().dump(self.core_node(host));
-        dump.unwrap_or_else(|wrong| self.fail(format!("{host} {wrong}")))
     }
 }
 

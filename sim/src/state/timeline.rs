@@ -69,9 +69,9 @@ impl Timeline {
         &self.trace
     }
 
-    /// Adds `event` to the trace, and returns its hash.
-    pub(crate) fn record(&mut self, host: Host, event: TraceEvent<'_>) -> u64 {
-        self.trace.record(self.now, Some(host), event)
+    /// Adds `event` to the trace.
+    pub(crate) fn record(&mut self, host: Host, event: TraceEvent<'_>) {
+        self.trace.record(self.now, Some(host), event);
     }
 
     /// Traces and counts an intervention, such as a fault or a repair. `host` is `None` if several

@@ -161,21 +161,6 @@ impl World {
         self.checker.end_idle_check(&self.state);
     }
 
-    /// Checks that the current incarnation of `host`'s node is deterministic: replaying its inputs
-    /// must give the same outputs and the same final state. A long incarnation is replayed from its
-    /// oldest recorded state. States above 512 KiB are not recorded. If that has left the recording
-    /// empty, this method checks nothing.
-    ///
-    /// # Panics
-    ///
-    /// Panics if the replay differs.
-    #[track_caller]
-    pub fn assert_replays(&self, host: Host) {
-        if let Err(wrong) = self.running(host).recording().replay(self.core_node(host)) {
-            self.violate("S31", format!("{host} {wrong}"));
-        }
-    }
-
     /// Returns the number of processes started under leases, and the number dropped because their
     /// lease expired.
     pub fn leases(&self) -> (u64, u64) {

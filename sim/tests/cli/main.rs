@@ -2,20 +2,17 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-#[cfg(feature = "console")]
-mod console;
 mod soak;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use ordu_core::flight::Dump;
 use ordu_sim::plan::Plan;
-use ordu_sim::{N1, N2, Verdict, World, named, replay};
+use ordu_sim::{Verdict, replay};
 use serde_json::Value;
 
-/// Failure files and node dumps of fixed bugs.
+/// Failure files of fixed bugs.
 const REGRESSIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/regressions");
 
 fn ordu_sim(arguments: &[&str]) -> Output {
@@ -53,13 +50,8 @@ fn recorded_failures_pass_now() {
         if path.extension().is_some_and(|extension| extension == "seed") {
             continue;
         }
-        let bytes = fs::read(&path).unwrap();
-        if let Ok(dump) = Dump::decode(&bytes) {
-            dump.replay().unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        } else {
-            let report = replay(&Plan::read(&path).unwrap());
-            assert_eq!(report.verdict, Verdict::Passed, "{}", path.display());
-        }
+        let report = replay(&Plan::read(&path).unwrap());
+        assert_eq!(report.verdict, Verdict::Passed, "{}", path.display());
         count += 1;
     }
     assert!(count > 0, "there is no file to replay");
@@ -110,17 +102,6 @@ fn failure_file_is_replayed_and_explained() {
     let explanation = String::from_utf8(explanation.stdout).unwrap();
     assert!(explanation.contains("Start { scope"), "{explanation}");
     assert!(explanation.contains(" n1 n2 n3"), "{explanation}");
-}
-
-#[test]
-fn node_dump_is_replayed_from_file() {
-    let mut world = World::new(1, 3);
-    world.start_child(N1, named("counter", "cart")).unwrap();
-    let path = scratch("dump").join("n2.flight");
-    fs::write(&path, world.dump(N2).encode()).unwrap();
-    let replayed = json(&["replay", path.to_str().unwrap()]);
-    assert_eq!(replayed["verdict"], "passed");
-    assert_eq!(replayed["node"], "n2");
 }
 
 #[test]

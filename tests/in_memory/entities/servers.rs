@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ordu::admin::copy_store;
-use ordu::config::FlightRecorder;
 use ordu::store::{Fault, Key, MemoryStore, conformance};
 use ordu::{EntityConfig, Node, Turn};
-use ordu_core::flight::Dump;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -137,16 +135,15 @@ async fn frozen_server_stops_neither_the_timers_of_others_nor_a_start() {
     started(rig.store_node("c").entity::<Tray>(()).seeds(["a"])).await;
 }
 
+/// Placement prefers shards that share a server, so the state machine must learn where they are.
 #[tokio::test]
-async fn flight_dump_replays_without_the_store() {
-    let folder = tempfile::tempdir().unwrap();
+async fn state_machine_learns_the_servers_of_the_shards() {
     let mut rig = Rig::with_shards(SHARDS);
     rig.store = MemoryStore::with_servers(SERVERS);
-    let recorder = FlightRecorder::new(folder.path());
-    let node = started(rig.store_node("a").entity::<Tray>(()).flight_recorder(recorder)).await;
+    let node = started(rig.store_node("a").entity::<Tray>(())).await;
     node.entity::<Tray>("any").put(1).await.unwrap();
-    let file = std::fs::read(node.admin().dump_flight().await.unwrap()).unwrap();
-    let dump = Dump::decode(&file).unwrap();
-    assert!(dump.inputs().any(|(_, input)| matches!(input, ordu_core::Input::Affinities(_))));
-    dump.replay().unwrap();
+    let state = ordu::internal::with_machine(&node.admin(), |machine| format!("{machine:?}")).await;
+    let state = state.unwrap();
+    let (_, affinities) = state.split_once("affinities: ").expect("the configuration is shown");
+    assert!(!affinities.starts_with("[]"), "{state}");
 }

@@ -7,10 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use ordu::config::{FlightRecorder, Role};
+use ordu::config::Role;
 use ordu::store::{Fault, MemoryStore};
 use ordu::{EntityConfig, EntityError, Later, LeaveError, Node, NodeBuilder, RollbackCause, Turn};
-use ordu_core::flight::Dump;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -324,21 +323,5 @@ async fn write_creates_an_entity_even_without_a_change() {
         customer.charge_at_stop(takes).await.unwrap();
         assert_eq!(customer.as_handle().exists().await, Ok(true));
         assert_eq!(node.entity_keys::<Customer>(None, 9).await.unwrap().len(), 1);
-    }
-}
-
-#[tokio::test]
-async fn flight_dump_shows_turns_and_commits() {
-    let folder = tempfile::tempdir().unwrap();
-    let node =
-        started(Shop::new(1).node("a").flight_recorder(FlightRecorder::new(folder.path()))).await;
-    begin_charge(&node, 7, Duration::ZERO).await.unwrap().unwrap();
-    let file = std::fs::read(node.admin().dump_flight().await.unwrap()).unwrap();
-    let events = Dump::decode(&file).unwrap().notes;
-    let text = Vec::from_iter(events.into_iter().map(|(_, note)| note)).join("\n");
-    for part in
-        ["customer/shard/0, entity 7: turn", "runs charge", "waits for commit", "is durable"]
-    {
-        assert!(text.contains(part), "{text}");
     }
 }

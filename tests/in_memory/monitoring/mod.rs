@@ -1,6 +1,5 @@
-//! What operators see: health, statistics, logs and flight dumps.
+//! What operators see: health, statistics and logs.
 
-mod flight;
 mod health;
 mod inspection;
 pub(crate) mod logs;

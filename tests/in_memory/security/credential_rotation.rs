@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs};
 
 use ordu::admin::SetCredentialsError;
-use ordu::config::{Credentials, CredentialsError, FlightRecorder};
+use ordu::config::{Credentials, CredentialsError};
 use ordu::{Node, StartNodeError};
 use ordu_core::transport::RejectionKind;
 use ordu_fixtures::authority::Authority;
@@ -188,13 +188,12 @@ async fn secrets_and_keys_are_never_shown() {
     }
 }
 
-/// Prints what two nodes log, report and dump. Each has one half of `paths`.
+/// Prints what two nodes log and report. Each has one half of `paths`.
 #[allow(clippy::print_stdout, reason = "the parent process reads the output")]
 async fn show_everything(paths: &[PathBuf]) {
     tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE).init();
     let (of_a, of_b) = paths.split_at(paths.len() / 2);
-    let recorder = FlightRecorder::new(of_a[0].with_file_name("flight"));
-    let builder = watching("a", of_a).flight_recorder(recorder);
+    let builder = watching("a", of_a);
     println!("{builder:?}");
     let a = started(builder).await;
     started(watching("b", of_b).seeds([a.local_addr()])).await;
@@ -208,8 +207,7 @@ async fn show_everything(paths: &[PathBuf]) {
     fs::rename(&next, private).unwrap();
     wait_until("the problem", async || codes(&a).await == ["invalid-credentials"]).await;
     let error = watching("a", of_a).start().await.unwrap_err();
-    let dump = fs::read(a.admin().dump_flight().await.unwrap()).unwrap();
-    println!("{a:?} {:?} {:?} {error:?} {dump:?}", a.health().await, a.stats());
+    println!("{a:?} {:?} {:?} {error:?}", a.health().await, a.stats());
 
     // Secrets change places, and a key only gets an empty line.
     let text = String::from_utf8(content).unwrap();

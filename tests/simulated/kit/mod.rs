@@ -8,9 +8,7 @@ mod ordinary;
 mod rooms;
 
 use std::collections::{BTreeSet, HashSet};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -388,28 +386,19 @@ fn simulation_without_an_answer_fails() {
 }
 
 #[test]
-#[should_panic(expected = "replay with: ORDU_SEED=")]
-fn failure_panics_with_its_report() {
-    carts::<Unmerged>().run();
-}
-
-#[test]
-fn open_shows_the_failure_and_its_calls_in_the_page() {
-    let mut test = Command::new(std::env::current_exe().unwrap());
-    test.args(["--exact", "kit::failure_panics_with_its_report", "--", "--open"]);
-    let mut test = test.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(test.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let file = lines.find_map(|line| Some(line.strip_prefix("open file://")?.to_owned()));
-    let url = lines.find(|line| line.starts_with("open http://")).expect("the page opens");
-    let mut stream = TcpStream::connect(url.split('/').nth(2).unwrap()).unwrap();
-    let mut page = String::new();
-    stream.write_all(b"GET /api/snapshot HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
-    stream.read_to_string(&mut page).unwrap();
-    test.kill().and_then(|()| test.wait()).unwrap();
-    let diagram = std::fs::read_to_string(file.unwrap()).unwrap();
+fn failure_panics_with_its_report_and_the_address_of_its_diagram() {
+    let panic = catch_unwind(|| _ = carts::<Unmerged>().run()).unwrap_err();
+    let report = panic.downcast_ref::<String>().expect("the panic has a message");
+    let (_, file) = report.split_once("sequence diagram: file://").expect("a diagram is written");
+    let diagram = std::fs::read_to_string(file).unwrap();
     assert!(diagram.contains("<b>child cart/7</b>"), "{diagram}");
-    for part in ["loses a message", "calls child cart/7: add(item: ", "a cut begins"] {
-        assert!(page.contains(part), "{part:?} is not in {page}");
+    for part in [
+        "loses a message",
+        "calls child cart/7: add(item: ",
+        "a cut begins",
+        "replay with: ORDU_SEED=",
+    ] {
+        assert!(report.contains(part), "{part:?} is not in {report}");
     }
 }
 

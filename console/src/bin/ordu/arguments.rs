@@ -72,7 +72,7 @@ fn queries() -> [Command; 7] {
     ]
 }
 
-fn actions() -> [Command; 10] {
+fn actions() -> [Command; 9] {
     let node = || Arg::new("node").required(true).help("The id of a member");
     let supervisor = || option("supervisor", "NAME", "The supervisor").default_value("default");
     let timeout = option("timeout", "SECONDS", "How long to wait; the drain continues after that");
@@ -91,7 +91,6 @@ fn actions() -> [Command; 10] {
         Command::new("resume-moves").about("Resume rebalancing").arg(supervisor()),
         Command::new("accept-lost-writes")
             .about("Let halted shards serve without the writes that the store has lost"),
-        Command::new("dump").about("Write a flight dump on the machine of the node"),
     ]
 }
 

@@ -99,7 +99,6 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
         "pause-moves" => run.act(&Action::PauseMoves { supervisor: run.value("supervisor") }),
         "resume-moves" => run.act(&Action::ResumeMoves { supervisor: run.value("supervisor") }),
         "accept-lost-writes" => run.act(&Action::AcceptLostWrites {}),
-        "dump" => run.act(&Action::Dump {}),
         _ => unreachable!("clap accepts no command {name}"),
     }
 }

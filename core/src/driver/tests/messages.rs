@@ -1,7 +1,7 @@
 //! Invalid calls, replies and monitors.
 
 use super::*;
-use crate::codec::decode_first;
+use crate::codec::decode_prefix;
 use crate::messages::{EndReason, TraceContext};
 
 // The type bytes of frames.
@@ -30,7 +30,7 @@ fn cart(c: &Cluster) -> (MemberKey, u64) {
 /// Decodes the frames that the attacker has received. Returns each frame's `CallKey` and the field
 /// after that key.
 fn answers<T: serde::de::DeserializeOwned>(c: &Cluster) -> Vec<(CallKey, T)> {
-    let decode = |frame: &Blob| decode_first::<(u64, _)>(&frame[2..]).expect("it is valid").0.1;
+    let decode = |frame: &Blob| decode_prefix::<(u64, _)>(&frame[2..]).expect("it is valid").1;
     c.seen.frames.iter().map(decode).collect()
 }
 

@@ -102,13 +102,18 @@ const CROWDS: &[Row] = &[
     }),
 ];
 
+/// Returns the length in bytes of the `Debug` output of node `a`, which lists all of its state.
+fn state_size(c: &Cluster) -> usize {
+    format!("{:?}", c.node("a")).len()
+}
+
 /// Runs `attack` for the numbers 0 to 199. Checks that the last 100 calls add less than 1,000 bytes
-/// to the serialized state of node `a`.
+/// to the [`state_size`].
 fn assert_no_leak(c: &mut Cluster, attack: impl Fn(&mut Cluster, u64)) {
     let [before, after] = [0..100, 100..200].map(|numbers| {
         numbers.for_each(|number| attack(c, number));
         c.run_for(SECOND);
-        crate::codec::encode(c.node("a")).len()
+        state_size(c)
     });
     assert!(after < before + 1_000, "the state has grown from {before} to {after} bytes");
 }
@@ -150,7 +155,7 @@ const CHURN: &[Row] = &[
         c.send(digest(earlier.map(|member| digest_row(&member, 0, 0)).collect()));
         let [before, after] = [(); 2].map(|()| {
             (0..100).for_each(|_| c.reincarnate());
-            crate::codec::encode(c.node("a")).len()
+            state_size(c)
         });
         assert!(after < before + 500, "the state has grown from {before} to {after} bytes");
     }),

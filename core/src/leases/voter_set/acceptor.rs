@@ -20,7 +20,6 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Invariants: `record.promised` is not lower than the ballot of `record.accepted`. Both fields
 /// refer to proposals for the next voter set.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Acceptor {
     record: VoterRecord,
     /// The time at which this node accepted a proposal. `COMPLETION_TIMEOUT` counts from this time.

@@ -19,7 +19,6 @@ const COMPLETION_ATTEMPT_MAX: Duration = Duration::from_secs(5);
 const BACKOFF: Backoff = Backoff { min: PERIOD, max: Duration::from_secs(16) };
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum ProposerOutput {
     Send(NodeId, Proposal),
     /// The voters have decided this voter set.
@@ -32,7 +31,6 @@ pub(crate) enum ProposerOutput {
 ///
 /// Invariant: if there are requests, `attempt` or `next` is set.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Proposer {
     random: Random,
     requests: VecDeque<(u64, VoterChange)>,
@@ -59,7 +57,6 @@ pub(crate) struct Proposer {
 /// In the first phase, voters promise to ignore lower ballots, and report the proposals that they
 /// accepted before. In the second phase, voters accept the proposed voter set.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Attempt {
     ballot: Ballot,
     /// The voter set to change.

@@ -18,7 +18,6 @@ use crate::wire::message::{Heartbeat, HeartbeatRow, LinkStatus};
 
 /// The state of a member's direct links, from its heartbeats.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct LinkReports {
     /// The last heartbeat that contained the full table of rows.
     table: Option<Reported>,
@@ -28,7 +27,6 @@ pub(super) struct LinkReports {
 
 /// The links that one heartbeat reports.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Reported {
     /// The arrival time of the heartbeat.
     at: Time,
@@ -37,7 +35,6 @@ struct Reported {
 
 /// The state of one direct link, as reported by the member at its receiving end.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct LinkReport {
     /// Milliseconds since the last frame on the link, at most `u32::MAX`.
     silent_ms: u32,

@@ -28,7 +28,6 @@ use crate::wire::message::{Heartbeat, HeartbeatRow};
 /// Invariants: `incarnations` contains the incarnations in `current`, and no others. If this node
 /// has joined, its incarnation (`own`) is among them, and is alive.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Members {
     own: Option<MemberKey>,
     /// The latest known incarnation of each node.
@@ -42,7 +41,6 @@ pub(crate) struct Members {
 
 /// What this node knows about one incarnation of a node.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct IncarnationRecord {
     member_id: MemberId,
     /// The highest heartbeat counter that this node has received for the incarnation, directly or
@@ -96,7 +94,6 @@ struct IncarnationRecord {
 /// that incarnation's entries until the local copy of its journal reaches the version `head`.
 /// `head` is `None` until a heartbeat reports the latest version of the journal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 enum Liveness {
     Alive,
     Suspect,

@@ -22,7 +22,6 @@ enum Step {
     Connect(usize, usize),
     Disconnect(usize, usize),
     DropStaged(usize, usize),
-    Snapshot(usize),
 }
 
 fn steps() -> impl Strategy<Value = Step> {
@@ -43,7 +42,6 @@ fn steps() -> impl Strategy<Value = Step> {
         3 => (node(), node()).prop_map(|(a, b)| Step::Connect(a, b)),
         2 => (node(), node()).prop_map(|(a, b)| Step::Disconnect(a, b)),
         1 => (node(), node()).prop_map(|(node, writer)| Step::DropStaged(node, writer)),
-        1 => node().prop_map(Step::Snapshot),
     ]
 }
 
@@ -76,10 +74,6 @@ impl World {
             Step::Connect(a, b) => self.connect(a, b),
             Step::Disconnect(a, b) => self.disconnect(a, b),
             Step::DropStaged(node, of) => self[node].drop_staged(&member_id(of)),
-            Step::Snapshot(node) => {
-                let bytes = codec::encode(&*self[node]);
-                *self[node] = codec::decode(&bytes).unwrap();
-            }
         }
     }
 }

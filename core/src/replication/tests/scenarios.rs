@@ -410,7 +410,7 @@ fn acks_of_previous_incarnation_are_ignored() {
 fn invalid_messages_are_refused_without_effect() {
     let mut world = World::of(2);
     world.write("a", "1");
-    let before = codec::encode(&*world[0]);
+    let before = format!("{:?}", *world[0]);
     let digest = |rows| Message::Digest(Digest { rows, answer: false, survey: None });
     let need = Message::Need(Need { member_id: member_id(0), from: 2 });
     let ack = Message::Ack(Ack { heads: vec![(member_id(0).key(), u64::MAX)] });
@@ -426,7 +426,7 @@ fn invalid_messages_are_refused_without_effect() {
     ] {
         world.inject(1, 0, message);
         assert_eq!(world.log.pop(), Some((world.now, 0, (member_id(1), reason.into()))));
-        assert_eq!(codec::encode(&*world[0]), before, "{reason}");
+        assert_eq!(format!("{:?}", *world[0]), before, "{reason}");
     }
     assert_eq!(world.in_flight, []);
 }

@@ -57,14 +57,12 @@ pub(super) enum ClaimTurn {
 ///
 /// Invariant: `timers` has one element for each entry of `retries` that has a `timer`.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Contention {
     retries: Map<ChildKey, Retry>,
     timers: Set<(Time, ChildKey)>,
 }
 
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Retry {
     /// The time at which this node began to wait for its turn.
     waits_since: Option<Time>,

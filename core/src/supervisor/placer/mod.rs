@@ -46,7 +46,6 @@ pub(super) use crate::supervisor::placer::contention::place_of;
 
 /// The unclaimed children that this node has to look at, and when.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Placer {
     /// The unclaimed children that this node has yet to consider claiming.
     due: Set<ChildKey>,

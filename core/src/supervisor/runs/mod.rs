@@ -30,7 +30,6 @@ use crate::wire::entry::{ClaimEntry, DeletionReason, Key, RankInputs};
 
 /// The children that this node has claimed, from the claim to the release of the last state.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Runs {
     instances: Instances,
     kept: KeptStates,
@@ -439,13 +438,6 @@ impl Runs {
             return Err("a child waits for no transfer".into());
         }
         self.instances.audit(quorums)
-    }
-
-    #[cfg(feature = "flight")]
-    pub(crate) fn visit_payloads(&mut self, mut visit: impl FnMut(&mut crate::types::Blob)) {
-        self.instances.visit_payloads(&mut visit);
-        self.kept.visit_payloads(&mut visit);
-        self.fetches.visit_payloads(visit);
     }
 }
 

@@ -4,7 +4,6 @@
 mod mistakes;
 
 use std::cmp::Ordering;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -181,13 +180,4 @@ fn invalid_rule_names_are_rejected() {
     }
     config.rule = Rule::from(LARGEST);
     assert_eq!(config.check(), Ok(()));
-
-    // A stored configuration contains the name of the rule, but not its code.
-    let stored: Config = wire::decode(&wire::encode(&config)).unwrap();
-    assert_eq!(stored, config);
-    let name = config.rule.name().to_owned();
-    let refusal = ConfigError::CodeMissing { what: "conflict rule", name };
-    assert_eq!(stored.check(), Err(refusal));
-    let asked = AssertUnwindSafe(|| ordu_core::Node::new(stored, 1, ordu_core::Time::ZERO));
-    assert!(catch_unwind(asked).is_err(), "a node started without its rule");
 }

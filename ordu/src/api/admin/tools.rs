@@ -19,8 +19,6 @@ use crate::encoding::{Data, decode_own};
 use crate::instance::inspection::NoState;
 use crate::node::decoder::take_with;
 use crate::node::operation::{Operation, TIMEOUT};
-#[cfg(feature = "flight")]
-use crate::telemetry::flight::{DumpFlightError, DumpSender};
 
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -73,24 +71,6 @@ impl Admin {
     /// and the conflict rule.
     pub fn conflicts(&self) -> Vec<Conflict> {
         self.node.reporter().conflicts()
-    }
-
-    /// Writes the latest inputs of the node to a file for replay, and returns the path. The node
-    /// needs a [`FlightRecorder`](crate::config::FlightRecorder).
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node has no recorder, if the recorder is empty, or if the file cannot be
-    /// written. These errors do not affect the node.
-    #[cfg(feature = "flight")]
-    pub async fn dump_flight(&self) -> Result<std::path::PathBuf, DumpFlightError> {
-        let dump = |answer: DumpSender| {
-            crate::engine::mail::Mail::Inspect(Box::new(|machine, flight| match flight {
-                Some(flight) => flight.dump(machine, answer),
-                None => drop(answer.send(Err(DumpFlightError::NoRecorder))),
-            }))
-        };
-        self.node.requests().send_mail(dump).await.unwrap_or(Err(DumpFlightError::Stopped))
     }
 
     /// Returns the names and modes of `default`, of the configured supervisors, and of all other

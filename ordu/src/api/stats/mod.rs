@@ -170,7 +170,7 @@ fn process_stats(node: &Node, queues: &Queues) -> BTreeMap<String, ProcessStats>
 fn request_reading(node: &Node) {
     if node.reporter().counters().machine.request() {
         let own = node.clone();
-        node.engine().post(Mail::Inspect(Box::new(move |machine, _| {
+        node.engine().post(Mail::Inspect(Box::new(move |machine| {
             own.reporter().counters().machine.update(read_machine(&own, machine));
         })));
     }

@@ -43,7 +43,6 @@ use crate::entity::execution::turn::NodeShell;
 use crate::entity::node_state::LocalShards;
 use crate::entity::store::Store;
 use crate::entity::store_calls;
-use crate::entity::telemetry::trace::EntityTrace;
 use crate::instance::gate::Effect;
 use crate::links::open_calls::FollowUp;
 use crate::node::Node;
@@ -78,7 +77,6 @@ pub(super) struct ShardDriver {
     store_delay: LatestDelay,
     turn_delay: LatestDelay,
     ending_turns: EndingTurns,
-    trace: Option<Arc<EntityTrace>>,
     /// When a leave drops the jobs that still run.
     jobs_end: SetOnce<Time>,
 }
@@ -148,9 +146,8 @@ impl ShardDriver {
         store: Arc<dyn Store>,
         kinds: &[Arc<EntityKind>],
         mut config: Config,
-        trace: Option<Arc<EntityTrace>>,
     ) -> Arc<Self> {
-        config.reports_steps = trace.is_some() || node.observer().is_some();
+        config.reports_steps = node.observer().is_some();
         let mut seed = [0; 8];
         node.runtime().fill_random(&mut seed);
         let state = DriverState {
@@ -178,7 +175,6 @@ impl ShardDriver {
             turn_workers: TurnWorkers::new(),
             summonses: AtomicU64::new(0),
             store_workers: Mutex::default(),
-            trace,
             ending_turns: EndingTurns::default(),
             jobs_end: SetOnce::new(),
         })
@@ -474,9 +470,6 @@ impl DriverState {
         }
         catch(|| machine.handle(now, input))?;
         while let Some(output) = self.machine.as_mut().and_then(Shards::poll_output) {
-            if let (Some(trace), Output::Event(event)) = (&driver.trace, &output) {
-                trace.record(event);
-            }
             if let Some(resolved) = self.prepare(driver, output) {
                 duties.push(resolved);
             }

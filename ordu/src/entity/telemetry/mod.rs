@@ -1,6 +1,5 @@
-//! Collects the numbers and events of entities for metrics, health and flight dumps.
+//! Collects the numbers of entities for metrics and health.
 
 pub(crate) mod gauges;
 pub(crate) mod kind_meter;
 pub(crate) mod stuck_call;
-pub(crate) mod trace;

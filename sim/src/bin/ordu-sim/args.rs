@@ -91,7 +91,7 @@ pub(crate) fn command() -> Command {
             .arg(flag("pairs", "Also injects each pair of faults")),
         Command::new("run").about("Runs one seed").args(&saving).args([&seed, &profile, &trace]),
         Command::new("replay")
-            .about("Replays a plan, a failure or a flight dump, and checks determinism")
+            .about("Replays a plan or a failure, and checks determinism")
             .args([&file.clone().required(true), &trace, &json])
             .arg(path("keep", "Copies the file to this folder")),
         Command::new("explain")
@@ -109,18 +109,7 @@ pub(crate) fn command() -> Command {
         Command::new("list").about("Prints the profiles, networks, promises and marks").arg(json),
     ];
     let command = Command::new("ordu-sim").subcommand_required(true).after_help(EXIT_CODES);
-    command.subcommands(commands).subcommands(cfg!(feature = "console").then(open_command))
-}
-
-fn open_command() -> Command {
-    let listen = option::<std::net::SocketAddr>("listen", "The loopback address to listen on");
-    let scope = |name, help| option::<String>(name, help).action(ArgAction::Append);
-    Command::new("open").about("Serves a page that replays flight dumps").args([
-        Arg::new("dumps").required(true).num_args(1..).value_parser(value_parser!(PathBuf)),
-        scope("supervisor", "A supervisor name to display (dumps only contain its hash)"),
-        scope("registry", "A registry name to display (dumps only contain its hash)"),
-        listen,
-    ])
+    command.subcommands(commands)
 }
 
 /// Parses a number of minutes, which may be fractional.

@@ -4,8 +4,6 @@ mod args;
 mod commit;
 mod list;
 mod output;
-#[cfg(feature = "console")]
-mod page;
 mod replay;
 mod run;
 mod soak;
@@ -29,8 +27,6 @@ fn main() -> ExitCode {
         "explain" => run::explain(args),
         "shrink" => run::shrink(args, &args.value::<PathBuf>("file")),
         "list" => list::list(args),
-        #[cfg(feature = "console")]
-        "open" => page::open(args),
         _ => unreachable!("the parser knows no other command"),
     };
     match result {

@@ -21,11 +21,6 @@ pub(crate) enum CommandError {
     Summary { path: PathBuf, source: serde_json::Error },
     #[error("{0}")]
     Usage(&'static str),
-    #[error("cannot replay {path}: {reason}", path = path.display())]
-    Dump { path: PathBuf, reason: String },
-    #[cfg(feature = "console")]
-    #[error(transparent)]
-    Page(#[from] ordu_sim::page::PageError),
 }
 
 impl CommandError {

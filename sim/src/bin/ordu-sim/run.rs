@@ -56,7 +56,7 @@ pub(crate) fn explain(args: &Args) -> Outcome {
 /// Shrinks the failure at `path`, and writes it to the same directory.
 pub(crate) fn shrink(args: &Args, path: &Path) -> Outcome {
     let plan = Plan::read(path)?;
-    let failure = Failure::of(&plan, &ordu_sim::run(&plan), &commit());
+    let failure = Failure::of(&plan, &ordu_sim::replay(&plan), &commit());
     let failure = failure.ok_or(CommandError::Usage("nothing to shrink: the plan passes"))?;
     let small = ordu_sim::shrink::shrink(&failure);
     let file = small.write(path.parent().unwrap_or(Path::new(".")))?;

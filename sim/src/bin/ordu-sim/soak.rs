@@ -75,9 +75,9 @@ fn print_summary(args: &Args, summary: &SoakSummary) -> Outcome {
             eprintln!("shrinking seed {seed} in up to 1,000 runs (see --no-shrink): {violation}");
         }
         let plan = args.plan(seed);
-        match save_failure(&plan, &run(&plan), args)? {
+        match save_failure(&plan, &ordu_sim::replay(&plan), args)? {
             Some(file) => files.push(file),
-            None => eprintln!("seed {seed} failed, but passed in a second run"),
+            None => eprintln!("seed {seed} failed, but passed when it was run again"),
         }
     }
     let mut text = line(summary) + "\n";

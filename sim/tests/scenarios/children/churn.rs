@@ -1,7 +1,8 @@
 //! The state that remains of children after they end.
 
+use std::collections::BTreeMap;
+
 use ordu_core::internal::NodeInternals;
-use ordu_core::wire;
 
 use crate::*;
 
@@ -20,14 +21,21 @@ fn churn(world: &mut World, count: usize) {
 #[test]
 fn state_of_ended_children_is_bounded() {
     for mut world in clusters(3, 3) {
+        let mut first_sizes = BTreeMap::new();
         for _ in 0..6 {
             churn(&mut world, 50);
             world.run_for(secs(30));
-            for node in [N1, N2, N3].map(|host| world.node(host).expect("the node runs")) {
+            for host in [N1, N2, N3] {
+                let node = world.node(host).expect("the node runs");
                 let entries: usize = node.journals().map(|(_, journal)| journal.len()).sum();
                 assert!(entries <= 10, "{entries} entries and tombstones remain");
-                let bytes = wire::encode(node).len();
-                assert!(bytes < 10_000, "{bytes} bytes remain");
+
+                // The `Debug` output lists all state of the node. If each of the 250 children after
+                // the first round left as little as its id there, it would exceed the limit.
+                let state = format!("{node:?}");
+                assert!(!state.contains(&"0".repeat(32)), "arguments remain: {state}");
+                let first = *first_sizes.entry(host).or_insert(state.len());
+                assert!(state.len() < first + 2_500, "{first} bytes grew to {}", state.len());
             }
         }
     }

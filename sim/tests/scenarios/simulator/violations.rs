@@ -317,8 +317,10 @@ fn timeout_in_healthy_cluster_is_detected() {
     world.run_for(LONG);
 }
 
+/// `S31` compares the trace hashes of two runs, so even an output without any effect must count.
 #[test]
-#[should_panic(expected = "n1 has other outputs when it is replayed")]
-fn output_that_does_not_replay_is_detected() {
-    cluster_of(1, adding(|_| Some(Output::HangUp { address: N2.address() }))).assert_replays(N1);
+fn additional_output_changes_the_trace_hash() {
+    let hash = |follow: fn(&Output) -> Option<Output>| cluster_of(1, adding(follow)).trace_hash();
+    assert_eq!(hash(|_| None), hash(|_| None));
+    assert_ne!(hash(|_| None), hash(|_| Some(Output::HangUp { address: N2.address() })));
 }
