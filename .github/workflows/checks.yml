@@ -45,7 +45,7 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup toolchain install
       - run: cargo run --locked -p tour
-      - run: cargo test --locked --no-fail-fast --workspace --exclude ordu-tests --exclude recipes
+      - run: cargo test --locked --no-fail-fast --workspace --exclude ordu-sim --exclude ordu-tests --exclude recipes
         if: ${{ !cancelled() }}
       - run: cargo test --locked -p ordu-tests --test in_memory
         if: ${{ !cancelled() }}

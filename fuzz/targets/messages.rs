@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    ordu_sim::internal::fuzz::messages(bytes);
+    ordu_world::fuzz::messages(bytes);
 });

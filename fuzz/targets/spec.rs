@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    ordu_sim::internal::fuzz::spec(bytes, 8);
+    ordu_world::fuzz::spec(bytes, 8);
 });

@@ -1,132 +1,112 @@
-//! A simulated Ordu cluster that is determined by one seed.
+//! Tests your Ordu processes in a simulated cluster, in an ordinary `#[test]`.
 //!
-//! To test your own processes, see the module `kit`. It needs none of the default features.
+//! A [`Simulation`](kit::Simulation) runs the code that you ship on complete nodes, while it kills
+//! and freezes them, and partitions their network. Time is virtual, so nothing waits for a real
+//! timeout. Each run follows from a seed, so a failure repeats exactly.
 //!
-//! A [`World`] contains several machines and the network between them. Each machine has a node of
-//! `ordu-core`, its own clocks and model processes. The network can delay, lose and repeat frames,
-//! and links can be cut. The world is a single value that runs in one thread on virtual time. One
-//! hour of a cluster takes about a second, and the same seed always produces the same run.
+//! # Set up
 //!
-//! ```no_run
+//! Add this crate as a development dependency, with the feature `entities` if you have any. It is
+//! built on the crate `madsim`, which needs Linux or macOS, and a flag in `.cargo/config.toml`:
+//!
+//! ```toml
+//! [build]
+//! rustflags = ["--cfg", "madsim"]
+//! ```
+//!
+//! # A first simulation
+//!
+//! This one has three nodes. About twice a second, a client calls a counter through one of them.
+//!
+//! ```
 //! use std::time::Duration;
 //!
-//! use ordu_sim::{N1, N2, N3, World, named, seeds};
+//! use ordu_sim::kit::Simulation;
 //!
-//! for seed in seeds(20) {
-//!     let mut world = World::new(seed, 3);
-//!     let cart = world.start_child(N1, named("counter", "cart")).expect("the name is free");
+//! #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter(u64);
 //!
-//!     // Wherever the cart runs, the machine dies.
-//!     let first = world.running_child(cart.child)[0];
-//!     world.kill(first);
-//!     world.run_until_converged(Duration::from_secs(10));
-//!
-//!     // It runs again, once, and somewhere else.
-//!     assert_eq!(world.running_child(cart.child).len(), 1);
-//!     assert_ne!(world.running_child(cart.child)[0], first);
+//! #[ordu::entity(kind = "counter")]
+//! impl Counter {
+//!     fn add(&mut self, more: u64) -> u64 {
+//!         self.0 += more;
+//!         self.0
+//!     }
 //! }
+//!
+//! Simulation::new(3)
+//!     .entity::<Counter>(|_| ())
+//!     .client(Duration::from_millis(500), async |client| {
+//!         client.node().entity::<Counter>("7").add(client.below(10)).await?;
+//!         Ok(())
+//!     })
+//!     .seeds(3)
+//!     .run();
 //! ```
 //!
-//! # Two tiers
+//! The simulation checks that no call is lost, runs twice or sees stale data. If a check fails, it
+//! shrinks the run to the few faults that matter, and prints their story with a command that
+//! replays it. `ORDU_SEED` selects a single seed, and `ORDU_SEED_FACTOR` multiplies their number.
 //!
-//! A [`World`] drives the state machines alone, step by step. Every promise is checked at every
-//! step, every fault is available, and thousands of clusters take minutes. It does not cover the
-//! shell: tasks, mailboxes, timers, sockets and cryptography. It needs the feature `world`.
+//! # Modules
 //!
-//! With the feature `madsim` and `--cfg madsim`, the module `kit` runs complete nodes with real
-//! processes, on both transports and a simulated runtime. It checks what users and processes
-//! observe. Its network and clocks support fewer faults; the module `shell` lists the gaps. This
-//! command runs two hundred seeds of five minutes with Ordu's own test processes:
-//!
-//! ```text
-//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-tests --test simulated stress::
-//! ```
-//!
-//! `ORDU_SEED_BASE` sets the first seed, and `ORDU_SEED` selects a single seed.
+//! * [`kit`] has the simulation, its expectations, and fakes for outside services. Start there.
+//! * [`plan`] has the faults that you can schedule yourself.
+//! * [`shell`] runs a cluster that your test controls step by step.
+//! * `embedding`, with the feature of that name, tests a shell of your own around `ordu-core`.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
-#![cfg_attr(not(feature = "world"), allow(dead_code, reason = "the tiers share `base` and `plan`"))]
 #![cfg_attr(
-    not(feature = "entities"),
-    allow(rustdoc::broken_intra_doc_links, reason = "the text also describes entities")
+    not(all(feature = "embedding", feature = "entities")),
+    allow(dead_code, reason = "some helpers serve only the optional features"),
+    allow(rustdoc::broken_intra_doc_links, reason = "the text also describes those features")
 )]
 
-#[cfg(all(feature = "madsim", not(unix)))]
+#[cfg(all(feature = "kit", not(unix)))]
 compile_error!(
-    "feature `madsim` needs Linux or macOS; on Windows, run the simulations in WSL, or move \
+    "`ordu-sim` needs Linux or macOS; on Windows, run the simulations in WSL, or move \
      `ordu-sim` to [target.'cfg(unix)'.dev-dependencies] and mark them with #[cfg(unix)]"
 );
 
-#[cfg(all(feature = "madsim", not(madsim), unix))]
+#[cfg(all(feature = "kit", not(madsim), unix))]
 compile_error!(
-    "feature `madsim` needs `--cfg madsim`; a RUSTFLAGS variable replaces the flags of \
-     .cargo/config.toml, so add it there, too"
+    "`ordu-sim` needs `--cfg madsim`; add it to `build.rustflags` in .cargo/config.toml, and also \
+     to the variable RUSTFLAGS if you set that, because it replaces those flags"
 );
 
 mod base;
 #[cfg(all(feature = "embedding", madsim, unix))]
 pub mod embedding;
-#[cfg(feature = "world")]
-mod fuzz;
-#[cfg(feature = "world")]
-pub mod invariants;
-#[cfg(all(feature = "madsim", madsim, unix))]
+#[cfg(all(feature = "kit", madsim, unix))]
 pub mod kit;
 pub mod plan;
-#[cfg(feature = "world")]
-mod run;
-#[cfg(feature = "world")]
-mod search;
-#[cfg(all(feature = "madsim", madsim, unix))]
+#[cfg(all(feature = "kit", madsim, unix))]
 pub mod shell;
-#[cfg(feature = "world")]
-mod state;
-#[cfg(feature = "world")]
-mod world;
 
-#[cfg(feature = "world")]
-pub use crate::base::behaviour::{Behaviour, Replies, Starting};
 pub use crate::base::host::{Host, N1, N2, N3, N4, N5};
-#[cfg(feature = "world")]
-pub use crate::base::machine::{Machine, MachineMaker};
-pub use crate::base::network::byzantine::Byzantine;
-pub use crate::base::network::tampering::{Tamper, TamperedMessage};
 pub use crate::base::network::topology::Topology;
 pub use crate::base::network::{Network, Preset};
-pub use crate::base::pace::Pace;
 pub use crate::base::seeds::{SEED_BASE_VARIABLE, SEED_FACTOR_VARIABLE, SEED_VARIABLE, seeds};
-pub use crate::base::shorthands::{name, named, register, scope, spec};
-pub use crate::base::verdict::{Class, Verdict, Violation};
-#[cfg(feature = "world")]
-pub use crate::invariants::marks::{Mark, Marks};
-#[cfg(feature = "world")]
-pub use crate::run::{Report, Tally, replay, run, run_traced};
-#[cfg(feature = "world")]
-pub use crate::search::failure::{Failure, FailureError, hex};
-#[cfg(feature = "world")]
-pub use crate::search::{explain, shrink, soak};
-#[cfg(feature = "world")]
-pub use crate::state::WorldState;
-#[cfg(feature = "world")]
-pub use crate::state::messages::MessageResult;
-#[cfg(feature = "world")]
-pub use crate::state::processes::Run;
-#[cfg(feature = "world")]
-pub use crate::state::requests::{REQUEST_TIMEOUT, RequestHandle};
-#[cfg(feature = "world")]
-pub use crate::world::World;
-#[cfg(feature = "world")]
-pub use crate::world::builder::WorldBuilder;
+pub use crate::base::verdict::{Class, Violation};
 
-/// What Ordu's own tests and fuzzers need. Any release can change these items.
-#[cfg(feature = "world")]
+/// What the kit shares with `ordu-world`, the simulator of Ordu's own state machine. Any release
+/// can change these items.
 #[doc(hidden)]
 pub mod internal {
-    /// The fuzz targets: functions that take bytes and panic on a bug.
-    pub mod fuzz {
-        pub use crate::fuzz::{
-            ConfigRun, DeltaRun, MessageRun, MessagesRun, NodeRun, SpecRun, config, delta, message,
-            messages, node, spec,
-        };
-    }
+    pub use crate::base::host::pairs;
+    pub use crate::base::locks::locked;
+    pub use crate::base::message_order::MessageOrder;
+    pub use crate::base::network::{Links, happens};
+    pub use crate::base::seeds::replay_command;
+    pub use crate::base::silent_panics::catch as catch_silently;
+    pub use crate::base::verdict::{Breach, CheckResult, compare};
+    pub use crate::plan::dice::{around_zero, host_below, log_uniform, one_of, some_hosts};
+    pub use crate::plan::episode::{Episodes, FaultKind, swarm};
+    pub use crate::plan::interpreter::{Interpreter, Status, Tier};
+    pub use crate::plan::references::{
+        HostVisitor, PlanError, check_plan, renumber, retain_hosts_of,
+    };
+    pub use crate::plan::setup::{Ending, Fate, ZONE, ZONES, zone_label};
+    pub use crate::plan::shrink::{FailedRun, Shrinkable, Simplification, shrink_with};
+    pub use crate::plan::tuning::Tuning;
 }

@@ -61,8 +61,18 @@ fn kit_is_light() {
     let words =
         BTreeSet::from_iter(str::from_utf8(&output.stdout).unwrap().split([' ', ',', '\n']));
     assert!(words.contains("ordu_sim"), "{}", String::from_utf8_lossy(&output.stderr));
-    let features = ["world", "embedding", "conformance"];
-    for heavy in features.into_iter().chain(["ordu_console", "clap", "criterion", "plotters"]) {
+    let features = ["embedding", "conformance"];
+    for heavy in
+        features.into_iter().chain(["ordu_console", "ordu_world", "clap", "criterion", "plotters"])
+    {
         assert!(!words.contains(heavy), "users of the kit would build {heavy}");
     }
+}
+
+/// The fuzzers build the world without `--cfg madsim`, and it must also compile for Windows.
+#[test]
+fn world_needs_neither_madsim_nor_the_shell() {
+    let names = tree("--package ordu-world --edges normal");
+    assert!(names.contains("ordu-sim"), "{names:?}");
+    assert!(!names.contains("madsim") && !names.contains("ordu"), "{names:?}");
 }

@@ -11,7 +11,7 @@ use ordu_core::limits::{FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use ordu_core::wire::encode_frame;
 use ordu_core::{Blob, Incarnation, MemberKey};
 use ordu_fixtures::fuzz::{corpus, entries, for_random_bytes, inputs};
-use ordu_sim::internal::fuzz::{self, ConfigRun, DeltaRun, MessageRun, MessagesRun, SpecRun};
+use ordu_world::fuzz::{self, ConfigRun, DeltaRun, MessageRun, MessagesRun, SpecRun};
 
 /// The number of random inputs for the slowest target.
 const RUNS: u64 = 200;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::slice;
 
-use ordu_sim::invariants::promises;
-use ordu_sim::plan::Profile;
 use ordu_tests::mutants::{Detector, Mutant, Replacement, with_switches};
 use ordu_tests::root;
+use ordu_world::invariants::promises;
+use ordu_world::plan::Profile;
 
 const MUTANTS_MIN: usize = 44;
 

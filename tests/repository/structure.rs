@@ -65,7 +65,7 @@ fn used_paths(code: &str, own: &[&str]) -> Vec<Vec<String>> {
 /// `ARCHITECTURE.md` lists the modules from the bottom up.
 #[test]
 fn modules_import_only_from_lower_modules() {
-    ["core", "entities/shards", "ordu", "sim"].into_iter().for_each(check_order);
+    ["core", "entities/shards", "ordu", "sim", "sim/world"].into_iter().for_each(check_order);
 }
 
 fn check_order(package: &str) {

@@ -36,12 +36,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "ordu-transport-tcp",
         ],
     ),
+    ("sim/world", &["ordu-core", "ordu-sim"]),
 ];
 
 /// The files that may read clocks and spawn tasks directly: the runtimes, and the time limit of a
 /// soak (`--minutes`). Simulation results do not depend on the speed of the machine.
-const RUNTIME_FILES: &[&str] =
-    &["transport-tcp/src/runtime.rs", "ordu/src/builder/test/clock.rs", "sim/src/search/soak.rs"];
+const RUNTIME_FILES: &[&str] = &[
+    "transport-tcp/src/runtime.rs",
+    "ordu/src/builder/test/clock.rs",
+    "sim/world/src/search/soak.rs",
+];
 
 /// Clocks that only a runtime may read. Other code asks the runtime for the time.
 const CLOCKS: &[&str] = &["std::time::Instant", "Instant::now", "SystemTime"];
@@ -75,7 +79,9 @@ fn only_simulator_uses_madsim() {
 
 #[test]
 fn only_runtimes_use_clocks_and_tasks() {
-    for package in ["core", "entities/shards", "ordu", "transport-tcp", "transport-mem", "sim"] {
+    for package in
+        ["core", "entities/shards", "ordu", "transport-tcp", "transport-mem", "sim", "sim/world"]
+    {
         for (file, code) in sources(&format!("{package}/src"), &["rs"]) {
             let file = format!("{package}/src/{file}");
             let is_test =
@@ -84,7 +90,9 @@ fn only_runtimes_use_clocks_and_tasks() {
                 continue;
             }
             for (number, line) in code_before_tests(&code) {
-                for word in CLOCKS.iter().chain(TASKS.iter().filter(|_| package != "sim")) {
+                for word in
+                    CLOCKS.iter().chain(TASKS.iter().filter(|_| !package.starts_with("sim")))
+                {
                     assert!(!line.contains(word), "{file}:{number} uses {word}; use the runtime");
                 }
             }
@@ -136,7 +144,8 @@ fn no_line_is_too_wide() {
 /// of `ordu-core`.
 #[test]
 fn crates_reexport_only_their_own_items() {
-    for package in ["console", "core", "ordu", "transport-tcp", "transport-mem", "sim"] {
+    for package in ["console", "core", "ordu", "transport-tcp", "transport-mem", "sim", "sim/world"]
+    {
         let face = fs::read_to_string(root().join(package).join("src/lib.rs")).unwrap();
         for line in face.lines().filter(|line| line.starts_with("pub use ")) {
             assert!(!line.contains("::*"), "{package} must re-export items by name: {line}");

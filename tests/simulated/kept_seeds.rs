@@ -1,4 +1,4 @@
-//! Repeats the tests of this binary that `sim/tests/regressions/*.seed` name.
+//! Repeats the tests of this binary that `sim/world/tests/regressions/*.seed` name.
 
 use ordu_fixtures::kept_seeds;
 

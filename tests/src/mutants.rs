@@ -88,7 +88,7 @@ pub struct Suite {
 const SUITES: [Suite; 6] = [
     Suite { keyword: "TEST", target: "ordu_core", sources: "core/src" },
     Suite { keyword: "SHARDS", target: "ordu_shards", sources: "entities/shards/src" },
-    Suite { keyword: "SCENARIO", target: "scenarios", sources: "sim/tests/scenarios" },
+    Suite { keyword: "SCENARIO", target: "scenarios", sources: "sim/world/tests/scenarios" },
     Suite { keyword: "SHELL", target: "ordu", sources: "ordu/src" },
     Suite { keyword: "CLUSTER", target: "simulated", sources: "tests/simulated" },
     Suite {

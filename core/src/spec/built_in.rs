@@ -5,7 +5,8 @@
 //! 1. Append a variant to `Placement`, and a name to `BUILT_IN_NAMES` in `strategy.rs`. Journal
 //!    entries contain the variant, so follow "Change a format" in `CONTRIBUTING.md`.
 //! 2. Put its choice and its tests into this file.
-//! 3. Let random plans draw it in `sim/src/plan/draw.rs`, and the fuzzer in `sim/src/fuzz/spec.rs`.
+//! 3. Let random plans draw it in `sim/world/src/plan/draw.rs`, and the fuzzer in
+//!    `sim/world/src/fuzz/spec.rs`.
 //! 4. Update the listing of the API with `ORDU_BLESS=1 .ci/long api`.
 
 use core::iter::repeat_with;

@@ -67,7 +67,7 @@ impl Host {
 }
 
 /// Iterates over all pairs of one machine from `left` and one from `right`.
-pub(crate) fn pairs(left: &[Host], right: &[Host]) -> impl Iterator<Item = (Host, Host)> {
+pub fn pairs(left: &[Host], right: &[Host]) -> impl Iterator<Item = (Host, Host)> {
     left.iter().flat_map(move |&a| right.iter().map(move |&b| (a, b)))
 }
 

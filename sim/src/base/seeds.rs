@@ -42,7 +42,7 @@ fn number_in<T: FromStr>(variable: &str) -> Option<T> {
 }
 
 /// Returns the command that repeats the current test with `seed` alone.
-pub(crate) fn replay_command(seed: u64) -> String {
+pub fn replay_command(seed: u64) -> String {
     let package = std::env::var("CARGO_PKG_NAME").map(|name| format!(" -p {name}"));
     let thread = std::thread::current();
     let test = thread.name().filter(|&name| name != "main").unwrap_or_default();

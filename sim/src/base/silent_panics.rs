@@ -13,7 +13,7 @@ thread_local! {
 
 /// Calls `work` without printing its panics. If it panics, returns the panic's message and location
 /// as the error.
-pub(crate) fn catch<R>(work: impl FnOnce() -> R) -> Result<R, String> {
+pub fn catch<R>(work: impl FnOnce() -> R) -> Result<R, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = panic::take_hook();

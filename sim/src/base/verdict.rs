@@ -1,36 +1,19 @@
-//! The result of a run, and the promise that it broke.
+//! The promise that a run has broken.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
-use std::process::ExitCode;
 
 use ordu_core::Time;
 use serde::{Deserialize, Serialize};
 
-/// The result of a run.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub enum Verdict {
-    /// Every promise held.
-    Passed,
-    /// A promise was broken.
-    Failed(Violation),
-}
-
-impl Verdict {
-    /// Returns the broken promise, or `None` if the run passed.
-    pub fn violation(&self) -> Option<&Violation> {
-        match self {
-            Self::Passed => None,
-            Self::Failed(violation) => Some(violation),
-        }
-    }
-}
-
 /// The result of a check; the error is the observation that breaks the promise.
-pub(crate) type CheckResult = Result<(), String>;
+pub type CheckResult = Result<(), String>;
+
+/// The id of a broken promise, and the observation that breaks it.
+pub type Breach = (&'static str, String);
 
 /// Describes the first key with different values in two maps, as an error.
-pub(crate) fn compare<K: Ord + Debug, V: PartialEq + Debug>(
+pub fn compare<K: Ord + Debug, V: PartialEq + Debug>(
     ours: &BTreeMap<K, V>,
     theirs: &BTreeMap<K, V>,
 ) -> CheckResult {
@@ -47,7 +30,7 @@ pub(crate) fn compare<K: Ord + Debug, V: PartialEq + Debug>(
 pub struct Violation {
     /// The kind of promise.
     pub class: Class,
-    /// The id of the promise, such as `S8` or `L3`; see [`invariants`](crate::invariants).
+    /// The label of the failed expectation, or the id of one of Ordu's own promises, such as `S17`.
     pub promise: String,
     /// How the promise was broken.
     pub reason: String,
@@ -56,7 +39,8 @@ pub struct Violation {
 }
 
 impl Violation {
-    pub(crate) fn new(class: Class, promise: &str, reason: impl ToString, at: Time) -> Self {
+    /// Returns a violation of `promise` at the true time `at`.
+    pub fn new(class: Class, promise: &str, reason: impl ToString, at: Time) -> Self {
         let promise = promise.to_owned();
         let reason = reason.to_string();
         Self { class, promise, reason, at_us: at.as_micros() }
@@ -75,7 +59,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The kind of a promise. Each kind has its own exit code.
+/// The kind of a promise.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Class {
@@ -89,13 +73,6 @@ pub enum Class {
     NonDeterminism,
     /// A limit was exceeded.
     Bounds,
-}
-
-/// The exit code of the command line: 127 to 131, in the order of the variants.
-impl From<Class> for ExitCode {
-    fn from(class: Class) -> Self {
-        (127 + class as u8).into()
-    }
 }
 
 impl fmt::Display for Class {

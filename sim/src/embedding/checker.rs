@@ -7,8 +7,8 @@ use ordu_conformance::internal::{EXCLUSIVE, Fact, Message, Run, State, key};
 use ordu_core::{Event, Incarnation, MemberId, NodeId, ProcessId};
 
 use crate::base::host::Host;
-use crate::base::message_order::MessagesArriveOnceInOrder;
-use crate::base::promises::Breach;
+use crate::base::message_order::MessageOrder;
+use crate::base::verdict::Breach;
 
 #[derive(Default)]
 pub(super) struct Checker {
@@ -19,7 +19,7 @@ pub(super) struct Checker {
     moving: BTreeMap<Run, State>,
     /// Processes whose state was reported as lost before they stopped.
     given_up: BTreeSet<Run>,
-    order: MessagesArriveOnceInOrder,
+    order: MessageOrder,
     /// The caller of each call, by the number that it adds.
     callers: BTreeMap<u64, Host>,
     handled: BTreeSet<u64>,

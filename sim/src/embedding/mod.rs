@@ -64,7 +64,7 @@ impl ShellSimulation {
     /// Three nodes run six children, half of them under leases, and call them 20 times a second.
     /// For a minute, the network splits, and nodes freeze, crash and leave. Node `n1` never stops,
     /// so that the cluster keeps its children. Then all faults end. Each run checks these
-    /// [promises](crate::invariants::promises), by what processes and callers observe:
+    /// promises, by what processes and callers observe:
     ///
     /// | promise | what must hold |
     /// |---|---|

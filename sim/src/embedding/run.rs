@@ -14,12 +14,12 @@ use ordu_core::{ChildSpec, Command, Config, Mode, Reply, Scope, Time, Voters};
 
 use crate::base::host::{Host, N1};
 use crate::base::network::{Links, Network};
-use crate::base::promises::{Breach, class_of};
-use crate::base::verdict::Violation;
+use crate::base::verdict::{Breach, Class, Violation};
 use crate::embedding::checker::Checker;
 use crate::embedding::machines::{Machines, SimulatedNode, address};
+use crate::plan::episode::{Episodes, FaultKind};
 use crate::plan::interpreter::{Interpreter, Status, Tier};
-use crate::plan::{Action, ClientRequest, Episodes, Fault, FaultKind, Plan};
+use crate::plan::{Action, ClientRequest, Fault, Plan};
 use crate::shell::Log;
 
 const HOSTS: u16 = 3;
@@ -45,11 +45,11 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn draw(seed: u64) -> Plan {
     let plan = Plan::new(seed, HOSTS);
     let mut random = Random::new(seed);
-    let mut episodes = Episodes::new(HOSTS, plan.profile, plan.setup.tuning);
+    let mut episodes = Episodes::of(&plan.setup);
     for (kind, count) in EPISODES {
         (0..count).for_each(|_| episodes.draw(kind, random.below(FAULTS_MS), &mut random));
     }
-    let mut steps = episodes.into_steps();
+    let mut steps = episodes.take_steps();
     steps.retain(|step| step.at_ms < FAULTS_MS && !stops_first_node(&step.action));
     // Madsim cannot reset a connection, so each cut is silent.
     for step in &mut steps {
@@ -264,11 +264,15 @@ impl EmbeddedRun<'_> {
     }
 
     fn violation(&self, (promise, reason): Breach) -> Violation {
-        Violation::new(class_of(promise), promise, reason, self.now())
+        // An `L` promise must hold eventually, and all others at every moment.
+        let class = if promise.starts_with('L') { Class::Liveness } else { Class::Safety };
+        Violation::new(class, promise, reason, self.now())
     }
 }
 
 impl Tier for EmbeddedRun<'_> {
+    type Request = ClientRequest;
+
     fn now(&self) -> Time {
         Time::ZERO + (TimeHandle::current().elapsed() - self.origin)
     }

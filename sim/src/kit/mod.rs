@@ -1,33 +1,7 @@
 //! Simulations of your own processes under faults, in an ordinary `#[test]`.
 //!
-//! A [`Simulation`] runs the code that ships, on complete nodes and on virtual time. It needs the
-//! feature `madsim` and the flag `--cfg madsim`. Entities also need the feature `entities`.
-//!
-//! ```
-//! use std::time::Duration;
-//!
-//! use ordu_sim::kit::Simulation;
-//!
-//! #[derive(Default, serde::Serialize, serde::Deserialize)]
-//! struct Counter(u64);
-//!
-//! #[ordu::entity(kind = "counter")]
-//! impl Counter {
-//!     fn add(&mut self, more: u64) -> u64 {
-//!         self.0 += more;
-//!         self.0
-//!     }
-//! }
-//!
-//! Simulation::new(3)
-//!     .entity::<Counter>(|_| ())
-//!     .client(Duration::from_millis(500), async |client| {
-//!         client.node().entity::<Counter>("7").add(client.below(10)).await?;
-//!         Ok(())
-//!     })
-//!     .seeds(3)
-//!     .run();
-//! ```
+//! A [`Simulation`] runs the code that ships, on complete nodes and on virtual time. [The front
+//! page](crate) shows how to set one up.
 //!
 //! You don't need to write a model of your code: the kit replays your own methods outside the
 //! cluster and compares the results. Every simulation checks [`linearizable`], [`exactly_once`],

@@ -5,9 +5,9 @@ use ordu_core::internal::Random;
 use crate::base::host::Host;
 use crate::base::network::topology::Topology;
 use crate::plan::dice::{host_below, log_uniform, one_of};
+use crate::plan::episode::{Episodes, FaultKind};
 use crate::plan::{
-    Action, ClientRequest, Episodes, Fault, FaultKind, Impatience, Plan, ServiceCondition, Step,
-    StoreCondition,
+    Action, ClientRequest, Fault, Impatience, Plan, ServiceCondition, Step, StoreCondition,
 };
 
 /// A fault aimed at a client starts within this time after the client does. A call to an entity
@@ -125,7 +125,7 @@ pub(super) fn draw(
     if swarm.is_empty() {
         swarm.extend(&kinds);
     }
-    let mut episodes = Episodes::new(plan.setup.hosts, plan.profile, plan.setup.tuning);
+    let mut episodes = Episodes::of(&plan.setup);
     let mut at_ms = random.below(2 * every_ms);
     while at_ms < plan.ends_ms && !swarm.is_empty() {
         // A call lasts only a few milliseconds, so a randomly timed fault would usually miss it.
@@ -139,7 +139,7 @@ pub(super) fn draw(
         episodes.draw(kind, aimed.unwrap_or(at_ms), random);
         at_ms += 1 + random.below(2 * every_ms);
     }
-    episodes.into_steps()
+    episodes.take_steps()
 }
 
 /// Adds the kinds that have a schedule of their own. The steps of the result are unsorted.

@@ -27,8 +27,9 @@ use crate::kit::release::Release;
 use crate::kit::store::{Committed, MakeStore, RunStore, is_failed_call, with_tiny_shard_bounds};
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::{Interpreter, Status, Tier};
+use crate::plan::setup::zone_label;
 use crate::plan::shrink::FailedRun;
-use crate::plan::{ClientRequest, Fault, Impatience, Plan, ServiceCondition, zone_label};
+use crate::plan::{ClientRequest, Fault, Impatience, Plan, ServiceCondition};
 use crate::shell::simulation::simulate_quietly;
 use crate::shell::{Cluster, Log, Medium};
 
@@ -444,6 +445,8 @@ fn evaluate(check: &mut MomentCheck, moment: &Moment<'_>) -> Result<(), String> 
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "the cluster knows the other steps")]
 impl Tier for KitRun<'_> {
+    type Request = ClientRequest;
+
     fn now(&self) -> Time {
         self.cluster.now()
     }

@@ -6,9 +6,9 @@ use futures_util::FutureExt;
 use ordu::inspect::{ChildView, MemberStatus};
 use ordu::registry::{Holder, NameEvent};
 use ordu::{ChildId, Name, Node, ProcessId};
+use ordu_core::Scope;
 
 use crate::base::host::Host;
-use crate::base::shorthands::scope;
 use crate::base::verdict::compare;
 use crate::kit::history::History;
 use crate::kit::moment::Moment;
@@ -97,7 +97,10 @@ fn check_processes(
     for record in history.processes.iter().filter(|record| !record.has_ended) {
         let (supervisor, child) = record.child;
         let shown = view.children.get(&child).and_then(|child| child.process.as_ref());
-        if supervisor == scope() && nodes.contains_key(&record.host) && shown != Some(&record.id) {
+        if supervisor == Scope::named("default")
+            && nodes.contains_key(&record.host)
+            && shown != Some(&record.id)
+        {
             let child = record.describe();
             return Err(format!("{} runs {child}, but the nodes show {shown:?}", record.id));
         }

@@ -4,24 +4,27 @@
 use ordu_core::internal::Random;
 
 use crate::base::host::Host;
-use crate::base::network::byzantine::Byzantine;
 use crate::base::network::topology::Topology;
 use crate::base::network::{Network, happens};
-use crate::base::pace::Pace;
 use crate::plan::dice::{around_zero, host_below, log_uniform, one_of};
-use crate::plan::{ClientRequest, Fault, Profile, Step, StoreCondition, Tuning};
+use crate::plan::setup::Setup;
+use crate::plan::tuning::Tuning;
+use crate::plan::{ClientRequest, Fault, Step, StoreCondition};
 
+/// A kind of episode.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[cfg_attr(not(feature = "madsim"), allow(dead_code, reason = "the kit draws some kinds"))]
-pub(crate) enum FaultKind {
+pub enum FaultKind {
     /// A node crashes, and may return.
     Crash,
     /// Several nodes crash at once, and return.
     MassCrash,
     /// A node restarts repeatedly.
     CrashLoop,
+    /// A node leaves and returns. A kill may interrupt the leave.
     Leave,
+    /// A machine freezes, and thaws.
     Pause,
+    /// The network is partitioned, and heals.
     Cut,
     /// A link fails and recovers repeatedly.
     Flap,
@@ -29,110 +32,71 @@ pub(crate) enum FaultKind {
     DegradedLinks,
     /// On some links of a node, bulk frames lag 5 to 15 s behind the heartbeats.
     BulkLag,
-    /// A session ends, at both sides or at one.
+    /// A session ends, in half of these episodes.
     SessionLoss,
     /// A wall clock is off by up to an hour.
     WallDrift,
-    /// A wall clock jumps far, and back.
-    WallStep,
-    Gain,
-    Slow,
-    /// A process of a child fails by itself.
-    ChildCrash,
-    Byzantine,
     /// The store of entities fails or slows down for a while.
     Store,
     /// A node leaves and returns, and no kill interrupts it.
     CleanLeave,
 }
 
-const ALL: [FaultKind; 16] = [
-    FaultKind::Crash,
-    FaultKind::MassCrash,
-    FaultKind::CrashLoop,
-    FaultKind::Leave,
-    FaultKind::Pause,
-    FaultKind::Cut,
-    FaultKind::Flap,
-    FaultKind::DegradedLinks,
-    FaultKind::SessionLoss,
-    FaultKind::WallDrift,
-    FaultKind::WallStep,
-    FaultKind::Gain,
-    FaultKind::Slow,
-    FaultKind::ChildCrash,
-    FaultKind::Byzantine,
-    FaultKind::BulkLag,
-];
+/// Calls `draw` with the kind and the start time of each episode before `until_ms`. About half of
+/// `kinds` occur, each with a mean time between two episodes that is within `gaps_ms`.
+pub fn swarm<K: Copy>(
+    kinds: &[K],
+    gaps_ms: (u64, u64),
+    until_ms: u64,
+    random: &mut Random,
+    mut draw: impl FnMut(K, u64, &mut Random),
+) {
+    for &kind in kinds {
+        if happens(500, random) {
+            continue;
+        }
+        let gap_ms = log_uniform(gaps_ms, random);
+        let mut at_ms = random.below(2 * gap_ms);
+        while at_ms < until_ms {
+            draw(kind, at_ms, random);
+            at_ms += 1 + random.below(2 * gap_ms);
+        }
+    }
+}
 
-/// The kinds of faults that lose no frames between running nodes.
-const LOSSLESS: [FaultKind; 5] = [
-    FaultKind::Crash,
-    FaultKind::Leave,
-    FaultKind::WallDrift,
-    FaultKind::Gain,
-    FaultKind::ChildCrash,
-];
-
-pub(crate) struct Episodes {
+/// Draws episodes, and collects their steps.
+pub struct Episodes {
     hosts: u16,
-    profile: Profile,
-    tuning: Tuning,
+    /// If set, episodes last about as long as one of these timeouts.
+    edges: Option<Tuning>,
     steps: Vec<Step>,
 }
 
 impl Episodes {
-    pub(crate) fn new(hosts: u16, profile: Profile, tuning: Tuning) -> Self {
-        Self { hosts, profile, tuning, steps: Vec::new() }
+    /// Returns a generator for `hosts` machines. With `edges`, the length of an episode is close to
+    /// one of the timeouts in that tuning.
+    pub fn new(hosts: u16, edges: Option<Tuning>) -> Self {
+        Self { hosts, edges, steps: Vec::new() }
     }
 
-    /// Returns the kinds that the profile allows.
-    pub(super) fn kinds(&self) -> &'static [FaultKind] {
-        match self.profile {
-            Profile::PushOnly => &LOSSLESS,
-            Profile::NoFaults => &[],
-            Profile::Full
-            | Profile::DigestsOnly
-            | Profile::EdgeTiming
-            | Profile::Leases
-            | Profile::Minorities
-            | Profile::Directed(_) => &ALL,
-        }
+    pub(crate) fn of(setup: &Setup) -> Self {
+        Self::new(setup.hosts, setup.has_edge_timing.then_some(setup.tuning))
     }
 
-    /// Returns the steps drawn so far, unsorted.
-    #[cfg(feature = "madsim")]
-    pub(crate) fn into_steps(self) -> Vec<Step> {
-        self.steps
+    /// Removes and returns the steps drawn so far, unsorted.
+    pub fn take_steps(&mut self) -> Vec<Step> {
+        std::mem::take(&mut self.steps)
     }
 
-    /// Draws episodes of about half of `kinds`, and returns their steps before `until_ms`. The mean
-    /// time between two episodes of a kind is within `gaps_ms`.
-    pub(super) fn swarm(
-        mut self,
-        kinds: &[FaultKind],
-        gaps_ms: (u64, u64),
-        until_ms: u64,
-        random: &mut Random,
-    ) -> Vec<Step> {
-        for &kind in kinds {
-            if happens(500, random) {
-                continue;
-            }
-            let gap_ms = log_uniform(gaps_ms, random);
-            let mut at_ms = random.below(2 * gap_ms);
-            while at_ms < until_ms {
-                self.draw(kind, at_ms, random);
-                at_ms += 1 + random.below(2 * gap_ms);
-            }
-        }
-        self.steps.retain(|step| step.at_ms < until_ms);
-        self.steps
-    }
-
-    pub(crate) fn draw(&mut self, kind: FaultKind, at_ms: u64, random: &mut Random) {
+    /// Draws the machine that an episode hits, and another one.
+    pub fn draw_hosts(&self, random: &mut Random) -> (Host, Host) {
         let host = host_below(self.hosts, random);
-        let other = self.other(host, random);
+        (host, self.other(host, random))
+    }
+
+    /// Draws an episode of `kind` that begins at `at_ms`.
+    pub fn draw(&mut self, kind: FaultKind, at_ms: u64, random: &mut Random) {
+        let (host, other) = self.draw_hosts(random);
         match kind {
             FaultKind::Crash => self.crash(at_ms, host, random),
             FaultKind::MassCrash => {
@@ -164,35 +128,10 @@ impl Episodes {
             FaultKind::SessionLoss if happens(500, random) => {
                 self.fault(at_ms, Fault::BreakSession(host, other));
             }
-            FaultKind::SessionLoss => self.fault(at_ms, Fault::HalfOpen(host, other)),
+            FaultKind::SessionLoss => {}
             FaultKind::WallDrift => {
                 let most = if happens(500, random) { 200 } else { 3_600_000 };
                 self.fault(at_ms, Fault::WallOffset(host, around_zero(most, random).into()));
-            }
-            FaultKind::WallStep => {
-                let far = log_uniform((600, 40_000_000_000), random).cast_signed();
-                let offset_ms = if happens(500, random) { far } else { -far };
-                let step = Fault::WallOffset(host, offset_ms);
-                let back = Fault::WallOffset(host, 0);
-                self.pair(at_ms, log_uniform((100, 20_000), random), step, back);
-            }
-            FaultKind::Gain => {
-                self.fault(at_ms, Fault::ClockGain(host, around_zero(10_000, random)))
-            }
-            FaultKind::Slow => {
-                let times = u32::try_from(log_uniform((5, 100), random)).expect("value in range");
-                let length = self.length((1_000, 30_000), random);
-                let slow = Pace::slowed(times);
-                let slow = if times.is_multiple_of(2) { slow.reporting_lag() } else { slow };
-                let full = Pace::full();
-                self.pair(at_ms, length, Fault::SetPace(host, slow), Fault::SetPace(host, full));
-            }
-            FaultKind::ChildCrash => {
-                let child = 1 + u32::try_from(random.below(50)).expect("value in range");
-                self.fault(at_ms, Fault::CrashChild(child));
-            }
-            FaultKind::Byzantine => {
-                self.fault(at_ms, Fault::Byzantine(host, other, one_of(&Byzantine::ALL, random)))
             }
             FaultKind::BulkLag => self.bulk_lag(at_ms, host, other, random),
             FaultKind::Store => self.store_fault(at_ms, host, random),
@@ -281,20 +220,18 @@ impl Episodes {
         }
     }
 
-    /// Returns the duration of an episode. With [`Profile::EdgeTiming`] it is within two
-    /// milliseconds of a timeout.
-    fn length(&self, range: (u64, u64), random: &mut Random) -> u64 {
-        if self.profile != Profile::EdgeTiming {
-            return log_uniform(range, random);
-        }
-        let timeout = self.tuning.failure_timeout_ms;
+    /// Returns the duration of an episode in milliseconds. It is within `range`, or with edge
+    /// timing, within two milliseconds of a timeout.
+    pub fn length(&self, range: (u64, u64), random: &mut Random) -> u64 {
+        let Some(tuning) = self.edges else { return log_uniform(range, random) };
+        let timeout = tuning.failure_timeout_ms;
         let edges = [
             timeout / 2,
             timeout,
-            timeout + self.tuning.heartbeat_interval_ms,
+            timeout + tuning.heartbeat_interval_ms,
             2 * timeout,
-            self.tuning.heartbeat_interval_ms,
-            self.tuning.conflict_grace_ms,
+            tuning.heartbeat_interval_ms,
+            tuning.conflict_grace_ms,
         ];
         (one_of(&edges, random) + random.below(5)).saturating_sub(2).max(1)
     }

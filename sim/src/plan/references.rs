@@ -4,74 +4,84 @@ use ordu_core::Config;
 
 use crate::base::host::Host;
 use crate::base::network::topology::Topology;
-use crate::plan::{Action, ClientRequest, Fault, Plan};
+use crate::plan::{Action, Fault, Plan};
 
 const HOSTS_MAX: u16 = 64;
 
 impl Plan {
     /// Checks that the plan can be run.
-    ///
-    /// # Errors
-    ///
-    /// Returns the first problem found: the number of machines, a reference to a missing machine,
-    /// the order of the steps, or the tuning.
-    pub fn check(&self) -> Result<(), PlanError> {
-        let hosts = self.setup.hosts;
-        if !(1..=HOSTS_MAX).contains(&hosts) {
-            return Err(PlanError::Hosts { hosts });
-        }
-        let mut unknown = None;
-        self.clone().retain_hosts(|host| {
-            unknown = unknown.or(Some(*host).filter(|host| hosts < host.number()));
-            true
-        });
-        if let Some(host) = unknown {
-            return Err(PlanError::UnknownHost { host, hosts });
-        }
-        if !self.steps.is_sorted_by_key(|step| step.at_ms) {
-            return Err(PlanError::Order);
-        }
-        let any = Host::new(1);
-        let mut config = Config::new(any.id(), any.address());
-        self.setup.tuning.configure(&mut config);
-        config.check().map_err(PlanError::Tuning)
+    pub(crate) fn check(&self) -> Result<(), PlanError> {
+        check_plan(
+            self.setup.hosts,
+            |visit| self.clone().retain_hosts(visit),
+            self.steps.iter().map(|step| step.at_ms),
+            |config| self.setup.tuning.configure(config),
+        )
     }
 
     /// Removes the machine `gone`. Machines with higher numbers move down by one.
     pub(crate) fn remove_host(&mut self, gone: Host) {
-        self.retain_hosts(|host| {
-            let number = host.number();
-            *host = Host::new(number - u16::from(gone.number() < number));
-            number != gone.number()
-        });
+        self.retain_hosts(&mut |host| renumber(host, gone));
         self.setup.hosts -= 1;
-        let place = usize::from(gone.number() - 1);
-        if place < self.setup.gains_ppm.len() {
-            self.setup.gains_ppm.remove(place);
-        }
     }
 
-    fn retain_hosts(&mut self, mut visit: impl FnMut(&mut Host) -> bool) {
-        self.steps.retain_mut(|step| retain_hosts(&mut step.action, &mut visit));
-        self.ending.core.retain_mut(&mut visit);
-        self.setup.unsupported.retain_mut(|(host, _)| visit(host));
+    fn retain_hosts(&mut self, visit: HostVisitor<'_>) {
+        self.steps.retain_mut(|step| match &mut step.action {
+            Action::ClientRequest { host, .. } => visit(host),
+            Action::Fault(fault) => retain_hosts_of(fault, visit),
+        });
+        self.ending.core.retain_mut(visit);
     }
 }
 
-/// Calls `visit` with each machine that `action` refers to, and removes the machines that `visit`
-/// rejects from the action's lists. Returns `false` if the whole action must be dropped because it
+/// Sees, and may change, each machine that a plan refers to. Returns whether the machine stays.
+pub type HostVisitor<'a> = &'a mut dyn FnMut(&mut Host) -> bool;
+
+/// Checks a plan for `hosts` machines. `visit_hosts` shows the machines that it refers to,
+/// `times_ms` are the times of its steps, and `configure` applies its settings.
+///
+/// # Errors
+///
+/// Returns the first problem found: the number of machines, a reference to a missing machine, the
+/// order of the steps, or the settings.
+pub fn check_plan(
+    hosts: u16,
+    visit_hosts: impl FnOnce(HostVisitor<'_>),
+    times_ms: impl Iterator<Item = u64>,
+    configure: impl FnOnce(&mut Config),
+) -> Result<(), PlanError> {
+    if !(1..=HOSTS_MAX).contains(&hosts) {
+        return Err(PlanError::Hosts { hosts });
+    }
+    let mut unknown = None;
+    visit_hosts(&mut |host| {
+        unknown = unknown.or(Some(*host).filter(|host| hosts < host.number()));
+        true
+    });
+    if let Some(host) = unknown {
+        return Err(PlanError::UnknownHost { host, hosts });
+    }
+    if !times_ms.is_sorted() {
+        return Err(PlanError::Order);
+    }
+    let any = Host::new(1);
+    let mut config = Config::new(any.id(), any.address());
+    configure(&mut config);
+    config.check().map_err(PlanError::Tuning)
+}
+
+/// Gives `host` its number in a cluster without the machine `gone`. Returns `false` if it is that
+/// machine.
+pub fn renumber(host: &mut Host, gone: Host) -> bool {
+    let number = host.number();
+    *host = Host::new(number - u16::from(gone.number() < number));
+    number != gone.number()
+}
+
+/// Calls `visit` with each machine that `fault` refers to, and removes the machines that `visit`
+/// rejects from the fault's lists. Returns `false` if the whole fault must be dropped because it
 /// needs a rejected machine.
-fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) -> bool {
-    let fault = match action {
-        Action::ClientRequest {
-            host,
-            client_request: ClientRequest::ChangeVoters { voter, .. },
-        } => {
-            return visit(host) && visit(voter);
-        }
-        Action::ClientRequest { host, .. } => return visit(host),
-        Action::Fault(fault) => fault,
-    };
+pub fn retain_hosts_of(fault: &mut Fault, visit: HostVisitor<'_>) -> bool {
     match fault {
         Fault::Kill(host)
         | Fault::CrashSilently(host)
@@ -80,16 +90,12 @@ fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) 
         | Fault::Pause(host)
         | Fault::Thaw(host)
         | Fault::WallOffset(host, _)
-        | Fault::ClockGain(host, _)
-        | Fault::SetPace(host, _)
         | Fault::Store(Some(host), _)
         | Fault::EraseDisk(host)
         | Fault::Deploy(host, _) => visit(host),
-        Fault::BreakSession(a, b)
-        | Fault::HalfOpen(a, b)
-        | Fault::BulkLag(a, b, _)
-        | Fault::Byzantine(a, b, _)
-        | Fault::Heal(a, b) => visit(a) && visit(b),
+        Fault::BreakSession(a, b) | Fault::BulkLag(a, b, _) | Fault::Heal(a, b) => {
+            visit(a) && visit(b)
+        }
         Fault::Cut(shape) | Fault::Restore(shape) | Fault::Disconnect(shape) => match shape {
             Topology::Split { left: a, right: b } | Topology::OneWay { from: a, to: b } => {
                 a.retain_mut(&mut *visit);
@@ -100,12 +106,9 @@ fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) 
             Topology::BrokenLink { a, b } => visit(a) && visit(b),
             Topology::Isolated | Topology::Ring | Topology::Line | Topology::MajoritiesRing => true,
         },
-        Fault::SetNetwork(_)
-        | Fault::ResetNetwork
-        | Fault::CrashChild(_)
-        | Fault::FinishChild(_)
-        | Fault::Services(_)
-        | Fault::Store(None, _) => true,
+        Fault::SetNetwork(_) | Fault::ResetNetwork | Fault::Services(_) | Fault::Store(None, _) => {
+            true
+        }
     }
 }
 
@@ -133,22 +136,4 @@ pub enum PlanError {
     /// The tuning is not a valid node configuration.
     #[error("invalid tuning in the plan: {0}")]
     Tuning(ordu_core::ConfigError),
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::Step;
-    use crate::{N1, N2, N3};
-
-    #[test]
-    fn voter_of_a_request_is_checked_and_renumbered() {
-        let add = |voter| Step::request(0, N1, ClientRequest::ChangeVoters { voter, adds: true });
-        let plan_of = |hosts| Plan { steps: vec![add(N2), add(N3)], ..Plan::new(0, hosts) };
-        assert_eq!(plan_of(2).check(), Err(PlanError::UnknownHost { host: N3, hosts: 2 }));
-
-        let mut plan = plan_of(3);
-        plan.remove_host(N2);
-        assert_eq!(plan.steps, [add(N2)]);
-    }
 }

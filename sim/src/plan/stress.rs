@@ -1,14 +1,16 @@
 //! The settings, the faults and the ending of a simulation under stress.
 //!
-//! These plans use swarm testing like [`draw`](super::draw). They omit the faults that the runtime
-//! does not support: clocks that differ, slow machines, and half-open sessions.
+//! Each seed enables a random subset of the kinds of faults, because one kind can hide a bug that
+//! another would expose. Source: Groce et al., "Swarm Testing", ISSTA 2012.
 
 use ordu_core::internal::{Random, Sort as _};
 
 use crate::base::network::Network;
+use crate::plan::Plan;
 use crate::plan::dice::{one_of, some_hosts};
-use crate::plan::episode::{Episodes, FaultKind};
-use crate::plan::{Action, Ending, Fate, Fault, Plan, Profile, Setup, Tuning};
+use crate::plan::episode::{Episodes, FaultKind, swarm};
+use crate::plan::setup::{Ending, Fate, Setup};
+use crate::plan::tuning::Tuning;
 
 /// The shortest and the longest mean time between two faults of a kind.
 const GAP_MS: (u64, u64) = (4_000, 125_000);
@@ -26,6 +28,15 @@ const KINDS: [FaultKind; 9] = [
     FaultKind::SessionLoss,
 ];
 
+/// The kind of a run.
+#[derive(Clone, Copy, PartialEq)]
+enum Profile {
+    NoFaults,
+    /// Faults that last about as long as a timeout.
+    EdgeTiming,
+    Full,
+}
+
 /// Draws a plan without clients, for at most `hosts_max` machines.
 pub(crate) fn draw(seed: u64, hosts_max: u16, ends_ms: u64) -> Plan {
     let mut random = Random::new(seed ^ 0x5e11_5eed);
@@ -37,12 +48,15 @@ pub(crate) fn draw(seed: u64, hosts_max: u16, ends_ms: u64) -> Plan {
     let mut setup = draw_setup(hosts_max, profile, &mut random);
     setup.tuning = setup.tuning.with_random_limits(seed);
     let kinds: &[FaultKind] = if profile == Profile::NoFaults { &[] } else { &KINDS };
-    let episodes = Episodes::new(setup.hosts, profile, setup.tuning);
-    let mut steps = episodes.swarm(kinds, GAP_MS, ends_ms, &mut random);
-    steps.retain(|step| !matches!(step.action, Action::Fault(Fault::HalfOpen(..))));
+    let mut episodes = Episodes::of(&setup);
+    swarm(kinds, GAP_MS, ends_ms, &mut random, |kind, at_ms, random| {
+        episodes.draw(kind, at_ms, random);
+    });
+    let mut steps = episodes.take_steps();
+    steps.retain(|step| step.at_ms < ends_ms);
     let ending = draw_ending(setup.hosts, profile, &mut random);
     steps.order_by_key(|step| step.at_ms);
-    Plan { profile, setup, steps, ends_ms, ending, ..Plan::new(seed, 0) }
+    Plan { seed, setup, steps, ends_ms, ending }
 }
 
 fn draw_setup(hosts_max: u16, profile: Profile, random: &mut Random) -> Setup {
@@ -63,7 +77,7 @@ fn draw_setup(hosts_max: u16, profile: Profile, random: &mut Random) -> Setup {
         backoff_max_ms: one_of(&[1_000, 30_000], random),
         ..Tuning::usual()
     };
-    Setup { hosts, network, gains_ppm: Vec::new(), tuning, unsupported: Vec::new() }
+    Setup { hosts, network, tuning, has_edge_timing: profile == Profile::EdgeTiming }
 }
 
 /// Draws the core that must converge: mostly all machines, otherwise a majority or all but one.
@@ -82,6 +96,7 @@ fn draw_ending(hosts: u16, profile: Profile, random: &mut Random) -> Ending {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::{Action, Fault};
 
     #[test]
     fn plans_have_only_supported_faults() {
@@ -94,10 +109,7 @@ mod tests {
             assert_ne!(plan.ending.others, Fate::Flap, "seed {seed}");
             for step in &plan.steps {
                 let Action::Fault(fault) = &step.action else { continue };
-                use crate::plan::Fault::{Byzantine, ClockGain, SetPace, WallOffset};
-                let is_beyond =
-                    matches!(fault, WallOffset(..) | ClockGain(..) | SetPace(..) | Byzantine(..));
-                assert!(!is_beyond, "seed {seed}: {step:?}");
+                assert!(!matches!(fault, Fault::WallOffset(..)), "seed {seed}: {step:?}");
             }
         }
     }

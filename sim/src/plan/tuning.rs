@@ -2,15 +2,12 @@
 
 use std::time::Duration;
 
+use ordu_core::Config;
 use ordu_core::internal::Random;
 use ordu_core::limits::{DELTA_BYTES_MAX, DELTA_ENTRIES_MAX};
 use ordu_core::placement::Rebalance;
-use ordu_core::quorum::Quorum;
-use ordu_core::{Config, Mode, VoterStore, Voters};
 use serde::{Deserialize, Serialize};
 
-use crate::base::host::Host;
-use crate::base::shorthands::scope;
 use crate::plan::dice::one_of;
 
 /// The configuration of every node of a run, with times in milliseconds.
@@ -51,48 +48,9 @@ pub struct Tuning {
     /// membership must be stable first. `None` if children do not move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<(usize, u64)>,
-    /// The leases that children need, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub leases: Option<Leases>,
-    /// The rule by which nodes in a minority stop their children, if any. The first three machines
-    /// are the voters, or all if there are fewer.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub quorum: Option<Quorum>,
     /// The seed from which the kit draws tiny internal bounds for its nodes, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiny_bounds: Option<u64>,
-}
-
-/// The leases that the children of a run need.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct Leases {
-    /// The number of voters, counted from the first machine.
-    pub voters: u16,
-    /// [`Voters::lease`].
-    pub lease_ms: u64,
-    /// [`Voters::rate_error_ppm`].
-    pub rate_error_ppm: u32,
-    /// How long a voter takes to persist a vote.
-    #[serde(default = "disk_ms")]
-    pub disk_ms: u64,
-}
-
-impl Leases {
-    /// Returns the defaults, with three voters.
-    pub(crate) const fn usual() -> Self {
-        Self { voters: 3, lease_ms: 5_000, rate_error_ppm: 10_000, disk_ms: disk_ms() }
-    }
-
-    pub(crate) fn voters(self) -> Voters {
-        let nodes = (1..=self.voters).map(|number| Host::new(number).id());
-        let lease = Duration::from_millis(self.lease_ms);
-        Voters { lease, rate_error_ppm: self.rate_error_ppm, ..Voters::new(nodes) }
-    }
-}
-
-/// Returns the default for plans saved before disks could be slow.
-const fn disk_ms() -> u64 {
-    10
 }
 
 /// Returns the default for plans saved before deltas could be small.
@@ -122,8 +80,6 @@ impl Tuning {
             batch_max: None,
             max_children: None,
             moves: None,
-            leases: None,
-            quorum: None,
             tiny_bounds: None,
         }
     }
@@ -133,7 +89,7 @@ impl Tuning {
     ///
     /// Each group of limits has its own random generator, so adding a group does not change the
     /// other values that a seed produces.
-    pub(crate) fn with_random_limits(mut self, seed: u64) -> Self {
+    pub fn with_random_limits(mut self, seed: u64) -> Self {
         // Small deltas, so that one batch of writes needs several of them.
         let random = &mut Random::new(seed ^ 0x11b1_7ed0);
         if random.below(2) != 0 {
@@ -169,7 +125,8 @@ impl Tuning {
         self
     }
 
-    pub(crate) fn configure(&self, config: &mut Config) {
+    /// Applies the settings to `config`.
+    pub fn configure(&self, config: &mut Config) {
         config.failure_timeout = Duration::from_millis(self.failure_timeout_ms);
         config.heartbeat_interval = Duration::from_millis(self.heartbeat_interval_ms);
         config.tuning.digest_interval = Duration::from_millis(self.digest_interval_ms);
@@ -186,15 +143,6 @@ impl Tuning {
         if let Some((at_once, ms)) = self.moves {
             config.rebalance = Rebalance::Active { stable_for: Duration::from_millis(ms) };
             config.max_concurrent_moves = at_once;
-        }
-        if let Some(leases) = self.leases {
-            config.voters = Some(leases.voters());
-            config.voter_store = VoterStore::Empty;
-            config.modes.insert(scope(), Mode::Exclusive);
-        }
-        if let Some(quorum) = self.quorum {
-            config.voters = Some(Leases::usual().voters());
-            config.modes.insert(scope(), Mode::Quorum(quorum));
         }
     }
 }

@@ -5,7 +5,6 @@ use std::fmt;
 use crate::base::network::topology::Topology;
 use crate::plan::{Action, ClientRequest, Fault, ServiceCondition, StoreCondition};
 
-#[allow(clippy::wildcard_enum_match_arm, reason = "only Ordu's own tests have the other steps")]
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (host, request) = match self {
@@ -15,12 +14,10 @@ impl fmt::Display for Action {
         match request {
             ClientRequest::Client { client, .. } => write!(f, "{host} runs client {client}"),
             ClientRequest::Leave => write!(f, "{host} leaves"),
-            other => write!(f, "{host} requests {other:?}"),
         }
     }
 }
 
-#[allow(clippy::wildcard_enum_match_arm, reason = "only Ordu's own tests have the other faults")]
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -68,7 +65,6 @@ impl fmt::Display for Fault {
                 ServiceCondition::Flaky => f.write_str("outside services fail or stall at random"),
             },
             Self::Deploy(host, release) => write!(f, "{host} leaves, and starts release {release}"),
-            other => write!(f, "{other:?}"),
         }
     }
 }

@@ -586,6 +586,8 @@ impl Cluster {
 }
 
 impl Tier for Cluster {
+    type Request = ClientRequest;
+
     fn now(&self) -> Time {
         Self::now(self)
     }

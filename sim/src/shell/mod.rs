@@ -13,8 +13,8 @@
 //! delays the data of its connections, for up to ten seconds after the heal, and refuses new
 //! connections at once. Peers notice a killed machine at once, even across a cut. A writer never
 //! blocks, and no connection is half closed. All clocks run at one rate,
-//! and all links have the same latency and loss. The step-driven [`World`](crate::World), the
-//! in-memory transport and real sockets cover these cases.
+//! and all links have the same latency and loss. Ordu's own tests cover these cases with a
+//! simulator of the state machines alone, with the in-memory transport and with real sockets.
 
 mod cluster;
 mod lab;

@@ -1,7 +1,7 @@
 //! Random requests to complete nodes, under the hardest faults of the kit.
 //!
 //! Processes record their own starts and ends, so no check relies on what a node reports about
-//! them. The promises are those of `ordu-sim list`:
+//! them. The promises are those of `ordu-world list`:
 //!
 //! | promise | where it is checked |
 //! |---|---|

@@ -30,7 +30,7 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// The arguments of `cargo test` that select all programs that detect mutants.
 const PROGRAMS: &str = "--lib --test scenarios --test simulated -p ordu-core -p ordu-shards \
-                        -p ordu -p ordu-store-postgres -p ordu-sim -p ordu-tests";
+                        -p ordu -p ordu-store-postgres -p ordu-world -p ordu-tests";
 
 /// Most mutants fail on the sample of seeds that the gate runs, so that is tried before all seeds.
 const SEED_FACTORS: [&str; 2] = ["0.125", "1"];
@@ -293,7 +293,7 @@ impl Workspace {
         base: u64,
         seeds: u64,
     ) -> Result<Option<(u64, String)>, String> {
-        let mut command = self.command("ordu-sim", switched_on)?;
+        let mut command = self.command("ordu-world", switched_on)?;
         command.args(["soak", "--failures-max", "1", "--no-shrink", "--json"]);
         command.args(["--profile", profile, "--jobs", "1"]);
         command.args(["--base-seed", &base.to_string(), "--seeds", &seeds.to_string()]);

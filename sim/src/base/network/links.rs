@@ -1,19 +1,17 @@
-//! The settings and the cuts of all links of a world.
+//! The settings and the cuts of all links of a simulation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu_core::Time;
-
 use crate::base::host::Host;
 use crate::base::network::Network;
 
-/// All links of a world.
+/// All links of a simulation.
 ///
 /// Invariant: `cuts` counts the active cuts of each direction of a link. A direction that is not
 /// cut has no entry.
 #[derive(Clone, Debug)]
-pub(crate) struct Links {
+pub struct Links {
     default_network: Network,
     overrides: BTreeMap<(Host, Host), Network>,
     cuts: BTreeMap<(Host, Host), u32>,
@@ -22,7 +20,8 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    pub(crate) fn new(default_network: Network) -> Self {
+    /// Returns links without cuts, which all behave like `default_network`.
+    pub fn new(default_network: Network) -> Self {
         Self {
             default_network,
             overrides: BTreeMap::new(),
@@ -31,30 +30,34 @@ impl Links {
         }
     }
 
-    pub(crate) fn set_all(&mut self, network: Network) {
+    /// Sets the behaviour of all links.
+    pub fn set_all(&mut self, network: Network) {
         self.overrides.clear();
         self.default_network = network;
     }
 
-    pub(crate) fn set(&mut self, from: Host, to: Host, network: &Network) {
+    /// Sets the behaviour of the direction from `from` to `to`.
+    pub fn set(&mut self, from: Host, to: Host, network: &Network) {
         self.overrides.insert((from, to), network.clone());
     }
 
-    pub(crate) fn set_bulk_lag(&mut self, from: Host, to: Host, lag: Duration) {
+    /// Sets the extra delay of bulk frames from `from` to `to`.
+    pub fn set_bulk_lag(&mut self, from: Host, to: Host, lag: Duration) {
         self.bulk_lags.insert((from, to), lag);
     }
 
-    pub(crate) fn bulk_lag(&self, from: Host, to: Host) -> Duration {
+    /// Returns the extra delay of bulk frames from `from` to `to`.
+    pub fn bulk_lag(&self, from: Host, to: Host) -> Duration {
         self.bulk_lags.get(&(from, to)).copied().unwrap_or_default()
     }
 
     /// Cuts the direction from `from` to `to`. Each cut must be removed separately.
-    pub(crate) fn cut(&mut self, from: Host, to: Host) {
+    pub fn cut(&mut self, from: Host, to: Host) {
         *self.cuts.entry((from, to)).or_default() += 1;
     }
 
     /// Removes one cut of the direction from `from` to `to`, if there is one.
-    pub(crate) fn remove_cut(&mut self, from: Host, to: Host) {
+    pub fn remove_cut(&mut self, from: Host, to: Host) {
         let Some(cuts) = self.cuts.get_mut(&(from, to)) else { return };
         assert!(*cuts > 0, "a direction without cuts has no entry");
         *cuts -= 1;
@@ -64,32 +67,30 @@ impl Links {
     }
 
     /// Removes all cuts between `a` and `b`, in both directions.
-    pub(crate) fn remove_cuts(&mut self, a: Host, b: Host) {
+    pub fn remove_cuts(&mut self, a: Host, b: Host) {
         self.cuts.remove(&(a, b));
         self.cuts.remove(&(b, a));
     }
 
-    pub(crate) fn remove_all_cuts(&mut self) {
+    /// Removes the cuts of all links.
+    pub fn remove_all_cuts(&mut self) {
         self.cuts.clear();
     }
 
-    pub(crate) fn is_cut(&self, from: Host, to: Host) -> bool {
+    /// Returns whether the direction from `from` to `to` is cut.
+    pub fn is_cut(&self, from: Host, to: Host) -> bool {
         self.cuts.contains_key(&(from, to))
     }
 
     /// Returns whether `a` and `b` can open a session, which needs both directions.
-    pub(crate) fn can_connect(&self, a: Host, b: Host) -> bool {
+    pub fn can_connect(&self, a: Host, b: Host) -> bool {
         !self.is_cut(a, b) && !self.is_cut(b, a)
     }
 
-    pub(crate) fn network(&self, from: Host, to: Host) -> &Network {
+    /// Returns the behaviour of the direction from `from` to `to`.
+    pub fn network(&self, from: Host, to: Host) -> &Network {
         self.overrides.get(&(from, to)).unwrap_or(&self.default_network)
     }
-}
-
-/// Returns the arrival time of a frame on an ordered link, after a frame that arrives at `last`.
-pub(crate) fn after(last: Time, arrival: Time) -> Time {
-    arrival.max(last + Duration::from_micros(1))
 }
 
 #[cfg(test)]

@@ -1,5 +1,0 @@
-//! Promises about messages, and about the sizes of tables.
-
-pub(crate) mod l12_converged_clusters_are_idle;
-pub(crate) mod s28_tables_are_bounded;
-pub(crate) mod s32_messages_are_bounded;

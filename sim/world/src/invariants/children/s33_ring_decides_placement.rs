@@ -1,0 +1,108 @@
+//! S33. The hash ring places a child on its first candidate that can run it. Any other strategy may
+//! choose any such candidate.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ordu_core::StartReason::{FailedOver, Fresh, Moved};
+use ordu_core::placement::Exclusion::{Cordoned, Drained, Version};
+use ordu_core::ring::{Ring, Weight};
+use ordu_core::{CandidateView, ChildId, Event, MemberStatus, MemberView, NodeId, Output, Start};
+use ordu_sim::Host;
+
+use crate::invariants::{CheckResult, Invariant, NodeContext};
+
+/// Rebuilds the ring from the members that readers see.
+#[derive(Default)]
+pub(crate) struct RingDecidesPlacement {
+    /// The last ring. It is reused while the members stay the same.
+    ring: Ring,
+    /// The machines to which an aborted move has assigned a child. A machine that misses the
+    /// deletion of the assignment can follow it again.
+    assignments: BTreeSet<(Host, ChildId)>,
+    /// The machines on which a failed child is in restart backoff. They claimed the child under an
+    /// earlier ring.
+    backing_off: BTreeSet<(Host, ChildId)>,
+}
+
+impl RingDecidesPlacement {
+    fn owner(&mut self, context: &NodeContext<'_>, start: &Start) -> Option<NodeId> {
+        let members = || context.view.members.iter().filter(|(_, member)| accepts_children(member));
+        let weights: BTreeMap<&NodeId, Weight> =
+            members().map(|(node, member)| (node, member.weight)).collect();
+        if !self.ring.members().eq(weights.iter().map(|(node, weight)| (*node, *weight))) {
+            let weights = weights.into_iter();
+            self.ring = weights.map(|(node, weight)| (node.clone(), weight)).collect();
+        }
+        let is_here = |node: &&NodeId| **node == context.host.id();
+        let gave_up: Vec<&NodeId> = context.node.given_up_by(start.scope, start.child).collect();
+        let spec = context.node.spec(start.scope, start.child)?;
+        let can_run = |node: &&NodeId| {
+            let member = &context.view.members[*node];
+            member.kinds.contains(&start.kind)
+                && spec.needs.iter().all(|need| need.is_met_by(node, &member.labels))
+                && !gave_up.contains(node)
+                && !member.full
+        };
+        if !spec.placement.is_ring() {
+            // The choice of a strategy is not checked, only that the node can run the child.
+            let members = self.ring.members().map(|(node, _)| node);
+            return members.filter(can_run).find(is_here).cloned();
+        }
+        let own = start.child.to_bytes();
+        let place = spec.placement_key.as_ref().map_or(own.as_slice(), |key| key.as_bytes());
+        self.ring.candidates(place).find(can_run).cloned()
+    }
+}
+
+impl Invariant for RingDecidesPlacement {
+    fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
+        if let Output::Event(Event::MoveAborted { child, next, .. }) = output {
+            self.assignments.extend(Host::of(next).map(|next| (next, *child)));
+        }
+        if let Output::Event(Event::ChildFailed { child, .. }) = output {
+            self.backing_off.insert((context.host, *child));
+        }
+        let Output::Start(start) = output else { return Ok(()) };
+        if self.backing_off.remove(&(context.host, start.child)) && start.reason == FailedOver {
+            return Ok(());
+        }
+        // The members can change while the node fetches a state. A node
+        // that takes a child back fetches the state from itself, without a message.
+        if start.state.is_some() || self.assignments.contains(&(context.host, start.child)) {
+            return Ok(());
+        }
+        let is_placed = matches!(start.reason, Fresh | Moved | FailedOver);
+        // The node may already be using a membership change that readers cannot see yet.
+        let seen = context.view.members.iter().map(|(node, member)| (node, member.clone()));
+        if !is_placed || !seen.eq(context.node.members()) {
+            return Ok(());
+        }
+        if context.node.has_ended(start.scope, start.child, start.generation) {
+            // The child ended within the same input, together with its parent.
+            return Ok(());
+        }
+        let owner = self.owner(context, start);
+        let child = start.child;
+        // A node that was granted the lease may run the child in place of an owner that could not
+        // get one.
+        if owner == Some(context.host.id()) || start.lease.is_some() {
+            return Ok(());
+        }
+        let explanation = context.node.explain(start.scope, child);
+        let is_restricted = |candidate: &CandidateView| {
+            Some(&candidate.node) == owner.as_ref()
+                && matches!(candidate.exclusion, Some(Version | Drained | Cordoned))
+        };
+        if explanation.is_ok_and(|explanation| explanation.candidates.iter().any(is_restricted)) {
+            // An operator has excluded the first candidate. Scenarios check where such children
+            // run.
+            return Ok(());
+        }
+        Err(format!("{} starts child {child}, but the ring places it on {owner:?}", context.host))
+    }
+}
+
+fn accepts_children(member: &MemberView) -> bool {
+    let is_up = matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect);
+    is_up && member.address.is_some()
+}

@@ -1,0 +1,91 @@
+//! S32. The number of messages that a node sends is bounded. Without a fault, a child runs on at
+//! most one machine.
+//!
+//! To detect message storms, each node gets a budget for the time between two audits: a multiple of
+//! its idle traffic, plus an allowance for each request, process event and fault in the cluster.
+
+use std::collections::BTreeMap;
+
+use ordu_core::internal::message::Message;
+use ordu_core::{Input, Output};
+use ordu_sim::Host;
+
+use crate::invariants::{CheckResult, Invariant, NodeContext};
+use crate::state::WorldState;
+
+/// The base budget of a node, as a multiple of `IDLE_SENDS`.
+const IDLE_FACTOR: u64 = 20;
+/// The messages that an idle node sends to each peer between two audits: heartbeats, digests,
+/// acknowledgements and hellos.
+const IDLE_SENDS: u64 = 50;
+/// Messages to each peer that a request or a process event may cause.
+const SENDS_PER_EVENT: u64 = 40;
+/// Further messages to each peer that a request or process event may cause in the following audit
+/// interval, because a slow node merges a conflict loser many seconds after the loser has stopped.
+const LATE_SENDS_PER_EVENT: u64 = 2;
+/// Messages to each peer that a fault may cause.
+const SENDS_PER_FAULT: u64 = 2_000;
+/// How many partial deltas count as one message. They are discounted because some plans limit a
+/// delta to a single entry.
+const PARTS_PER_MESSAGE: u64 = 10;
+
+#[derive(Default)]
+pub(crate) struct MessagesAreBounded {
+    /// What each node has sent since the last audit. A whole message counts as
+    /// [`PARTS_PER_MESSAGE`].
+    sends: BTreeMap<Host, u64>,
+    /// The number of requests and process events since the last audit.
+    events: u64,
+    /// The number of requests and process events in the previous audit interval.
+    earlier_events: u64,
+    faults: u64,
+}
+
+/// Returns how many messages a node may send between two audits.
+fn most_sends(peers: u64, events: u64, faults: u64) -> u64 {
+    peers * (IDLE_FACTOR * IDLE_SENDS + events * SENDS_PER_EVENT + faults * SENDS_PER_FAULT)
+}
+
+impl Invariant for MessagesAreBounded {
+    fn handle_input(&mut self, _: &NodeContext<'_>, input: &Input) -> CheckResult {
+        self.events += u64::from(matches!(input, Input::Request { .. } | Input::Process { .. }));
+        Ok(())
+    }
+
+    fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
+        if let Output::Send { envelope, .. } = output {
+            let is_piece = matches!(&envelope.message, Message::Delta(d) if d.to < d.until);
+            *self.sends.entry(context.host).or_default() +=
+                if is_piece { 1 } else { PARTS_PER_MESSAGE };
+        }
+        Ok(())
+    }
+
+    fn audit(&mut self, world: &WorldState) -> CheckResult {
+        let peers = u64::try_from(world.hosts.len().max(2) - 1).expect("hosts are few");
+        let faults = world.faults() - self.faults;
+        let late = peers * self.earlier_events * LATE_SENDS_PER_EVENT;
+        let most = most_sends(peers, self.events, faults) + late;
+        let loud = self.sends.iter().find(|(_, sends)| most * PARTS_PER_MESSAGE < **sends);
+        if let Some((host, sends)) = loud {
+            let sends = sends / PARTS_PER_MESSAGE;
+            let events = self.events;
+            return Err(format!(
+                "{host} sent {sends} messages for {events} events, {faults} faults"
+            ));
+        }
+        *self = Self { faults: world.faults(), earlier_events: self.events, ..Self::default() };
+        if world.is_faultless() {
+            let mut running = BTreeMap::new();
+            for run in world.processes.running() {
+                let Some(child) = run.child else { continue };
+                let has_met = |twin: &Host| world.members(*twin).contains_key(&run.host.id());
+                if let Some(twin) = running.insert(child, run.host).filter(has_met) {
+                    let host = run.host;
+                    return Err(format!("child {child} runs on {twin} and {host} without a fault"));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! The last phase of a run, in which the repaired machines (the "core") must converge.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ordu_core::internal::NodeInternals;
+use ordu_core::{ChildId, Command, Event, ExitReason, LeaveError, Node, NodeId, Reply, StateLoss};
+use ordu_sim::Host;
+use ordu_sim::internal::{Ending, Fate};
+
+use crate::base::shorthands::{name, scope};
+use crate::invariants::convergence::{self, Core};
+use crate::plan::{Plan, Profile};
+use crate::state::requests::REQUEST_TIMEOUT;
+use crate::world::World;
+
+/// How long the core may take to converge.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long children that never converge may take to stop, once they are terminated.
+const TERMINATION_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a node may take to leave after it has handed over its last child. This is less than a
+/// heartbeat interval.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The name that a node unregisters after it has announced that it leaves.
+const LATE_NAME: &str = "late";
+/// How long the nodes of a converged core may take to copy a new entry.
+const COPY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the core must stay converged.
+const STABLE_FOR: Duration = Duration::from_secs(20);
+
+/// A world after the last step of its plan.
+pub(super) struct Finale<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) world: &'a mut World,
+}
+
+impl Finale<'_> {
+    /// Checks that the repaired `hosts` converge, and stores how long that took in
+    /// `converged_after`.
+    pub(super) fn check(mut self, hosts: BTreeSet<Host>, converged_after: &mut Option<Duration>) {
+        let Ending { core, others } = &self.plan.ending;
+        let flaps = |host: &Host| *others == Fate::Flap && !core.contains(host);
+        let flapping = hosts.iter().copied().filter(flaps).collect();
+        let mut core = Core { flapping, ..Core::of(hosts) };
+        core.uses_digests_only = self.plan.profile == Profile::DigestsOnly;
+        let since = self.world.now();
+        self.wait_for_convergence(&mut core);
+        if core.hosts.is_empty() {
+            return;
+        }
+        *converged_after = Some(self.world.now().since(since));
+        self.terminate_unsteady(&core);
+        self.wait_for_convergence(&mut core);
+        if core.flapping.is_empty() {
+            self.check_reported_convergence(&core);
+        }
+        self.world.run_for(STABLE_FOR);
+        self.assert_still_converged(&core);
+        self.world.audit();
+        self.check_leave(&mut core);
+    }
+
+    /// Runs the world until the core has converged. Nodes that leave are removed from the core. If
+    /// none remains, the core becomes all nodes that are up.
+    fn wait_for_convergence(&mut self, core: &mut Core) {
+        let end = self.world.now() + CONVERGENCE_TIMEOUT;
+        while let Err((promise, reason)) = convergence::check(self.world, core) {
+            if end <= self.world.now() {
+                self.world.violate(promise, reason);
+            }
+            self.toggle_links(core);
+            if self.world.now() == end.saturating_sub(CONVERGENCE_TIMEOUT / 2) {
+                self.restart_if_state_is_gone(core);
+            }
+            self.world.run_for(CHECK_INTERVAL);
+            let has_left = |host: Host| self.world.exited(host) == Some(&ExitReason::Left);
+            core.hosts.retain(|&host| !has_left(host));
+            if core.hosts.is_empty() {
+                core.hosts = self.world.up().into_iter().collect();
+            }
+        }
+    }
+
+    /// Restarts the core as a new cluster if all its nodes still wait for the state, and have lost
+    /// contact with the nodes that had it. The guide tells operators to do that.
+    fn restart_if_state_is_gone(&mut self, core: &Core) {
+        let is_outside = |id: &NodeId| Host::of(id).is_none_or(|host| !core.hosts.contains(&host));
+        let waits = |node: &Node| match node.bootstrap_progress() {
+            Some(progress) => progress.silent().iter().any(is_outside),
+            None => node.member_id().is_none(),
+        };
+        if core.hosts.iter().all(|&host| self.world.node(host).is_some_and(waits)) {
+            core.hosts.iter().for_each(|&host| self.world.restart(host));
+            // The restarted nodes have forgotten the part of the state that they had copied.
+            self.world.give_up_others(&Vec::from_iter(core.hosts.iter().copied()));
+        }
+    }
+
+    /// Checks that the core is still converged.
+    ///
+    /// Nodes delete old entries at any time. The other nodes may copy such a deletion only after
+    /// the next digest, so unequal journals get some time to become equal.
+    fn assert_still_converged(&mut self, core: &Core) {
+        let end = self.world.now() + COPY_TIMEOUT;
+        let mut finding = convergence::check(self.world, core);
+        while matches!(finding, Err(("L1", _))) && self.world.now() < end {
+            self.world.run_for(CHECK_INTERVAL);
+            finding = convergence::check(self.world, core);
+        }
+        self.world.require(finding);
+    }
+
+    /// Cuts or heals a link of each flapping machine. No cut lasts as long as the failure timeout.
+    fn toggle_links(&mut self, core: &Core) {
+        for &host in &core.flapping {
+            let other = core.hosts.iter().copied().find(|&other| other != host);
+            let Some(other) = other else { continue };
+            match self.world.now().as_micros() / 500_000 % 3 {
+                0 => self.world.heal_link(host, other),
+                _ if !self.world.links.is_cut(host, other) => self.world.cut_link(host, other),
+                _ => {}
+            }
+        }
+    }
+
+    fn terminate_unsteady(&mut self, core: &Core) {
+        let Some(host) = core.first() else { return };
+        let children = self.world.children(host).into_iter();
+        let failing = children.filter(|(_, view)| !self.world.processes.is_steady(&view.kind));
+        let failing: Vec<ChildId> = failing.map(|(child, _)| child).collect();
+        for child in failing {
+            self.world.request(host, Command::Terminate { scope: scope(), child });
+        }
+        self.world.run_for(TERMINATION_TIMEOUT);
+    }
+
+    /// Checks that a graceful leave completes promptly, even if the node writes once more after
+    /// announcing that it is leaving.
+    fn check_leave(&mut self, core: &mut Core) {
+        let number = usize::try_from(self.plan.seed).unwrap_or_default();
+        let Some(&host) = core.hosts.iter().nth(number % core.hosts.len()) else { return };
+        // If some nodes lack a kind, the children may have no other node to run on.
+        let is_alone = core.hosts.len() < 2 || !self.plan.setup.unsupported.is_empty();
+        if is_alone || !core.flapping.is_empty() {
+            return;
+        }
+        let process = self.world.spawn(host);
+        if let Err(error) = self.world.register(host, LATE_NAME, &process) {
+            let reason = format!("{host} has converged, but cannot register a name: {error}");
+            self.world.violate("L3", reason);
+        }
+        // If the voters would lose their majority without this node, it waits for other voters and
+        // then reports `LeasesExpire`.
+        let is_needed = self.world.node(host).and_then(Node::voter_set).is_some_and(|voters| {
+            let up = core.hosts.iter().filter(|host| voters.nodes.contains(&host.id()));
+            voters.nodes.contains(&host.id()) && up.count() == voters.nodes.len() / 2 + 1
+        });
+        let earlier_events = self.world.events().len();
+        let leave = self.world.request_within(host, Command::Leave, CONVERGENCE_TIMEOUT);
+        let is_emptied = |world: &World| {
+            let mut children = world.processes.running().filter(|run| run.child.is_some());
+            let keeps_state = world
+                .node(host)
+                .is_some_and(|node| 0 < node.kept_states().count() + node.kept_names().count());
+            world.reply(leave).is_some() || !keeps_state && children.all(|run| run.host != host)
+        };
+        if !self.world.run_until(CONVERGENCE_TIMEOUT, is_emptied) {
+            // Each move resets the timeout of the leave, so wait a full timeout from the last move.
+            let mut events = self.world.events()[earlier_events..].iter();
+            let last = events
+                .rfind(|(_, of, event)| *of == host && matches!(event, Event::StateMoved { .. }));
+            let rest = last.map(|(at, ..)| (*at + CONVERGENCE_TIMEOUT).since(self.world.now()));
+            self.world.run_until(rest.unwrap_or_default(), is_emptied);
+        }
+        // By now the node has sent its announcement, and no peer has received it.
+        self.world.run_for(Duration::from_micros(100));
+        if self.world.reply(leave).is_none() {
+            let scope = scope();
+            let name = name(LATE_NAME);
+            self.world.request(host, Command::Unregister { scope, name, process });
+        }
+        // Without pushes, the announcement waits for the next digest.
+        let is_pushed = self.plan.profile != Profile::DigestsOnly;
+        let most = if is_pushed { LEAVE_TIMEOUT } else { REQUEST_TIMEOUT };
+        let most = if is_needed { CONVERGENCE_TIMEOUT } else { most };
+        self.world.run_until(most, |world| world.reply(leave).is_some());
+        let reply = self.world.reply(leave);
+        // Only a child that fails, or that cannot run on another node, may lose its state.
+        let runs_without_state = self.world.events()[earlier_events..].iter().any(|(.., event)| {
+            let Event::StateLost { child: Some(child), reason, .. } = event else { return false };
+            *reason != StateLoss::Failed
+                && self.world.running_child(*child).iter().any(|host| core.hosts.contains(host))
+        });
+        let has_left =
+            matches!(reply, Some(Reply::Leave(Ok(()) | Err(LeaveError::StateLost { .. }))))
+                || is_needed && reply == Some(&Reply::Leave(Err(LeaveError::LeasesExpire)));
+        if !has_left || runs_without_state {
+            let reason = format!("{host} cannot leave, although nothing prevents it: {reply:?}");
+            self.world.violate("L16", reason);
+        }
+        self.wait_for_convergence(core);
+    }
+
+    fn check_reported_convergence(&mut self, core: &Core) {
+        for &host in &core.hosts {
+            if let Err(error) = self.world.converged(host) {
+                let reason = format!("{host} reports that the cluster has not converged: {error}");
+                self.world.violate("L10", reason);
+            }
+        }
+    }
+}
