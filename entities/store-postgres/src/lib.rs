@@ -5,13 +5,18 @@
 //! builder.store(ordu_store_postgres::Postgres::new("postgres://shop:secret@db/shop"))
 //! # }
 //! ```
+//!
+//! The feature `citus` adds support for [a store on several servers](Postgres::new).
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(not(feature = "citus"), allow(dead_code, reason = "some helpers serve only Citus"))]
 
 mod call;
 mod connection;
 mod connector;
-mod outbox_entry;
+#[cfg(not(feature = "citus"))]
+mod no_partitions;
+#[cfg(feature = "citus")]
 mod partitions;
 mod pool;
 mod procedures;
@@ -40,7 +45,8 @@ use ordu::store::{
 use tokio_postgres::Client;
 
 use crate::connector::Connector;
-use crate::partitions::Partitions;
+#[cfg(not(feature = "citus"))]
+use crate::no_partitions as partitions;
 use crate::pool::Pool;
 use crate::procedures::Procedures;
 use crate::schema::Schema;
@@ -57,7 +63,7 @@ pub struct Postgres {
     id: OnceLock<i64>,
     layout: Layout,
     /// Known once a partitioned store has its manifest.
-    partitions: OnceLock<Partitions>,
+    partitions: OnceLock<partitions::Partitions>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -80,14 +86,16 @@ impl Postgres {
     ///
     /// Ordu adds one parameter of its own. With `citus=on`, the URL points to the coordinator of a
     /// Citus cluster, and the store is distributed over its workers. This cannot be changed after
-    /// the store is first used.
+    /// the store is first used. It needs the feature `citus`; without that, every operation fails
+    /// with [`StoreErrorKind::Mismatch`].
     ///
     /// [to libpq]: https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
     pub fn new(url: impl AsRef<str>) -> Self {
         let connector = Connector::new(url.as_ref());
         let is_citus = connector.as_ref().is_ok_and(Connector::is_citus);
+        let support = if is_citus { partitions::check_support() } else { Ok(()) };
         Self {
-            pool: connector.map(Pool::new),
+            pool: support.and(connector).map(Pool::new),
             schema: OnceLock::new(),
             id: OnceLock::new(),
             layout: if is_citus { Layout::Citus } else { Layout::OneServer },
@@ -162,11 +170,23 @@ impl Postgres {
         Ok(self.schema.get_or_init(|| current))
     }
 
+    /// Returns whether the tables exist. Fails if the URL asks for another layout.
+    async fn check_existing_tables(&self) -> Result<bool, StoreError> {
+        let schema = self.find_schema().await?;
+        let version = async |client: &Client, _: &mut _| schema.version(client).await;
+        if self.pool()?.run(version).await? == 0 {
+            return Ok(false);
+        }
+        schema.check_layout(self.pool()?, self.layout != Layout::OneServer).await?;
+        Ok(true)
+    }
+
     /// Returns `None` for a store on one server, and for one without a manifest.
-    async fn find_partitions(&self) -> Result<Option<&Partitions>, StoreError> {
+    async fn find_partitions(&self) -> Result<Option<&partitions::Partitions>, StoreError> {
         if self.layout != Layout::OneServer && self.partitions.get().is_none() {
-            let found =
-                Partitions::discover(self.pool()?, self.find_schema().await?).boxed().await?;
+            let found = partitions::Partitions::discover(self.pool()?, self.find_schema().await?)
+                .boxed()
+                .await?;
             return Ok(found.map(|found| self.partitions.get_or_init(|| found)));
         }
         Ok(self.partitions.get())
@@ -183,13 +203,13 @@ impl Store for Postgres {
         let schema = self.find_schema().await?;
         let steps = match self.layout {
             Layout::OneServer => schema::STEPS,
-            Layout::Citus => {
-                partitions::version::check(self.pool()?).await?;
-                schema::CITUS_STEPS
-            }
+            Layout::Citus => partitions::steps(self.pool()?).await?,
             #[cfg(all(test, unix))]
             Layout::Emulated(steps) => steps,
         };
+        // Migrations must not touch tables of the other layout. Another node can create such tables
+        // at the same time, so the layout is checked again afterwards.
+        self.check_existing_tables().await?;
         let version = self.pool()?.run(async |client, _| schema.migrate(client, steps).await);
         let version = version.await?;
         schema.check_layout(self.pool()?, self.layout != Layout::OneServer).await?;
@@ -257,7 +277,7 @@ impl Store for Postgres {
     }
 
     fn partitioned(&self) -> Option<&dyn Partitioned> {
-        (self.layout != Layout::OneServer).then_some(self)
+        partitions::partitioned(self).filter(|_| self.layout != Layout::OneServer)
     }
 
     fn concurrency(&self) -> NonZeroUsize {
@@ -278,9 +298,7 @@ impl Store for Postgres {
         after: Option<&RowId>,
         limit: usize,
     ) -> Result<Vec<(RowId, Row)>, StoreError> {
-        let schema = self.find_schema().await?;
-        let version = async |client: &Client, _: &mut _| schema.version(client).await;
-        if self.id.get().is_none() && self.pool()?.run(version).await? == 0 {
+        if self.id.get().is_none() && !self.check_existing_tables().await? {
             return Ok(Vec::new());
         }
         match self.find_partitions().await? {

@@ -10,7 +10,6 @@ use ordu::{Blob, WallTime};
 
 use crate::call::{OutParameters, ProcedureCall};
 use crate::connection::LockTimeout;
-use crate::outbox_entry::OutboxEntry;
 use crate::pool::Pool;
 use crate::schema::Schema;
 
@@ -35,6 +34,16 @@ pub(crate) struct PartitionScope<'a> {
     pub(crate) numbers: &'a [u32],
     /// Whether the pool leads to the coordinator, which forwards the call.
     pub(crate) is_forwarded: bool,
+    /// Packs the writes of a commit to other partitions.
+    pub(crate) outbox_entries: fn(&Commit) -> Vec<OutboxEntry>,
+}
+
+/// What one commit writes to one other partition.
+pub(crate) struct OutboxEntry {
+    pub(crate) receiver: u32,
+    /// Identifies the commit. Stamps sort in commit order, and the empty stamp sorts first.
+    pub(crate) stamp: Blob,
+    pub(crate) bytes: Vec<u8>,
 }
 
 /// One write among those of several commits.
@@ -143,11 +152,10 @@ impl<'a> Procedures<'a> {
         let sorted = Vec::from_iter(order.iter().map(|index| &commits[*index]));
         let mut writes = writes_in_lock_order(&sorted);
         let mut entries = Vec::new();
-        if self.scope.is_some() {
+        if let Some(PartitionScope { outbox_entries, .. }) = self.scope {
             writes.retain(|write| write.shard == sorted[write.ordinal as usize - 1].shard.number());
             for (ordinal, commit) in (1_i32..).zip(&sorted) {
-                entries
-                    .extend(OutboxEntry::all_of(commit).into_iter().map(|entry| (ordinal, entry)));
+                entries.extend(outbox_entries(commit).into_iter().map(|entry| (ordinal, entry)));
             }
         }
         let run_ends = run_ends(&writes);

@@ -20,15 +20,6 @@ pub(crate) const STEPS: &[&str] = &[concat!(
     include_str!("sql/one_server.sql")
 )];
 
-/// Like [`STEPS`], for a store on Citus.
-pub(crate) const CITUS_STEPS: &[&str] = &[concat!(
-    include_str!("sql/tables.sql"),
-    include_str!("sql/common.sql"),
-    include_str!("sql/partitions.sql"),
-    include_str!("sql/outbox.sql"),
-    include_str!("sql/citus.sql")
-)];
-
 /// Precedes the name of each table and routine in a step, so `search_path` has no effect.
 const PLACEHOLDER: &str = "@schema@";
 
@@ -78,7 +69,10 @@ impl Schema {
         let has_partitions =
             pool.run(async |client, _| select(client, &query).await).await?.is_some();
         let reason = match (has_partitions, wants_partitions) {
-            (true, false) => "it was created on Citus; add `citus=on` to the URL",
+            (true, false) => {
+                "it was created on Citus; add `citus=on` to the URL, and build with the feature \
+                 `citus` of ordu-store-postgres"
+            }
             (false, true) => {
                 "it was created for one server; remove `citus=on`, or move it with `copy_store`"
             }
@@ -142,7 +136,7 @@ pub(crate) async fn select(client: &Client, query: &str) -> Result<Option<String
 }
 
 #[cfg(all(test, unix))]
-mod tests {
+pub(crate) mod tests {
     use futures_util::future::try_join_all;
     use ordu::store::{Manifest, Shard, Store};
 
@@ -151,7 +145,11 @@ mod tests {
 
     #[test]
     fn each_table_and_routine_is_named_with_its_schema() {
-        let scripts = [STEPS, CITUS_STEPS].concat().concat().replace("CONSTRAINT \"ordu_", "");
+        assert_names_have_schema(STEPS);
+    }
+
+    pub(crate) fn assert_names_have_schema(steps: &[&str]) {
+        let scripts = steps.concat().replace("CONSTRAINT \"ordu_", "");
         for line in scripts.lines().filter(|line| !line.trim().starts_with("--")) {
             let rest = line.replace("@schema@.ordu_", "").replace("CREATE INDEX ordu_", "");
             assert!(!rest.contains("ordu_"), "{line}");

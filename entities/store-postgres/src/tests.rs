@@ -1,6 +1,6 @@
 //! The contract of a store, on a real PostgreSQL.
 
-use ordu::store::{Manifest, Store, conformance};
+use ordu::store::{Manifest, Store, StoreErrorKind, conformance};
 use tokio_postgres::Client;
 
 use crate::{Postgres, TestServer};
@@ -30,5 +30,20 @@ async fn only_a_direct_connection_leaves_settings_and_statements_in_its_session(
         let inspect = async |client: &Client, _: &mut _| client.query_typed_one(query, &[]).await;
         let session = store.pool().unwrap().run(inspect).await.unwrap();
         assert_eq!((session.get(0), session.get(1)), expected);
+    }
+}
+
+/// The column `partitions` of its manifest marks a store on Citus.
+#[tokio::test]
+async fn store_that_was_created_on_citus_is_neither_started_nor_copied_as_a_plain_one() {
+    let Some(server) = TestServer::start(&["fsync = off"]) else { return };
+    server.sql("CREATE TABLE ordu_manifest AS SELECT 1 AS version, 8 AS partitions");
+    let store = Postgres::new(server.url());
+    let manifest = Manifest { cluster: "test".into(), shards: 8, id: 7 };
+    let starting = store.prepare(&manifest).await.unwrap_err();
+    let copying = store.export(None, 1).await.unwrap_err();
+    for error in [starting, copying] {
+        assert_eq!(error.kind(), StoreErrorKind::Mismatch);
+        assert!(error.to_string().contains("the feature `citus`"), "{error}");
     }
 }

@@ -28,8 +28,8 @@ use ordu::Blob;
 use ordu::store::{Shard, StoreError};
 
 use crate::call::ProcedureCall;
-use crate::outbox_entry::{OutboxEntry, Writes};
-use crate::procedures::{Procedures, Write, blobs, indexes};
+use crate::partitions::outbox_entry::Writes;
+use crate::procedures::{OutboxEntry, Procedures, Write, blobs, indexes};
 
 /// How many rows of one outbox a round reads.
 const FETCHED_ROWS: usize = 64;

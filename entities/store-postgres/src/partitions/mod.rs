@@ -4,16 +4,19 @@
 //! shard. No transaction spans two servers: `servers` routes each operation to the worker with its
 //! partition, `channel` delivers writes to other partitions through an outbox, and `dispatcher`
 //! schedules those deliveries. The coordinator stores only the manifest and the heartbeats.
+//!
+//! Only the feature `citus` builds this module. Without it, `no_partitions` takes its place.
 
 mod channel;
 mod dispatcher;
 #[cfg(test)]
 mod model;
+mod outbox_entry;
 mod servers;
 #[cfg(test)]
 #[cfg(unix)]
 mod tests;
-pub(crate) mod version;
+mod version;
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -34,11 +37,35 @@ use crate::partitions::servers::Servers;
 use crate::pool::Pool;
 use crate::schema::Schema;
 
+/// Like [`schema::STEPS`](crate::schema::STEPS), for a store on Citus.
+const STEPS: &[&str] = &[concat!(
+    include_str!("../sql/tables.sql"),
+    include_str!("../sql/common.sql"),
+    include_str!("../sql/partitions.sql"),
+    include_str!("../sql/outbox.sql"),
+    include_str!("../sql/citus.sql")
+)];
+
 /// The interval between probes of the servers.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// If the coordinator does not respond within this time, a heartbeat checks the workers instead.
 const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Succeeds, because this build supports `citus=on`.
+pub(crate) fn check_support() -> Result<(), StoreError> {
+    Ok(())
+}
+
+/// Returns the migrations. Fails unless the database has a supported version of Citus.
+pub(crate) async fn steps(pool: &Pool) -> Result<&'static [&'static str], StoreError> {
+    version::check(pool).await.map(|()| STEPS)
+}
+
+/// Returns what a node needs to know about the servers of `store`.
+pub(crate) fn partitioned(store: &Postgres) -> Option<&dyn Partitioned> {
+    Some(store)
+}
 
 pub(crate) struct Partitions {
     servers: Servers,

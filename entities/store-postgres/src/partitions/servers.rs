@@ -15,7 +15,7 @@ use crate::call::ProcedureCall;
 use crate::connection::Moved;
 use crate::partitions::{lock, within};
 use crate::pool::Pool;
-use crate::procedures::{PartitionScope, Procedures, in_given_order};
+use crate::procedures::{OutboxEntry, PartitionScope, Procedures, in_given_order};
 use crate::schema::Schema;
 
 /// The timeout of a probe, including the login.
@@ -221,7 +221,12 @@ impl Target<'_> {
 
     fn procedures_by(&self, is_forwarded: bool) -> Procedures<'_> {
         let Servers { schema, store, values, .. } = self.servers;
-        let scope = PartitionScope { values, numbers: &self.numbers, is_forwarded };
+        let scope = PartitionScope {
+            values,
+            numbers: &self.numbers,
+            is_forwarded,
+            outbox_entries: OutboxEntry::all_of,
+        };
         Procedures::new(self.server.pool(is_forwarded), schema, Some(*store)).within(scope)
     }
 

@@ -3,7 +3,8 @@
 use ordu::store::{Manifest, Store, conformance};
 
 use super::*;
-use crate::outbox_entry::OutboxEntry;
+use crate::procedures::OutboxEntry;
+use crate::schema::tests::assert_names_have_schema;
 use crate::{Layout, TestServer};
 
 const EMULATION: &[&str] = &[concat!(
@@ -42,6 +43,11 @@ async fn send(store: &Postgres, step: u64, name: &str) {
 
 async fn arrived(store: &Postgres) -> String {
     store.export(None, 99).await.unwrap().iter().map(|(id, _)| id.row.to_string()).collect()
+}
+
+#[test]
+fn each_table_and_routine_is_named_with_its_schema() {
+    assert_names_have_schema(STEPS);
 }
 
 #[tokio::test]

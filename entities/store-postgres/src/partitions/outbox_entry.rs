@@ -5,18 +5,12 @@ use std::collections::BTreeMap;
 use ordu::Blob;
 use ordu::store::{Commit, Row, RowId};
 
+use crate::procedures::OutboxEntry;
+
 /// The format version, which is the first byte of an entry.
 const FORMAT: u8 = 1;
 
 pub(crate) type Writes = Vec<(RowId, Option<Row>)>;
-
-/// What one commit writes to one other partition.
-pub(crate) struct OutboxEntry {
-    pub(crate) receiver: u32,
-    /// Identifies the commit. Stamps sort in commit order, and the empty stamp sorts first.
-    pub(crate) stamp: Blob,
-    pub(crate) bytes: Vec<u8>,
-}
 
 impl OutboxEntry {
     pub(crate) fn all_of(commit: &Commit) -> Vec<Self> {
