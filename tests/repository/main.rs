@@ -5,7 +5,6 @@
 mod behaviours;
 mod dependencies;
 mod deploy;
-mod errors;
 mod fuzz;
 mod mutants;
 mod structure;

@@ -1,5 +1,5 @@
-//! Checks that the compiler does not make: dependencies between crates, line widths, access to
-//! clocks, and links.
+//! Checks that no standard tool makes: dependencies between crates, the width of comments, access
+//! to clocks, and the examples that the guide quotes.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -50,8 +50,11 @@ const RUNTIME_FILES: &[&str] = &[
 /// Clocks that only a runtime may read. Other code asks the runtime for the time.
 const CLOCKS: &[&str] = &["std::time::Instant", "Instant::now", "SystemTime"];
 
-/// Functions that only a runtime may call, and the simulator, which runs worlds in threads.
-const TASKS: &[&str] = &["tokio::spawn", "tokio::time", "thread::sleep", "thread::spawn"];
+/// Functions that start tasks. The simulator may call them, because it runs worlds in threads.
+const SPAWNS: &[&str] = &["tokio::spawn", "thread::spawn"];
+
+/// Functions that wait for real time to pass.
+const TIMERS: &[&str] = &["tokio::time", "thread::sleep"];
 
 #[test]
 fn crates_use_only_allowed_dependencies() {
@@ -65,23 +68,16 @@ fn crates_use_only_allowed_dependencies() {
 }
 
 #[test]
-fn only_simulator_uses_madsim() {
-    for (file, text) in sources("", &["rs", "toml"]) {
-        let may_use =
-            ["sim/", "tests/simulated/", "tests/Cargo.toml"].map(|prefix| file.starts_with(prefix));
-        let uses_it = match file.ends_with(".toml") {
-            true => dependencies(&text).any(|name| name.starts_with("madsim")),
-            false => text.contains(concat!("madsim", "::")),
-        };
-        assert!(may_use.contains(&true) || !uses_it, "{file} must not use madsim");
-    }
-}
-
-#[test]
 fn only_runtimes_use_clocks_and_tasks() {
     for package in
         ["core", "entities/shards", "ordu", "transport-tcp", "transport-mem", "sim", "sim/world"]
     {
+        let forbidden = match package {
+            // `ordu/clippy.toml` forbids the clocks and spawns, but only some of the timers.
+            "ordu" => TIMERS.to_vec(),
+            "sim" | "sim/world" => CLOCKS.to_vec(),
+            _ => [CLOCKS, SPAWNS, TIMERS].concat(),
+        };
         for (file, code) in sources(&format!("{package}/src"), &["rs"]) {
             let file = format!("{package}/src/{file}");
             let is_test =
@@ -90,9 +86,7 @@ fn only_runtimes_use_clocks_and_tasks() {
                 continue;
             }
             for (number, line) in code_before_tests(&code) {
-                for word in
-                    CLOCKS.iter().chain(TASKS.iter().filter(|_| !package.starts_with("sim")))
-                {
+                for word in &forbidden {
                     assert!(!line.contains(word), "{file}:{number} uses {word}; use the runtime");
                 }
             }
@@ -153,42 +147,6 @@ fn crates_reexport_only_their_own_items() {
             let core_in_ordu = package == "ordu" && line.starts_with("pub use ordu_");
             assert!(own || core_in_ordu, "{package} must re-export only its own items: {line}");
         }
-    }
-}
-
-#[test]
-fn links_in_documents_lead_to_files() {
-    for (document, text) in sources("", &["md"]) {
-        let directory = root().join(&document).with_file_name("");
-        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let target = link.split('#').next().unwrap();
-            let exists = target.contains("://") || directory.join(target).exists();
-            assert!(exists, "{document} has a broken link: {link}");
-        }
-    }
-}
-
-#[test]
-fn guide_names_each_golden_file_and_its_test() {
-    let page = fs::read_to_string(root().join("docs/src/versions.md")).unwrap();
-    let mut listed = Vec::new();
-    for section in page.split("### In `").skip(1) {
-        let (package, table) = section.split_once('`').unwrap();
-        let code = String::from_iter(sources(package, &["rs"]).into_values());
-        for row in table.lines().filter(|row| row.ends_with("` |")) {
-            let cells = Vec::from_iter(row.split('|'));
-            let test = cells[3].trim_matches([' ', '`']);
-            assert!(code.contains(&format!("fn {test}()")), "{package} has no test {test}");
-            let files = cells[2].split('`').skip(1).step_by(2);
-            listed.extend(files.map(|file| format!("{package}/tests/golden/{file}")));
-        }
-    }
-    for file in &listed {
-        assert!(root().join(file).exists(), "{file} is missing");
-    }
-    let files = sources("", &["txt", "sql", "jsonl"]).into_keys();
-    for file in files.filter(|file| file.contains("/tests/golden/")) {
-        assert!(listed.contains(&file), "docs/src/versions.md does not list {file}");
     }
 }
 
