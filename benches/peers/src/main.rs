@@ -56,7 +56,7 @@ async fn main() {
 fn ordu_bench() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-    command.args(["bench", "--locked", "-p", "ordu", "--bench", "cluster", "--", "--json"]);
+    command.args(["bench", "--locked", "-p", "ordu-bench", "--bench", "cluster", "--", "--json"]);
     command.stderr(Stdio::inherit());
     command
 }

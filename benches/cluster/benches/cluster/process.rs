@@ -8,7 +8,9 @@ use ordu_fixtures::authority::Authority;
 use ordu_launcher::{Answer, NodeProcess, this_program};
 
 use crate::protocol::Request::Await;
-use crate::protocol::{Census, Condition, Options, Request, Setup, Span, id, wall_nanos};
+use crate::protocol::{
+    Census, Condition, NodeSetup, Options, Request, Setup, Span, id, wall_nanos,
+};
 
 /// What protects the sessions of a cluster.
 pub(crate) enum Channel {
@@ -27,6 +29,11 @@ pub(crate) fn random_secret() -> Vec<u8> {
     let mut secret = vec![0; 32];
     getrandom::fill(&mut secret).expect("the system has random bytes");
     secret
+}
+
+/// Starts this program again, and waits until that process accepts requests.
+pub(crate) fn launch(setup: &Setup) -> NodeProcess {
+    NodeProcess::start(&mut this_program(), setup).expect("failed to start a process")
 }
 
 /// The node processes of one cluster.
@@ -50,18 +57,23 @@ impl Cluster {
     }
 
     pub(crate) fn start_with(count: usize, channel: Channel, options: Options) -> Self {
-        let mut cluster = Self { nodes: Vec::new(), channel, options };
+        let mut cluster = Self::empty(channel, options);
         (0..count).for_each(|_| cluster.join());
         cluster.await_converged();
         cluster
     }
 
-    /// Adds a node, and waits until it is ready.
+    pub(crate) fn empty(channel: Channel, options: Options) -> Self {
+        Self { nodes: Vec::new(), channel, options }
+    }
+
+    /// Adds a node, as [`Cluster::start_node`] starts it.
     pub(crate) fn join(&mut self) {
         self.nodes.push(self.start_node(self.nodes.len()));
     }
 
-    /// Starts the node for `index` with all nodes as seeds, and waits until it is ready.
+    /// Starts the node for `index` with all nodes as seeds, and waits until it is ready. A node
+    /// with a store may not be ready yet, because Raft needs a majority of its replicas first.
     pub(crate) fn start_node(&self, index: usize) -> NodeProcess {
         let node = id(index);
         let seeds = self.nodes.iter().map(|of| of.address.clone()).collect();
@@ -73,8 +85,8 @@ impl Cluster {
                 (None, Some([chain, key, authority.pem()]))
             }
         };
-        let setup = Setup { node, seeds, secret, pem, options: self.options };
-        NodeProcess::start(&mut this_program(), &setup).expect("failed to start a node process")
+        let options = self.options.clone();
+        launch(&Setup::Node(NodeSetup { node, seeds, secret, pem, options }))
     }
 
     pub(crate) fn run(&self, index: usize, request: &Request) -> Span {

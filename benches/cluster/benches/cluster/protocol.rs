@@ -6,9 +6,24 @@ use ordu::NodeId;
 use ordu_bench::Work;
 use serde::{Deserialize, Serialize};
 
-/// The first line that a node process reads.
+/// The first line that a launched process reads, which tells it what to run.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Setup {
+pub(crate) enum Setup {
+    Node(NodeSetup),
+    /// An HTTP server that runs one SQL statement for each request.
+    Sql {
+        url: String,
+    },
+    /// An HTTP server that makes one put to etcd for each request.
+    Etcd {
+        members: Vec<String>,
+    },
+    /// An HTTP server that passes messages to subscribers, and stores nothing.
+    Broadcast,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct NodeSetup {
     pub node: NodeId,
     /// The addresses of the other nodes.
     pub seeds: Vec<String>,
@@ -20,7 +35,7 @@ pub(crate) struct Setup {
 }
 
 /// How the nodes of a cluster differ from those of users.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Options {
     /// Whether the nodes use a transport that counts bytes and can be cut off.
     pub is_observed: bool,
@@ -28,6 +43,20 @@ pub(crate) struct Options {
     pub max_journal_bytes: Option<usize>,
     /// Whether the nodes rebalance their children, without waiting for stable members.
     pub rebalances: bool,
+    /// A node with a store serves entities by HTTP. It answers the requests of
+    /// `entities::service` instead of [`Request`].
+    pub store: Option<Location>,
+    /// Whether counters stay in memory once they are awake, however many there are.
+    pub keeps_counters_awake: bool,
+}
+
+/// Where the nodes keep their entities.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Location {
+    /// Each node has a replica of the Raft store below this directory.
+    Directory(String),
+    /// A PostgreSQL database.
+    Url(String),
 }
 
 /// A request to a node process. The process answers each request before it reads the next one. The

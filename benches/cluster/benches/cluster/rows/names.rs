@@ -6,6 +6,7 @@ use crate::process::Cluster;
 use crate::protocol::Request::Await;
 use crate::protocol::{Condition, Request, wall_nanos};
 use crate::rows::{COUNT, Measurement, ReportRow, Row};
+use crate::table::percentile;
 
 pub(super) const ALL: &[Measurement] = &[
     on_one_node,
@@ -147,13 +148,12 @@ fn report_reconnect_time(report: ReportRow<'_>, healed: u64, met: u64) {
 /// Measures how fast names of one node reach two others, and the cost in bytes and memory.
 fn on_three_nodes(report: ReportRow<'_>) {
     let cluster = Cluster::start_observed(3);
-    let mut visible_us = measure_visibility(&cluster);
-    visible_us.sort_by(f64::total_cmp);
+    let visible_us = measure_visibility(&cluster);
     let visible = "one name visible on both peers";
-    let value = visible_us[visible_us.len() / 2];
+    let value = percentile(visible_us.clone(), 50);
     let target = "≤ 5 × a remote call of bare tokio";
     report(Row { work: visible, value, unit: "µs median", target });
-    let value = visible_us[visible_us.len() * 99 / 100];
+    let value = percentile(visible_us.clone(), 99);
     report(Row { work: visible, value, unit: "µs p99", target: "≤ 5,000" });
 
     let known = visible_us.len();

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
 use super::{Answer, TIMEOUT, failure};
-use crate::service::{BankRequest, Progress};
+use crate::entities::service::{BankRequest, Progress};
 
 const GROUPS: &str = "default";
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::service::{Backend, LoadReport, NODES, PERIODS, Pace, Request, Service, Workload};
-use crate::table::{Aim, Samples, Scale, Unit, print_count, print_row};
+use super::service::{Backend, LoadReport, NODES, PERIODS, Pace, Request, Service, Workload};
+use crate::table::{Aim, Samples, Scale, Unit, print_count, print_row, print_value, verdict};
 
 const BURST: usize = 10_000;
 
@@ -62,20 +62,19 @@ pub(crate) async fn flood(backend: &Backend, workload: Workload, scale: Scale) {
 }
 
 fn print_details(reports: &[LoadReport]) {
-    println!(
-        "| calls: started, not run, unknown; handled messages | {}, {}, {}; {} | | | |",
+    let counts = format!(
+        "{}, {}, {}; {}",
         sum(reports, |report| report.started),
         sum(reports, |report| report.not_run),
         sum(reports, |report| report.unknown),
         sum(reports, |report| report.handled_messages)
     );
+    print_value("calls: started, not run, unknown; handled messages", &counts, "");
     let calls = sum(reports, |report| report.light_calls);
     let failures = sum(reports, |report| report.light_failures);
-    let verdict = if failures < calls / 100.0 { "met" } else { "missed" };
-    println!(
-        "| failures among the {calls} calls of a light user | {failures} | | | \
-         under 1 %: {verdict} |"
-    );
+    let row = format!("failures among the {calls} calls of a light user");
+    let aim = format!("under 1 %: {}", verdict(failures < calls / 100.0));
+    print_value(&row, &failures.to_string(), &aim);
     print_count(
         "nodes that turned unready",
         reports.iter().filter(|report| report.was_unready).count(),

@@ -1,4 +1,4 @@
-//! A node of Ordu behind axum.
+//! A node with a store, behind axum.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,6 @@ use axum::response::IntoResponse;
 use axum::response::sse::{Event, Sse};
 use axum::routing::{get, post};
 use futures_util::TryStreamExt;
-use ordu::placement::Rebalance;
 use ordu::{EntityConfig, Log, Node};
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
@@ -18,8 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::bank::{Account, Bank, Branch};
 use super::load::{self, Worker};
-use super::{Answer, STATE_BYTES, TIMEOUT, failure, serve, text};
-use crate::service::{Location, NODES, Request, SHARDS};
+use super::{Answer, STATE_BYTES, TIMEOUT, failure, node_builder, serve, text};
+use crate::entities::service::{NODES, Request, SHARDS};
+use crate::protocol::{Location, NodeSetup, Options};
 
 /// Rooms sleep soon, so that a run can wake them many times.
 const ROOM_SLEEPS_AFTER: Duration = Duration::from_millis(300);
@@ -65,19 +65,24 @@ impl Room {
     }
 }
 
-pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
-    let branch = Branch::new(name);
-    let builder = Node::builder(name)
+pub(super) async fn run(setup: NodeSetup) {
+    let name = setup.node.to_string();
+    let Options { store, keeps_counters_awake, .. } = setup.options.clone();
+    let (mut builder, _) = node_builder(setup).await.unwrap();
+    let mut counters = EntityConfig::new();
+    if keeps_counters_awake {
+        counters = counters.sleep_after(Duration::from_secs(3_600));
+        builder = builder.max_awake_bytes(4 << 30);
+    }
+    let branch = Branch::new(&name);
+    let builder = builder
         .shards(SHARDS)
-        .entity::<Counter>(())
+        .entity_with::<Counter>((), counters)
         .kind::<Worker>(())
         .entity_with::<Room>((), EntityConfig::new().sleep_after(ROOM_SLEEPS_AFTER))
-        .entity_with::<Account>(branch.clone(), EntityConfig::new().turn_timeout(TIMEOUT))
-        .rebalance(Rebalance::Active { stable_for: Duration::ZERO })
-        .may_create_cluster(seed.is_none())
-        .seeds(seed);
-    let builder = match location {
-        Location::Directory(path) => builder.store(Raft::new(path + "/" + name).replicas(NODES)),
+        .entity_with::<Account>(branch.clone(), EntityConfig::new().turn_timeout(TIMEOUT));
+    let builder = match store.expect("the node has a store") {
+        Location::Directory(path) => builder.store(Raft::new(path + "/" + &name).replicas(NODES)),
         Location::Url(url) => builder.store(Postgres::new(url)),
     };
     let node = builder.start().await.unwrap();
@@ -86,10 +91,10 @@ pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
         .route("/rooms/{name}/{count}/{bytes}", post(publish))
         .route("/rooms/{name}", get(follow));
     let bank = Bank::new(&node, branch);
-    let address = serve(router.with_state(node.clone()).merge(bank.router())).await;
-    for (request, caller) in ordu_launcher::requests(address) {
+    let http_address = serve(router.with_state(node.clone()).merge(bank.router())).await;
+    for (request, caller) in ordu_launcher::requests(node.local_addr()) {
         match request {
-            Request::Seed => caller.answer(node.local_addr().to_string()),
+            Request::HttpAddress => caller.answer(&http_address),
             Request::WaitReady => {
                 node.wait_ready().timeout(TIMEOUT).await.unwrap();
                 caller.answer(());

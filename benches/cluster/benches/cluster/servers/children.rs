@@ -1,4 +1,4 @@
-//! A node process, which carries out the requests of the benchmark and measures their duration.
+//! A node without a store, which carries out the requests of the benchmark and times them.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -6,26 +6,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use ordu::config::Credentials;
 use ordu::inspect::MemberStatus;
 use ordu::manual::Actor;
-use ordu::placement::Rebalance;
-use ordu::{Blob, Context, Node, NodeId, ProcessId, Secret};
+use ordu::{Blob, Context, Node, NodeId, ProcessId};
 use ordu_bench::{ROUNDS, Work, median};
-use ordu_transport_mem::{FaultControl, Faulty};
-use ordu_transport_tcp::{Config, Tcp, TokioNet};
+use ordu_transport_mem::FaultControl;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::protocol::{Census, Condition, Request, Setup, Span, id, wall_nanos};
+use super::{Failure, node_builder};
+use crate::protocol::{Census, Condition, NodeSetup, Request, Span, id, wall_nanos};
 
 /// The maximum duration of a request, after which the benchmark fails.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between two checks of an awaited condition.
 const POLL_INTERVAL: Duration = Duration::from_micros(20);
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A child that returns the sum of all numbers that it has received.
 #[derive(Default)]
@@ -56,8 +52,7 @@ impl Page {
     }
 }
 
-/// Runs a node process until the benchmark closes its standard input.
-pub(crate) fn main(setup: Setup) -> ! {
+pub(super) fn run(setup: NodeSetup) -> ! {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("failed to start the runtime");
@@ -81,38 +76,9 @@ struct Bench {
 }
 
 impl Bench {
-    async fn start(setup: Setup) -> Result<Self, Failure> {
-        let options = setup.options;
-        let credentials = match (setup.secret, setup.pem) {
-            (Some(secret), _) => Some(Secret::from_bytes(secret)?.into()),
-            (None, Some([chain, key, authority])) => Some(Credentials::tls(chain, key, authority)?),
-            (None, None) => None,
-        };
-        let mut builder = Node::builder(setup.node.as_str()).kind::<Sum>(()).kind::<Page>(());
-        builder = builder.may_create_cluster(setup.seeds.is_empty());
-        builder = builder.cluster("bench").seeds(setup.seeds);
-        // Rebalancing would add its work to whatever another row measures.
-        let at_once = Rebalance::Active { stable_for: Duration::ZERO };
-        builder = builder.rebalance(if options.rebalances { at_once } else { Rebalance::Passive });
-        if let Some(max) = options.max_journal_bytes {
-            builder = builder.configure(|config| {
-                config.max_journal_bytes = max;
-                config.max_all_journals_bytes = 8 * max;
-            });
-        }
-        let mut faults = FaultControl::default();
-        if options.is_observed {
-            let net = Arc::new(TokioNet::current());
-            let loopback = (std::net::Ipv4Addr::LOCALHOST, 0);
-            let mut config = Config::new("bench", setup.node, loopback.into());
-            config.credentials = credentials;
-            let transport = Faulty::new(Tcp::bind(Arc::clone(&net), config).await?);
-            faults = transport.control();
-            builder = builder.transport(Arc::new(transport)).runtime(net);
-        } else if let Some(credentials) = credentials {
-            builder = builder.credentials(credentials);
-        }
-        let node = builder.start().await?;
+    async fn start(setup: NodeSetup) -> Result<Self, Failure> {
+        let (builder, faults) = node_builder(setup).await?;
+        let node = builder.kind::<Sum>(()).kind::<Page>(()).start().await?;
         node.wait_ready().timeout(TIMEOUT).await?;
         let known_when_ready = node.supervisor("default").count();
         let holder = node.spawn_fn(async |cx: Context| drop(cx.stopped().await)).await?;

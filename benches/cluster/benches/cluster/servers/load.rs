@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::bank::Account;
 use super::text;
-use crate::service::{LoadReport, PERIODS, Pace, Workload};
+use crate::entities::service::{LoadReport, PERIODS, Pace, Workload};
 
 const TARGETS: usize = 60;
 

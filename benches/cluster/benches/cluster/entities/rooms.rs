@@ -6,8 +6,8 @@ use futures_util::future::try_join_all;
 use ordu::store::Key;
 use tokio::time::sleep;
 
-use crate::client::{Connection, LoneCaller, request};
-use crate::service::{Backend, SHARDS, Service};
+use super::client::{Connection, LoneCaller, request};
+use super::service::{Backend, SHARDS, Service};
 use crate::table::{Aim, Samples, Scale, TURNS, Unit, percentile, print_row};
 
 const MESSAGE_BYTES: usize = 100;

@@ -1,29 +1,26 @@
-//! Measures three nodes behind HTTP, beside what a user would take instead, and prints one table.
-//! `docs/contributing/measurements.md` explains the rows. Needs Linux, and 10 GB of disk.
-
-#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
+//! The rows about entities. Most measure three nodes behind HTTP, beside what a user would take
+//! instead. They need Linux, and 10 GB of disk.
 
 mod bank;
+mod capacity;
 mod client;
 mod counters;
 mod local;
 mod overload;
 mod rooms;
-mod servers;
-mod service;
-mod table;
+pub(crate) mod service;
 
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::{Command, arg, value_parser};
 #[cfg(unix)]
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 
-use crate::service::{Backend, Workload};
-use crate::table::Scale;
+use self::service::{Backend, Workload};
+use crate::table::{self, Scale};
 
-const PARTS: [&str; 17] = [
+pub(crate) const PARTS: [&str; 18] = [
     "threads",
     "append",
     "idempotency",
@@ -31,6 +28,7 @@ const PARTS: [&str; 17] = [
     "etcd",
     "keys",
     "sql",
+    "capacity",
     "transfers",
     "fan-out",
     "jobs",
@@ -43,30 +41,21 @@ const PARTS: [&str; 17] = [
     "child-flood",
 ];
 
-const STORES: [&str; 2] = ["raft", "postgres"];
+pub(crate) const STORES: [&str; 2] = ["raft", "postgres"];
 
 /// Limits each part, so that a lost answer ends the run.
-const TIMEOUT: Duration = Duration::from_secs(1_800);
+const TIMEOUT: Duration = Duration::from_secs(3_600);
 
-fn main() {
-    if let Some(setup) = ordu_launcher::setup() {
-        ordu_launcher::die_with_launcher();
-        let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
-        return runtime.block_on(servers::run(setup));
-    }
-    let given = Command::new("ordu-table").args([
-        arg!([PART] ... "The rows to measure").value_parser(PARTS).default_values(PARTS),
-        arg!(--store <STORE> "Only the rows of this store").value_parser(STORES),
-        arg!(--scale <FACTOR> "Multiplies the large sizes, and the time of a turn")
-            .value_parser(value_parser!(f64))
-            .default_value("1"),
-    ]);
-    let given = given.get_matches();
+/// Measures the chosen parts, on both stores unless `only_store` names one.
+pub(crate) fn run(
+    is_chosen: impl Fn(&str) -> bool,
+    only_store: Option<&str>,
+    scale: Scale,
+) -> ExitCode {
     if cfg!(not(target_os = "linux")) {
         eprintln!("this benchmark needs Linux, because it reads /proc");
-        std::process::exit(2);
+        return ExitCode::FAILURE;
     }
-    let scale = Scale::new(*given.get_one("scale").unwrap());
 
     // Each follower takes a socket.
     #[cfg(unix)]
@@ -79,24 +68,28 @@ fn main() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let began = Instant::now();
     table::print_header();
-    for part in given.get_many::<String>("PART").unwrap() {
+    for part in PARTS.into_iter().filter(|part| is_chosen(part)) {
         if part == "threads" {
             local::threads(scale);
             continue;
         }
         for store in STORES {
-            if given.get_one::<String>("store").is_none_or(|only| only == store) {
+            if only_store.is_none_or(|only| only == store) {
                 let measure =
-                    async { tokio::time::timeout(TIMEOUT, run(part, store, scale)).await };
+                    async { tokio::time::timeout(TIMEOUT, run_part(part, store, scale)).await };
                 runtime.block_on(measure).expect("the part ends in time");
             }
         }
     }
     println!("\nThe run took {:.0?}.", began.elapsed());
+    ExitCode::SUCCESS
 }
 
-async fn run(part: &str, store: &str, scale: Scale) {
-    if matches!((part, store), ("etcd" | "keys", "postgres") | ("sql" | "transaction", "raft")) {
+async fn run_part(part: &str, store: &str, scale: Scale) {
+    if matches!(
+        (part, store),
+        ("etcd" | "keys", "postgres") | ("sql" | "capacity" | "transaction", "raft")
+    ) {
         return;
     }
     let backend = if store == "raft" { Some(Backend::raft()) } else { Backend::postgres() };
@@ -108,6 +101,7 @@ async fn run(part: &str, store: &str, scale: Scale) {
         "etcd" => counters::against_etcd(&backend, scale).await,
         "keys" => counters::many_keys(&backend, scale).await,
         "sql" => counters::against_sql(&backend, scale).await,
+        "capacity" => capacity::run(&backend, scale).await,
         "transfers" => bank::transfers(&backend, scale).await,
         "fan-out" => bank::fan_out(&backend, scale).await,
         "jobs" => bank::jobs(&backend, scale).await,

@@ -3,39 +3,26 @@
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use std::{fmt, fs};
+use std::{fmt, fs, slice};
 
-use ordu_launcher::{NodeProcess, Process, this_program, wait_for};
+use ordu_launcher::{NodeProcess, Process, wait_for};
 use ordu_store_postgres::TestServer;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-pub(crate) const NODES: [&str; 3] = ["n0", "n1", "n2"];
+use crate::process::{Channel, Cluster, launch};
+use crate::protocol::{Location, Options, Setup};
+
+/// The ids that a [`Cluster`] gives to its first three nodes.
+pub(crate) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// The number of shards of each kind.
 pub(crate) const SHARDS: u32 = 64;
 
-/// What a process of this program serves by HTTP.
-#[derive(Deserialize, Serialize)]
-pub(crate) enum Setup {
-    Node { name: String, location: Location, seed: Option<String> },
-    Sql { url: String },
-    Etcd { members: Vec<String> },
-    Broadcast,
-}
-
-/// Where the nodes keep their rows.
-#[derive(Clone, Deserialize, Serialize)]
-pub(crate) enum Location {
-    Directory(String),
-    Url(String),
-}
-
-/// What the benchmark asks of a node.
+/// What the benchmark asks of a node with a store.
 #[derive(Deserialize, Serialize)]
 pub(crate) enum Request {
-    /// Returns the address for other nodes.
-    Seed,
+    HttpAddress,
     WaitReady,
     /// Returns whether all shards run, and each node has its share.
     IsBalanced,
@@ -140,19 +127,26 @@ impl fmt::Display for Backend {
 }
 
 /// The processes of one side of a row. Dropping it kills them.
-pub(crate) struct Service {
-    /// The processes that answer HTTP.
-    servers: Vec<NodeProcess>,
-    /// `None` unless the servers are nodes.
-    location: Option<Location>,
-    /// The members of etcd, each with its files.
-    members: Vec<(Process, TempDir)>,
+pub(crate) enum Service {
+    Ordu(Cluster),
+    Other {
+        /// The process that answers HTTP.
+        server: NodeProcess,
+        /// The members of etcd, each with its files.
+        members: Vec<(Process, TempDir)>,
+    },
 }
 
 impl Service {
     pub(crate) fn ordu(backend: &Backend) -> Self {
-        let location = Some(backend.location());
-        let mut service = Self { servers: Vec::new(), location, members: Vec::new() };
+        Self::ordu_with(backend, Options::default())
+    }
+
+    /// Starts three nodes, and returns when each has its share of the shards. Their sessions are
+    /// not encrypted, because those of etcd and PostgreSQL are not either.
+    pub(crate) fn ordu_with(backend: &Backend, options: Options) -> Self {
+        let options = Options { store: Some(backend.location()), rebalances: true, ..options };
+        let mut service = Self::Ordu(Cluster::empty(Channel::Plain, options));
         service.restart();
         service.settle();
         service
@@ -160,11 +154,11 @@ impl Service {
 
     pub(crate) fn sql(backend: &Backend) -> Self {
         let Backend::Postgres(server) = backend else { panic!("SQL needs PostgreSQL") };
-        Self::single(&Setup::Sql { url: server.url() })
+        Self::Other { server: launch(&Setup::Sql { url: server.url() }), members: Vec::new() }
     }
 
     pub(crate) fn broadcast() -> Self {
-        Self::single(&Setup::Broadcast)
+        Self::Other { server: launch(&Setup::Broadcast), members: Vec::new() }
     }
 
     /// Returns `None` unless `etcd` is in the `PATH`.
@@ -189,52 +183,58 @@ impl Service {
             command.current_dir(&directory).stderr(Stdio::null());
             members.push((Process::spawn(&mut command).unwrap(), directory));
         }
-        Some(Self { members, ..Self::single(&Setup::Etcd { members: clients.to_vec() }) })
+        Some(Self::Other { server: launch(&Setup::Etcd { members: clients.to_vec() }), members })
     }
 
-    fn single(setup: &Setup) -> Self {
-        let server = NodeProcess::start(&mut this_program(), setup).unwrap();
-        Self { servers: vec![server], location: None, members: Vec::new() }
-    }
-
+    /// Returns the addresses that answer HTTP.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.servers.iter().map(|server| server.address.clone()).collect()
+        match self {
+            Self::Ordu(cluster) => {
+                cluster.nodes.iter().map(|node| node.call(&Request::HttpAddress)).collect()
+            }
+            Self::Other { server, .. } => vec![server.address.clone()],
+        }
+    }
+
+    /// Returns the processes that answer HTTP.
+    pub(crate) fn nodes(&self) -> &[NodeProcess] {
+        match self {
+            Self::Ordu(cluster) => &cluster.nodes,
+            Self::Other { server, .. } => slice::from_ref(server),
+        }
+    }
+
+    fn cluster(&mut self) -> &mut Cluster {
+        let Self::Ordu(cluster) = self else {
+            panic!("only Ordu's nodes are killed and restarted")
+        };
+        cluster
     }
 
     pub(crate) fn kill(&mut self) {
-        self.servers.clear();
+        self.cluster().nodes.clear();
     }
 
     /// Starts the nodes, and returns when all are ready.
     pub(crate) fn restart(&mut self) {
-        for index in 0..NODES.len() {
-            self.start_node(index);
+        for _ in NODES {
+            self.cluster().join();
         }
-        for node in &self.servers {
+        for node in self.nodes() {
             node.call::<()>(&Request::WaitReady);
         }
     }
 
-    pub(crate) fn nodes(&self) -> &[NodeProcess] {
-        &self.servers
-    }
-
     pub(crate) fn kill_node(&mut self, index: usize) {
-        self.servers.remove(index);
+        self.cluster().nodes.remove(index);
     }
 
     /// Starts the node that was killed, and returns when it has its share of the shards.
     pub(crate) fn restart_node(&mut self, index: usize) {
-        self.start_node(index);
-        self.servers[index].call::<()>(&Request::WaitReady);
+        let node = self.cluster().start_node(index);
+        node.call::<()>(&Request::WaitReady);
+        self.cluster().nodes.insert(index, node);
         self.settle();
-    }
-
-    fn start_node(&mut self, index: usize) {
-        let location = self.location.clone().expect("only nodes restart");
-        let seed = self.servers.first().map(|first| first.call(&Request::Seed));
-        let setup = Setup::Node { name: NODES[index].to_owned(), location, seed };
-        self.servers.insert(index, NodeProcess::start(&mut this_program(), &setup).unwrap());
     }
 
     pub(crate) fn settle(&self) {
@@ -246,12 +246,12 @@ impl Service {
     }
 
     fn wait_for_all(&self, what: &str, holds: impl Fn(&NodeProcess) -> bool) {
-        wait_for(what, Duration::from_secs(300), || self.servers.iter().all(&holds).then_some(()));
+        wait_for(what, Duration::from_secs(300), || self.nodes().iter().all(&holds).then_some(()));
     }
 
     /// Returns the resident bytes of the servers.
     pub(crate) fn memory(&self) -> f64 {
-        self.servers.iter().map(|server| server.process.memory("VmRSS") as f64).sum()
+        self.nodes().iter().map(|server| server.process.memory("VmRSS") as f64).sum()
     }
 
     /// Returns the bytes of the pages of files that the processes have changed so far.
@@ -261,7 +261,11 @@ impl Service {
             let line = counters.lines().find_map(|line| line.strip_prefix("write_bytes: "));
             line.unwrap().parse::<f64>().unwrap()
         };
-        let servers = self.servers.iter().map(|server| &server.process);
-        servers.chain(self.members.iter().map(|(member, _)| member)).map(written).sum()
+        let servers = self.nodes().iter().map(|server| &server.process);
+        let members = match self {
+            Self::Ordu(_) => &[],
+            Self::Other { members, .. } => members.as_slice(),
+        };
+        servers.chain(members.iter().map(|(member, _)| member)).map(written).sum()
     }
 }

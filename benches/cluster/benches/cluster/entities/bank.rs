@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls};
 
-use crate::client::{Connection, LoneCaller, call_at_once, request};
-use crate::service::{Backend, BankRequest, NODES, Progress, Request, Service};
+use super::client::{Connection, LoneCaller, call_at_once, request};
+use super::service::{Backend, BankRequest, NODES, Progress, Request, Service};
 use crate::table::{Aim, Samples, Scale, TURNS, Unit, print_count, print_row};
 
 const ACCOUNTS: usize = 1_000;

@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use crate::client::{CONNECTIONS, LoneCaller, call_at_once, request};
-use crate::service::{Backend, Service};
-use crate::table::{Aim, Samples, Scale, TURNS, Unit, print_row, print_skipped};
+use super::client::{CONNECTIONS, LoneCaller, call_at_once, request};
+use super::service::{Backend, Service};
+use crate::table::{Aim, Samples, Scale, TURNS, Unit, print_row, print_skipped, take_turns};
 
 const KEYS: usize = 10_000;
 const MANY_KEYS: usize = 500_000;
@@ -42,21 +42,17 @@ impl Counters {
     }
 }
 
-fn write(key: usize, headers: &str) -> String {
+pub(super) fn write(key: usize, headers: &str) -> String {
     request(&format!("POST /counters/{key}"), headers)
 }
 
 pub(crate) async fn idempotency(backend: &Backend, scale: Scale) {
     let counters = Counters::fill(Service::ordu(backend), KEYS, scale).await;
     let new_key = || format!("idempotency-key: {:032x}\r\n", fastrand::u128(..));
-    let mut with = Samples::default();
-    let mut without = Samples::default();
-    for _ in 0..TURNS {
-        with.push(counters.write_rate(new_key).await);
-        without.push(counters.write_rate(String::new).await);
-    }
+    let headers: [fn() -> String; 2] = [new_key, String::new];
+    let rates = take_turns(&headers, async |headers| counters.write_rate(*headers).await).await;
     let row = format!("{backend}: rate with an idempotency key on each call, against none");
-    print_row(&row, Unit::PerSecond, [&with, &without], Aim::RatioAtLeast(0.75));
+    print_row(&row, Unit::PerSecond, rates.each_ref(), Aim::RatioAtLeast(0.75));
 }
 
 pub(crate) async fn against_etcd(backend: &Backend, scale: Scale) {
@@ -116,12 +112,7 @@ pub(crate) async fn against_sql(backend: &Backend, scale: Scale) {
         Counters::fill(Service::sql(backend), KEYS, scale).await,
     ];
     for (name, method, aim) in [("write", "POST", 2.0), ("read", "GET", 2.5)] {
-        let mut times = <[Samples; 2]>::default();
-        for _ in 0..TURNS {
-            for (side, times) in sides.iter().zip(&mut times) {
-                times.push(side.lone_call(method).await.0);
-            }
-        }
+        let times = take_turns(&sides, async |side| side.lone_call(method).await.0).await;
         let row = format!("{backend}: lone {name}, against axum with one statement");
         print_row(&row, Unit::Seconds, times.each_ref(), Aim::RatioAtMost(aim));
     }
@@ -134,11 +125,5 @@ pub(crate) async fn against_sql(backend: &Backend, scale: Scale) {
 }
 
 async fn write_rates(sides: &[Counters; 2]) -> [Samples; 2] {
-    let mut rates = <[Samples; 2]>::default();
-    for _ in 0..TURNS {
-        for (side, rates) in sides.iter().zip(&mut rates) {
-            rates.push(side.write_rate(String::new).await);
-        }
-    }
-    rates
+    take_turns(sides, async |side| side.write_rate(String::new).await).await
 }

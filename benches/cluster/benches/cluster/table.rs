@@ -42,6 +42,21 @@ impl Samples {
     }
 }
 
+/// Measures each of the `sides` [`TURNS`] times. The sides alternate, so that a change in the speed
+/// of the machine affects them all.
+pub(crate) async fn take_turns<S, const N: usize>(
+    sides: &[S; N],
+    measure: impl AsyncFn(&S) -> f64,
+) -> [Samples; N] {
+    let mut samples = [(); N].map(|()| Samples::default());
+    for _ in 0..TURNS {
+        for (side, samples) in sides.iter().zip(&mut samples) {
+            samples.push(measure(side).await);
+        }
+    }
+    samples
+}
+
 pub(crate) fn percentile(mut values: Vec<f64>, percent: usize) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() * percent / 100]
@@ -84,16 +99,21 @@ pub(crate) fn print_header() {
     println!("| row | Ordu | the other | ratio | aim |\n|---|---|---|---|---|");
 }
 
+/// Prints a row that compares Ordu with nothing else.
+pub(crate) fn print_value(row: &str, value: &str, aim: &str) {
+    println!("| {row} | {value} | | | {aim} |");
+}
+
 pub(crate) fn print_skipped(part: &str, server: &str) {
-    println!("| {part} | SKIPPED: {server} is not installed | | | |");
+    print_value(part, &format!("SKIPPED: {server} is not installed"), "");
 }
 
 /// Prints a count that should be zero.
 pub(crate) fn print_count(row: &str, count: usize) {
-    println!("| {row} | {count} | | | none: {} |", verdict(count == 0));
+    print_value(row, &count.to_string(), &format!("none: {}", verdict(count == 0)));
 }
 
-fn verdict(is_met: bool) -> &'static str {
+pub(crate) fn verdict(is_met: bool) -> &'static str {
     if is_met { "met" } else { "missed" }
 }
 
