@@ -25,6 +25,45 @@ const ROUND: Duration = Duration::from_secs(1);
 /// The delay before the next round of probes if the cluster has not converged.
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// How long a node reuses a count of its children's operations, for each child that it may have had
+/// to look at. The pause ends after a heartbeat interval at the latest.
+///
+/// Every waiting member asks for that count after each [`PAUSE`]. With thousands of children,
+/// counting takes longer than that, so a node that counted each time would have no time left for
+/// the operations themselves.
+const RECOUNT_PAUSE_PER_CHILD: Duration = Duration::from_micros(100);
+
+/// The last count of the operations in progress on children.
+#[derive(Debug, Default)]
+pub(super) struct RecentCount {
+    operations: usize,
+    /// The hash of the journals at the time of the count.
+    state: u64,
+    /// When the node may count again.
+    expires: Time,
+}
+
+impl RecentCount {
+    /// Returns the result of `count`, which looks at up to `children` children. Repeats the last
+    /// result instead if that is recent.
+    pub(super) fn get_or_count(
+        &mut self,
+        cluster: &Cluster<'_>,
+        children: usize,
+        count: impl FnOnce() -> usize,
+    ) -> usize {
+        let state = state_hash(cluster);
+        if self.expires <= cluster.now {
+            let children = u32::try_from(children).unwrap_or(u32::MAX);
+            let pause = RECOUNT_PAUSE_PER_CHILD.saturating_mul(children);
+            let expires = cluster.now + pause.min(cluster.config.heartbeat_interval);
+            *self = Self { operations: count(), state, expires };
+        }
+        // A changed journal can cause new work, so an older count cannot prove that none is left.
+        if state == self.state { self.operations } else { self.operations.max(1) }
+    }
+}
+
 /// All waiting requests share one check. A request counts only the rounds that have started after
 /// it arrived.
 #[derive(Debug, Default)]

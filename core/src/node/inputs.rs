@@ -451,7 +451,8 @@ impl Node {
                 }
             }
             Message::Probe(probe) => {
-                if let Some(condition) = answer(&self.cluster(), &probe, self.pending_work()) {
+                let pending = self.pending_work();
+                if let Some(condition) = answer(&self.cluster(), &probe, pending) {
                     self.send_to_incarnation(from, condition);
                 }
             }

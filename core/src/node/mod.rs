@@ -26,7 +26,8 @@
 //! | `PlacementView`, `Quorums` | The candidates for children, and the quorums. |
 //! | `Announcement`, `Readiness`, `Departure` | This member's entry, bootstrap and leave. |
 //! | `Requests` | Open requests. `RequestValidator` checks them, `Answers` builds their replies. |
-//! | `ConvergenceCheck`, `Creator` | The probes for convergence, and the ids of new children. |
+//! | `ConvergenceCheck`, `RecentCount` | The probes for convergence, and this node's last answer. |
+//! | `Creator` | The ids of new children. |
 //! | `Joins` | The running nodes that requests dial, and why a dial has failed. |
 //! | `Adoption`, `Cleanup` | The entries to copy from stopped members, and those to delete. |
 //! | `Leasing` | The voter, the holder of leases, and changes of the voter set. |
@@ -93,7 +94,7 @@ use crate::node::announcement::Announcement;
 use crate::node::audit::Audit;
 use crate::node::cleanup::Cleanup;
 use crate::node::cluster::{Cluster, cluster};
-use crate::node::convergence::{ConvergenceCheck, unconfirmed_members};
+use crate::node::convergence::{ConvergenceCheck, RecentCount, unconfirmed_members};
 use crate::node::creator::Creator;
 use crate::node::departure::Departure;
 use crate::node::joins::Joins;
@@ -274,6 +275,7 @@ pub struct Node {
     requests: Requests,
     creator: Creator,
     convergence: ConvergenceCheck,
+    recent_count: RecentCount,
     joins: Joins,
     forwards_seen: RecentRequests,
 
@@ -353,6 +355,7 @@ impl Node {
             requests: Requests::default(),
             creator: Creator::default(),
             convergence: ConvergenceCheck::default(),
+            recent_count: RecentCount::default(),
             joins: Joins::default(),
             forwards_seen: RecentRequests::default(),
             effects: VecDeque::new(),
@@ -527,17 +530,21 @@ impl Node {
         act(&mut self.conflicts, &mut own);
     }
 
-    /// Counts the operations in progress on this node. Takes O(m + c) time, where m is the number
-    /// of members, and c is the number of children without a process.
-    fn pending_work(&self) -> u64 {
-        let cluster = self.cluster();
+    /// Counts the operations in progress on this node. Takes O(m log m) time for m members, and
+    /// now and then O(c) for its own and the unclaimed children; see [`RecentCount`].
+    fn pending_work(&mut self) -> u64 {
+        let cluster = cluster!(self);
+        let children = self.supervisor.runs().instances().len() + self.children.unclaimed_count();
+        let on_children = self.recent_count.get_or_count(&cluster, children, || {
+            let reports = cluster.reports();
+            reports.unplaced() + self.supervisor.pending(&reports, &self.shared_entries)
+        });
         let pending = self.view.pending()
             + unconfirmed_members(&cluster)
             + usize::from(self.is_announcement_due())
             + self.conflicts.unmerged_losers()
             + self.adoption.pending()
-            + cluster.reports().unplaced()
-            + self.supervisor.pending(&cluster.reports(), &self.shared_entries);
+            + on_children;
         pending as u64
     }
 

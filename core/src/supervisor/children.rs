@@ -87,6 +87,10 @@ impl Children {
         &self.unclaimed
     }
 
+    pub(crate) fn unclaimed_count(&self) -> usize {
+        self.unclaimed.len()
+    }
+
     pub(super) fn loads(&self) -> &Loads {
         &self.loads
     }

@@ -273,16 +273,19 @@ impl Supervisor {
     /// Counts the unfinished starts, stops and moves of local children. A child in a crash loop
     /// does not count, or one broken child would keep the cluster from ever converging.
     pub(crate) fn pending(&self, reports: &Reports<'_>, shared_entries: &SharedEntries) -> usize {
-        let planner = reports.planner(None);
         let instances = self.runs.instances();
-        instances
+        let unfinished = instances
             .not_running()
             .iter()
             .filter(|number| !instances[**number].is_crash_looping())
             .count()
             + self.runs.pending_handovers(reports.children)
-            + self.runs.previous_processes().len()
-            + usize::from(self.moves.has_misplaced(planner, shared_entries, &self.runs))
+            + self.runs.previous_processes().len();
+        if unfinished > 0 {
+            return unfinished;
+        }
+        // This search looks at every local child, so it runs only if nothing else is pending.
+        usize::from(self.moves.has_misplaced(reports.planner(None), shared_entries, &self.runs))
     }
 
     /// Schedules a new placement check for this node's children, and for the unclaimed children.

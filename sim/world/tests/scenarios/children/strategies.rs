@@ -1,6 +1,9 @@
 //! Children that are placed by built-in and by user strategies.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ordu_core::StartDelay;
 use ordu_core::placement::{Candidate, Choice, Placement, PlacementStrategy};
@@ -258,4 +261,52 @@ fn new_member_relieves_overloaded_members() {
         let moved = bounded.iter().find(|&&child| home(&world, child) == N3).unwrap();
         assert_eq!(world.runs_of(*moved)[0].stop, Some(StopReason::Moving));
     }
+}
+
+/// Chooses machine 1, and counts how often it is asked whether a child may stay.
+struct Counting(Arc<AtomicUsize>);
+
+impl PlacementStrategy for Counting {
+    fn name(&self) -> &'static str {
+        "counting/1"
+    }
+
+    fn choose<'a>(&self, choice: &Choice<'a>) -> Option<&'a Candidate<'a>> {
+        choice.able().find(|member| *member.node == N1.id())
+    }
+
+    fn keeps(&self, _: &Choice<'_>, _: &Candidate<'_>) -> bool {
+        self.0.fetch_add(1, Relaxed);
+        true
+    }
+}
+
+/// A node must look at each of its children to tell whether any has to move. If it did that for
+/// every round of a convergence check, waiting for a large cluster would keep it from converging.
+#[test]
+fn waiting_for_convergence_seldom_scans_the_children() {
+    const CHILDREN: usize = 2_000;
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&calls);
+    let mut world = with_strategies(World::builder(0, 2))
+        .kind("starts-in-4s", Behaviour::ok().starting_in(secs(4)))
+        .configure(move |_, config| {
+            config.strategies.insert(Counting(Arc::clone(&counter)));
+            config.rebalance = Rebalance::Active { stable_for: secs(600) };
+        })
+        .joined();
+    start_at_once(&mut world, (0..CHILDREN).map(|_| (N1, placed_by("counting/1"))));
+
+    // The slow start on n2 delays convergence, while n1 is idle.
+    let slow = ChildSpec { placement: Placement::User("second/1".into()), ..spec("starts-in-4s") };
+    world.request(N2, start_command(slow));
+    world.run_for(millis(100));
+    calls.store(0, Relaxed);
+    let began = world.now();
+    world.converged(N1).unwrap();
+
+    let waited = world.now().since(began);
+    assert!((secs(2)..secs(6)).contains(&waited), "{waited:?}");
+    let scans = calls.load(Relaxed) / CHILDREN;
+    assert!((1..=30).contains(&scans), "n1 scanned its children {scans} times in {waited:?}");
 }
