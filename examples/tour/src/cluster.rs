@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use ordu::NodeId;
@@ -11,11 +11,14 @@ use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::protocol::{ACCOUNTS, Books, Replies, Request, Setup};
+use crate::progress::Progress;
+use crate::protocol::{ACCOUNTS, Books, Convergence, Replies, Request, Setup};
 use crate::{Failure, NODES};
 
 /// The maximum duration of a request, after which the tour fails.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the cluster may fail to converge without any progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// All node processes. The entry of a stopped node is `None`.
 pub(crate) struct Cluster {
@@ -23,6 +26,7 @@ pub(crate) struct Cluster {
     secret: Vec<u8>,
     nodes: Vec<Option<NodeProcess>>,
     data: TempDir,
+    progress: Progress,
     /// The number of the last round of calls, and the number of answered calls in all rounds.
     round: Cell<u64>,
     answered: Cell<u64>,
@@ -40,7 +44,11 @@ pub(crate) struct Census {
 
 impl Cluster {
     /// Starts all node processes, and waits until each sees all others.
-    pub(crate) async fn start(names: Vec<String>, ports: [u16; NODES]) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        names: Vec<String>,
+        ports: [u16; NODES],
+        progress: Progress,
+    ) -> Result<Self, Failure> {
         let mut secret = vec![0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no random bytes: {error}"))?;
         let nodes = (0..NODES).map(|_| None).collect();
@@ -50,6 +58,7 @@ impl Cluster {
             secret,
             nodes,
             data,
+            progress,
             round: Cell::default(),
             answered: Cell::default(),
             transfers: Cell::default(),
@@ -144,10 +153,35 @@ impl Cluster {
     }
 
     /// Waits until all running nodes see each other, and report that the cluster has converged.
+    ///
+    /// The time for that grows with the number of children, so this waits as long as children keep
+    /// starting, moving or merging.
     pub(crate) async fn wait_until_converged(&self) -> Result<(), Failure> {
         let live = self.live();
         self.wait_until_seen(&live, &live, true).await?;
-        self.ask_each::<()>(&live, Request::WaitUntilConverged).await.map(drop)
+        let mut completed = 0;
+        let mut progressed_at = Instant::now();
+        loop {
+            let reports: Vec<Convergence> =
+                self.ask_each(&live, Request::WaitUntilConverged).await?;
+            let mut obstacles = live.iter().zip(&reports).filter_map(|(&index, report)| {
+                Some(format!("{}: {}", name(index), report.obstacle.as_ref()?))
+            });
+            let Some(obstacle) = obstacles.next() else {
+                self.progress.end_detail();
+                return Ok(());
+            };
+            let before = completed;
+            completed = reports.iter().map(|report| report.completed).sum();
+            if completed > before {
+                progressed_at = Instant::now();
+            } else if progressed_at.elapsed() > STALL_TIMEOUT {
+                let stall = format!("no child has started, moved or merged for {STALL_TIMEOUT:?}");
+                return Err(format!("the cluster does not converge: {stall}; {obstacle}").into());
+            }
+            self.progress
+                .detail(&format!("{completed} starts, moves and merges so far; {obstacle}"));
+        }
     }
 
     /// Calls `children` by name from each of `callers` until all have answered. Returns the

@@ -107,7 +107,7 @@ async fn tour(
         progress.note("this build is not optimized; --release is faster, and runs more children");
     }
     progress.begin(&format!("starting {NODES} processes"));
-    let mut cluster = Cluster::start(names, ports).await?;
+    let mut cluster = Cluster::start(names, ports, progress.clone()).await?;
     progress.note(&format!("watch the cluster at {}#cluster", console(&cluster).await?));
 
     let step = format!("starting {children} children");

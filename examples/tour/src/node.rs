@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
-use ordu::{Context, Node, NodeId, Secret, Turn};
+use ordu::{Context, Node, NodeId, Secret, Turn, WaitError};
 use ordu_console::{AccessLevel, Console};
 use ordu_store_raft::Raft;
 use ordu_transport_mem::{FaultControl, Faulty};
@@ -20,7 +20,9 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::Failure;
-use crate::protocol::{ACCOUNTS, Books, Called, OPENING_BALANCE, Replies, Request, Setup};
+use crate::protocol::{
+    ACCOUNTS, Books, Called, Convergence, OPENING_BALANCE, Replies, Request, Setup,
+};
 
 const CLUSTER: &str = "tour";
 const SUPERVISOR: &str = "default";
@@ -30,7 +32,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// How long a child may take to answer, or a transfer to arrive, before it counts as lost.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
-const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a node waits for convergence before it reports its progress.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the process checks its members for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -192,10 +195,7 @@ impl NodeService {
                     sleep(POLL_INTERVAL).await;
                 }
             }
-            Request::WaitUntilConverged => {
-                self.node.wait_ready().timeout(CONVERGE_TIMEOUT).await?;
-                self.node.wait_converged().timeout(CONVERGE_TIMEOUT).await?;
-            }
+            Request::WaitUntilConverged => return Ok(json!(self.wait_until_converged().await?)),
             Request::Cut { peers } => self.cut.cut(&peers),
             Request::Heal => self.cut.heal(),
             Request::Leave => self.node.leave().timeout(LEAVE_TIMEOUT).await?,
@@ -208,6 +208,18 @@ impl NodeService {
             }
         }
         Ok(Value::Null)
+    }
+
+    async fn wait_until_converged(&self) -> Result<Convergence, Failure> {
+        self.node.wait_ready().await?;
+        let obstacle = match self.node.wait_converged().timeout(REPORT_INTERVAL).await {
+            Ok(()) => None,
+            Err(WaitError::NotConverged { reason }) => Some(reason),
+            Err(error) => return Err(error.into()),
+        };
+        let totals = self.node.stats().totals;
+        let completed = totals.first_starts + totals.failovers + totals.moves + totals.merges;
+        Ok(Convergence { obstacle, completed })
     }
 
     fn is_up(&self, node: &NodeId) -> bool {

@@ -6,6 +6,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 /// The progress display. It uses standard error, so standard output only contains results. The
 /// spinner is hidden if standard error is not a terminal.
+#[derive(Clone)]
 pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
@@ -20,7 +21,8 @@ impl Progress {
         if self.0.is_hidden() {
             eprintln!("{what}");
         }
-        self.0.set_style(ProgressStyle::default_spinner());
+        let style = ProgressStyle::with_template("{spinner} {msg}{prefix}");
+        self.0.set_style(style.expect("the template is fixed and well-formed"));
         self.0.set_message(what.to_owned());
     }
 
@@ -31,6 +33,18 @@ impl Progress {
         self.0.set_style(style.expect("the template is fixed and well-formed"));
         self.0.set_length(total as u64);
         |more| self.0.inc(more as u64)
+    }
+
+    /// Shows what the current step is waiting for, until [`end_detail`](Self::end_detail).
+    pub(crate) fn detail(&self, what: &str) {
+        if self.0.is_hidden() {
+            eprintln!("waiting: {what}");
+        }
+        self.0.set_prefix(format!(" ({what})"));
+    }
+
+    pub(crate) fn end_detail(&self) {
+        self.0.set_prefix("");
     }
 
     /// Prints a line of results above the spinner.

@@ -45,7 +45,8 @@ pub(crate) enum Request {
     Running,
     /// Waits until the node sees each of `nodes` as alive or suspected, or none of them.
     WaitUntilSeen { nodes: Vec<NodeId>, are_up: bool },
-    /// Waits until the node is ready, and the cluster has converged.
+    /// Waits until the node is ready, and then a few seconds for the cluster to converge. Returns
+    /// the [`Convergence`].
     WaitUntilConverged,
     /// Drops all frames to and from these nodes.
     Cut { peers: Vec<NodeId> },
@@ -55,6 +56,15 @@ pub(crate) enum Request {
     Leave,
     /// Serves the console on a free port, and returns its URL.
     ServeConsole,
+}
+
+/// How far the cluster is from convergence, as one node sees it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Convergence {
+    /// Why the cluster has not converged. `None` if it has.
+    pub obstacle: Option<String>,
+    /// How many children have started on this node, moved to it, or merged there so far.
+    pub completed: u64,
 }
 
 /// The sums over all accounts.

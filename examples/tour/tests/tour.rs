@@ -16,7 +16,9 @@ fn run(arguments: &[&str]) -> Output {
 
 #[test]
 fn tour_loses_and_duplicates_nothing() {
-    let names: Vec<String> = (0..200).map(|number| format!("child/{number}")).collect();
+    // With this many children, a slow step of a node can keep a partition from healing.
+    const CHILDREN: usize = 3_000;
+    let names: Vec<String> = (0..CHILDREN).map(|number| format!("child/{number}")).collect();
     let file = NamedTempFile::new().unwrap();
     fs::write(&file, names.join("\n")).unwrap();
     let output = run(&["--json", file.path().to_str().unwrap()]);
@@ -26,7 +28,7 @@ fn tour_loses_and_duplicates_nothing() {
     assert!(output.status.success(), "{}\n{out}\n{errors}", output.status);
     assert!(errors.contains("watch the cluster at http://127.0.0.1:"), "{errors}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(report["children"], 200);
+    assert_eq!(report["children"], CHILDREN);
     assert_eq!(report["lost"], 0);
     assert_eq!(report["double"], 0);
     let acts = report["acts"].as_array().unwrap();
@@ -48,7 +50,7 @@ fn tour_loses_and_duplicates_nothing() {
     assert!(acts.iter().all(|act| act["arrived"] == act["transfers"] && act["arrived"] != 0));
     assert!(acts.iter().all(|act| act["total"] == 100_000), "{report}");
     let cut = acts.iter().find(|act| act["name"] == "cut").unwrap();
-    assert_eq!(cut["resolved"], 200, "both sides of the partition ran all children");
+    assert_eq!(cut["resolved"], CHILDREN, "both sides of the partition ran all children");
 }
 
 #[test]
