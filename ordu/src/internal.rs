@@ -12,6 +12,7 @@ pub use crate::builder::sandbox::{Sandbox, WAITS, idle_node, process_sandbox, un
 pub use crate::builder::sandbox_rows::SandboxRows;
 pub use crate::builder::with_observer;
 pub use crate::encoding::message::parts_of;
+pub use crate::encoding::parameters::{Parameters, deserialize_parameters};
 pub use crate::encoding::parts::digest;
 pub use crate::encoding::versions::value::{Unversioned, VersionOf};
 #[cfg(feature = "entities")]

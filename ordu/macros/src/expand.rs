@@ -313,15 +313,48 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
         let rename = text.strip_prefix('_').map(|text| quote!(#[serde(rename = #text)]));
         quote!(#(#serde)* #rename #name: #ty)
     });
+    // Only the derive understands serde's attributes, but it is several times slower to compile.
+    let needs_derive = transparent.is_some() || given.iter().any(|given| !given.serde.is_empty());
+    let derive = needs_derive.then(|| quote!(::ordu::internal::serde::Deserialize));
+    let deserialize_impl = (!needs_derive).then(|| deserialize_impl(method));
     let method_impl = method_impl(actor, method);
     quote_spanned! {place(method)=>
         #(#cfgs)*
-        #[derive(::ordu::internal::serde::Serialize, ::ordu::internal::serde::Deserialize)]
+        #[derive(::ordu::internal::serde::Serialize, #derive)]
         #[serde(crate = "::ordu::internal::serde", #transparent)]
         struct #message { #(#fields),* #none }
 
+        #deserialize_impl
+
         #(#cfgs)*
         #method_impl
+    }
+}
+
+/// Implements `Deserialize` for the arguments of `method`, with code that all methods share.
+fn deserialize_impl(method: &Function) -> TokenStream {
+    let cfgs = &method.cfgs;
+    let message = message_name(method);
+    let struct_name = message.unraw().to_string();
+    let (given, _) = split_parameters(method);
+    let fields = given.iter().filter_map(Parameter::field);
+    let names = given.iter().map(|parameter| &parameter.name);
+    let pairs = names.clone().rfold(quote!(()), |rest, name| quote!((#name, #rest)));
+    let read = quote_spanned!(place(method)=> ::ordu::internal::deserialize_parameters);
+    quote_spanned! {place(method)=>
+        #(#cfgs)*
+        impl<'de> ::ordu::internal::serde::Deserialize<'de> for #message {
+            fn deserialize<__D: ::ordu::internal::serde::Deserializer<'de>>(
+                __from: __D,
+            ) -> ::core::result::Result<Self, __D::Error> {
+                match #read(__from, #struct_name, &[#(#fields),*]) {
+                    ::core::result::Result::Ok(#pairs) => {
+                        ::core::result::Result::Ok(Self { #(#names),* })
+                    }
+                    ::core::result::Result::Err(error) => ::core::result::Result::Err(error),
+                }
+            }
+        }
     }
 }
 

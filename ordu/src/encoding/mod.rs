@@ -23,6 +23,7 @@ pub(crate) mod fingerprint;
 pub(crate) mod fuzz;
 pub(crate) mod loss;
 pub(crate) mod message;
+pub(crate) mod parameters;
 pub(crate) mod parts;
 pub(crate) mod preserved;
 mod reader;
@@ -38,6 +39,7 @@ use std::fmt;
 use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_path_to_error::Track;
 
 use crate::encoding::scope::{Form, FormGuard};
 
@@ -106,9 +108,7 @@ fn write<T: Serialize + ?Sized>(
 
 /// Takes time and memory in proportion to the length of `bytes`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    // The library limits the depth of lists and maps, but not of enums.
-    parts::check(bytes).map_err(EncodingError::of::<T>)?;
-    let _scope = FormGuard::enter(Form::Compatible);
+    let _scope = begin_decoding(type_name::<T>(), bytes)?;
     let mut library = Deserializer::from_read_ref(bytes).with_human_readable();
     if !parts::has_some(bytes)
         && let Ok(value) = T::deserialize(&mut library)
@@ -116,8 +116,29 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingErr
         return Ok(value);
     }
     // To track the field costs an allocation for each name, so only a second attempt does it.
-    serde_path_to_error::deserialize(reader::ValueReader::new(bytes))
-        .map_err(|error| EncodingError::of::<T>(explain(&error, bytes)))
+    let mut track = Track::new();
+    let reader = reader::ValueReader::new(bytes);
+    match T::deserialize(serde_path_to_error::Deserializer::new(reader, &mut track)) {
+        Ok(value) => Ok(value),
+        Err(error) => Err(error_in_field(type_name::<T>(), track, error, bytes)),
+    }
+}
+
+// This function and the next are not generic, because users' crates compile `decode` for each type.
+fn begin_decoding(type_name: &str, bytes: &[u8]) -> Result<FormGuard, EncodingError> {
+    // The library limits the depth of lists and maps, but not of enums.
+    parts::check(bytes).map_err(|error| EncodingError::named(type_name, error))?;
+    Ok(FormGuard::enter(Form::Compatible))
+}
+
+fn error_in_field(
+    type_name: &str,
+    track: Track,
+    error: rmp_serde::decode::Error,
+    bytes: &[u8],
+) -> EncodingError {
+    let error = serde_path_to_error::Error::new(track.path(), error);
+    EncodingError::named(type_name, explain(&error, bytes))
 }
 
 /// Decodes a part of the bytes within a call of [`decode`]. A second attempt on each level would

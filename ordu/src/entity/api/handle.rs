@@ -98,8 +98,13 @@ impl<E: Entity> EntityHandle<E> {
     /// Calls a method that is [written by hand](crate::manual).
     pub fn call<M: Method<E>>(&self, arguments: M) -> EntityCall<E, M::Reply> {
         let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
+        self.call_with(message, M::ONLY_READS)
+    }
+
+    /// The part of [`call`](Self::call) that the compiler need not generate for each method.
+    fn call_with<R>(&self, message: Message, only_reads: bool) -> EntityCall<E, R> {
         let call = EntityCall::new(self.node.clone(), E::KIND, self.key.clone(), message);
-        call.with_guards(self.origin.or_current(), M::ONLY_READS, self.fence.clone())
+        call.with_guards(self.origin.or_current(), only_reads, self.fence.clone())
     }
 
     /// Subscribes to the log of a method that is [written by hand](crate::manual).
