@@ -36,11 +36,13 @@ mod writer;
 use std::any::type_name;
 use std::fmt;
 
+use erased_serde::Deserializer as ErasedDeserializer;
 use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_path_to_error::Track;
 
+use crate::encoding::reader::ValueReader;
 use crate::encoding::scope::{Form, FormGuard};
 
 /// Limits the text of an error, which can quote the value.
@@ -116,35 +118,60 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingErr
         return Ok(value);
     }
     // To track the field costs an allocation for each name, so only a second attempt does it.
-    let mut track = Track::new();
-    let reader = reader::ValueReader::new(bytes);
-    match T::deserialize(serde_path_to_error::Deserializer::new(reader, &mut track)) {
-        Ok(value) => Ok(value),
-        Err(error) => Err(error_in_field(type_name::<T>(), track, error, bytes)),
+    let mut value = None;
+    read_tracked(type_name::<T>(), bytes, &mut value)?;
+    Ok(value.expect(IS_READ))
+}
+
+/// Decodes a part of the bytes within a call of [`decode`]. A second attempt on each level would
+/// take exponential time.
+fn decode_once<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let mut value = None;
+    read_untracked(bytes, &mut value)?;
+    Ok(value.expect(IS_READ))
+}
+
+/// A place for a decoded value of any type.
+///
+/// Users' crates compile a deserializer once for each type that it reads. The rare paths of
+/// decoding therefore go through this trait object, and are compiled only in this crate.
+trait Target {
+    fn read(&mut self, from: &mut dyn ErasedDeserializer<'_>) -> erased_serde::Result<()>;
+}
+
+const IS_READ: &str = "a successful read leaves a value";
+
+impl<T: DeserializeOwned> Target for Option<T> {
+    fn read(&mut self, from: &mut dyn ErasedDeserializer<'_>) -> erased_serde::Result<()> {
+        *self = Some(T::deserialize(from)?);
+        Ok(())
     }
 }
 
-// This function and the next are not generic, because users' crates compile `decode` for each type.
 fn begin_decoding(type_name: &str, bytes: &[u8]) -> Result<FormGuard, EncodingError> {
     // The library limits the depth of lists and maps, but not of enums.
     parts::check(bytes).map_err(|error| EncodingError::named(type_name, error))?;
     Ok(FormGuard::enter(Form::Compatible))
 }
 
-fn error_in_field(
+/// Reads `bytes` into `target`. An error names the field in which it occurred.
+fn read_tracked(
     type_name: &str,
-    track: Track,
-    error: rmp_serde::decode::Error,
     bytes: &[u8],
-) -> EncodingError {
-    let error = serde_path_to_error::Error::new(track.path(), error);
-    EncodingError::named(type_name, explain(&error, bytes))
+    target: &mut dyn Target,
+) -> Result<(), EncodingError> {
+    let mut track = Track::new();
+    let reader = serde_path_to_error::Deserializer::new(ValueReader::new(bytes), &mut track);
+    let result = target.read(&mut <dyn ErasedDeserializer<'_>>::erase(reader));
+    result.map_err(|error| {
+        let error = serde_path_to_error::Error::new(track.path(), error);
+        EncodingError::named(type_name, explain(&error, bytes))
+    })
 }
 
-/// Decodes a part of the bytes within a call of [`decode`]. A second attempt on each level would
-/// take exponential time.
-fn decode_once<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    T::deserialize(reader::ValueReader::new(bytes)).map_err(|error| explain(&error, bytes))
+fn read_untracked(bytes: &[u8], target: &mut dyn Target) -> Result<(), String> {
+    let mut reader = <dyn ErasedDeserializer<'_>>::erase(ValueReader::new(bytes));
+    target.read(&mut reader).map_err(|error| explain(&error, bytes))
 }
 
 /// Serde has a misleading name for the version of a value, if the type expects none.

@@ -21,7 +21,8 @@ pub(crate) fn decoding_node() -> Option<Node> {
 
 /// Binds the handles in the value to `node`.
 pub(crate) fn decode_on<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, EncodingError> {
-    on_node(node, || decode(bytes))
+    let _binding = Binding::to(node);
+    decode(bytes)
 }
 
 /// Encodes a call that will be stored. Fails unless its arguments read back unchanged.
@@ -35,16 +36,23 @@ pub(crate) fn encode_for_store(node: &Node, message: &Message) -> Result<Blob, R
 
 /// Binds the handles that `work` decodes to `node`.
 pub(crate) fn on_node<T>(node: &Node, work: impl FnOnce() -> T) -> T {
-    struct Restore(Option<Node>);
-
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            DECODING.set(self.0.take());
-        }
-    }
-
-    let _restore = Restore(DECODING.replace(Some(node.clone())));
+    let _binding = Binding::to(node);
     work()
+}
+
+/// Makes this thread decode for a node. Holds the previous node, and restores it when dropped.
+struct Binding(Option<Node>);
+
+impl Binding {
+    fn to(node: &Node) -> Self {
+        Self(DECODING.replace(Some(node.clone())))
+    }
+}
+
+impl Drop for Binding {
+    fn drop(&mut self) {
+        DECODING.set(self.0.take());
+    }
 }
 
 #[inline]

@@ -13,7 +13,7 @@ use crate::entity::api::Entity;
 use crate::entity::api::feed::LogMethod;
 use crate::entity::api::reply::ReplyTo;
 use crate::entity::api::reply_method::ReplyMethod;
-use crate::entity::call::entity_call::EntityCall;
+use crate::entity::call::entity_call::{EntityCall, Guards};
 use crate::entity::call::fence::{CallOrigin, JobFence};
 use crate::entity::call::route::{self, Query};
 use crate::entity::call::subscriber::LogSubscriber;
@@ -98,13 +98,8 @@ impl<E: Entity> EntityHandle<E> {
     /// Calls a method that is [written by hand](crate::manual).
     pub fn call<M: Method<E>>(&self, arguments: M) -> EntityCall<E, M::Reply> {
         let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
-        self.call_with(message, M::ONLY_READS)
-    }
-
-    /// The part of [`call`](Self::call) that the compiler need not generate for each method.
-    fn call_with<R>(&self, message: Message, only_reads: bool) -> EntityCall<E, R> {
-        let call = EntityCall::new(self.node.clone(), E::KIND, self.key.clone(), message);
-        call.with_guards(self.origin.or_current(), only_reads, self.fence.clone())
+        let guards = Guards { origin: &self.origin, only_reads: M::ONLY_READS, fence: &self.fence };
+        EntityCall::new(&self.node, E::KIND, &self.key, message, guards)
     }
 
     /// Subscribes to the log of a method that is [written by hand](crate::manual).

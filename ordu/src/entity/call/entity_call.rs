@@ -59,39 +59,24 @@ struct UntypedEntityCall {
     fence: Option<Arc<JobFence>>,
 }
 
+/// Why code that can run twice may make a call.
+pub(crate) struct Guards<'a> {
+    /// The origin of the handle. If that is outside, the current turn or job counts instead.
+    pub(crate) origin: &'a CallOrigin,
+    pub(crate) only_reads: bool,
+    pub(crate) fence: &'a Option<Arc<JobFence>>,
+}
+
 impl<E, R> EntityCall<E, R> {
     pub(crate) fn new(
-        node: Node,
+        node: &Node,
         kind: &'static str,
-        key: Result<Name, NameError>,
+        key: &Result<Name, NameError>,
         message: Message,
+        guards: Guards<'_>,
     ) -> Self {
-        let untyped = UntypedEntityCall {
-            node,
-            kind,
-            key,
-            message,
-            timeout: None,
-            idempotency_key: None,
-            only_reads: false,
-            ignores_error: false,
-            origin: CallOrigin::Outside,
-            fence: None,
-        };
+        let untyped = UntypedEntityCall::new(node, kind, key, message, guards);
         Self { untyped, types: PhantomData }
-    }
-
-    /// Records why code that can run twice may make this call.
-    pub(crate) fn with_guards(
-        mut self,
-        origin: CallOrigin,
-        only_reads: bool,
-        fence: Option<Arc<JobFence>>,
-    ) -> Self {
-        self.untyped.only_reads = only_reads;
-        self.untyped.fence = fence;
-        self.untyped.origin = origin;
-        self
     }
 
     /// Sets how long to wait for the reply. Default: 5 s, or 60 s in a job. Within a method that is
@@ -164,6 +149,27 @@ impl<E, R> EntityCall<E, R> {
 }
 
 impl UntypedEntityCall {
+    fn new(
+        node: &Node,
+        kind: &'static str,
+        key: &Result<Name, NameError>,
+        message: Message,
+        guards: Guards<'_>,
+    ) -> Self {
+        Self {
+            node: node.clone(),
+            kind,
+            key: key.clone(),
+            message,
+            timeout: None,
+            idempotency_key: None,
+            only_reads: guards.only_reads,
+            ignores_error: false,
+            origin: guards.origin.or_current(),
+            fence: guards.fence.clone(),
+        }
+    }
+
     /// Returns the future that `run` makes of this call, in its span and visible to a simulation.
     fn start<T: Data>(
         mut self,

@@ -106,12 +106,17 @@ pub(crate) fn pack(kind: &str, version: u32, state: Blob) -> Blob {
     PackedState::encode(kind, version, state, None, PACKED_BYTES_MAX)
 }
 
+/// Keeps the decoder of edits out of the generic [`run`], which users' crates compile.
+fn decode_edit(message: &[u8]) -> Result<Edit, EncodingError> {
+    decode_own(message)
+}
+
 pub(crate) fn run<S: Shell>(
     turn: &Turn<S>,
     message: &[u8],
     rewrite: Rewrite<'_>,
 ) -> TurnOutcome<S> {
-    let edit = match decode_own(message) {
+    let edit = match decode_edit(message) {
         Ok(edit) => edit,
         Err(error) => {
             return TurnOutcome::Refused(CallFailure::Malformed { reason: error.to_string() });

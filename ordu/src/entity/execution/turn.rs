@@ -240,7 +240,7 @@ impl<E: Entity> Awake<E> {
         if !self.is_used && counts.next.is_none() {
             self.cx.go_to_sleep();
         }
-        self.finish(run, has_changed, Reply::Now(encode_reply(&counts)?))
+        self.finish(run, has_changed, Reply::Now(encode_counts(&counts)?))
     }
 
     fn begin(&mut self, run: &mut TurnRun<'_>, missed_periods: u64) -> Caller {
@@ -470,6 +470,11 @@ pub(crate) fn with_argument(call: &machine::EncodedCall, argument: Option<&Argum
 
 pub(crate) fn encode_reply(reply: &dyn AnyData) -> Result<Blob, RollbackCause> {
     reply.encode_after(buffers::take()).map(buffers::into_blob).map_err(unencodable)
+}
+
+/// Keeps the codec of these counts out of the generic code, which users' crates compile.
+fn encode_counts(counts: &VersionCounts) -> Result<Blob, RollbackCause> {
+    encode_reply(counts)
 }
 
 pub(crate) fn panicked(message: &str) -> RollbackCause {
