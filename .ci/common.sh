@@ -14,17 +14,8 @@ export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
-# Runs the README's test command. It links the optimized libraries of the profile `test`, which the
-# other checks need anyway, so that each library is built only once.
-quick_test() {
-    local levels
-    # Turns each `[profile.test.package.X]` and the one setting below it into an option, such as
-    # `--config=profile.dev.package.X.opt-level=2`.
-    levels=$(sed -n '/^\[profile.test.package/ {
-        N; s/\[profile.test\(.*\)\]\n/--config=profile.dev\1./; s/ //g; p
-    }' Cargo.toml)
-    cargo quick-test $levels --locked --no-fail-fast "$@"
-}
+# A plain `cargo test` tries only some of the cases of each property test; see .cargo/config.toml.
+export ORDU_CASE_FACTOR=1
 
 # Reports a check that cannot run on this machine. `run_parts` repeats the line in its summary.
 skipped() {

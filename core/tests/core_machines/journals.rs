@@ -73,7 +73,7 @@ fn arbitrary_deltas() -> impl Strategy<Value = Delta> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(ordu_fixtures::cases(512)))]
 
     #[test]
     fn delta_has_the_effect_of_its_write(

@@ -1,7 +1,7 @@
 //! Checks that the simulator or a test detects each mutant.
 //!
 //! One build contains all mutants. An environment variable switches one of them on.
-//! Run it as `sim/mutants/run`; see `CONTRIBUTING.md`.
+//! Run it as `sim/mutants/run`; see `docs/contributing/tests.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Write};
@@ -323,7 +323,7 @@ fn build_programs(
     let output = cargo()
         .current_dir(tree)
         .env("CARGO_TARGET_DIR", target)
-        .args(["test", "--no-run", "--locked", "--quiet"])
+        .args(["test", "--no-run", "--locked", "--quiet", "--config", ".cargo/optimized.toml"])
         .args(["--message-format", "json-render-diagnostics"])
         .args(PROGRAMS.split(' '))
         .output()

@@ -663,7 +663,7 @@ fn any_input() -> impl Strategy<Value = Input<()>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(ordu_fixtures::cases(64)))]
 
     #[test]
     fn no_input_panics_and_each_request_gets_one_response(

@@ -219,7 +219,8 @@ impl Model {
 #[test]
 fn one_voter_set_is_decided_per_epoch() {
     let mut changes = 0;
-    for seed in 0..120 {
+    let seeds = ordu_fixtures::cases(120);
+    for seed in 0..u64::from(seeds) {
         let mut model = Model::new(seed, 1 + usize::try_from(seed % 4).unwrap());
         for step in 0..4_000 {
             if step % 400 == 0 {
@@ -233,7 +234,7 @@ fn one_voter_set_is_decided_per_epoch() {
         }
         changes += model.decided.len() - 1;
     }
-    assert!(changes > 120, "only {changes} changes were decided");
+    assert!(changes > seeds as usize, "only {changes} changes were decided");
 }
 
 #[test]

@@ -257,7 +257,7 @@ fn unchanged_member_returns_with_its_first_heartbeat() {
 
 #[test]
 fn message_loss_takes_no_member_down() {
-    for mut cluster in clusters(5, 5) {
+    for mut cluster in clusters(ordu_fixtures::cases(5).into(), 5) {
         cluster.loss_percent = 10;
         cluster.run_for(ms(20 * 60_000));
         assert_eq!(cluster.all_downs(), []);

@@ -403,7 +403,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(ordu_fixtures::cases(512)))]
 
     /// A process may miss messages, but receives the rest in order. Each call or monitor ends
     /// exactly once.

@@ -79,7 +79,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig::with_cases(ordu_fixtures::cases(256)))]
 
     /// B105. Nodes that exchange their journals all hold the entries of each.
     #[test]

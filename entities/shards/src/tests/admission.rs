@@ -129,7 +129,7 @@ impl Cluster {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(12))]
+    #![proptest_config(ProptestConfig::with_cases(ordu_fixtures::cases(12)))]
 
     #[test]
     fn flood_is_answered_at_capacity_and_spares_a_light_user(

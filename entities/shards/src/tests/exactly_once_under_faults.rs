@@ -484,6 +484,8 @@ fn check_nothing_is_left(world: &mut World) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ordu_fixtures::cases(256)))]
+
     #[test]
     fn calls_are_linearizable_and_take_effect_once(
         steps in prop::collection::vec(step(), 1..120),

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use ordu::admin::copy_store;
@@ -12,7 +11,6 @@ use ordu::store::{
     conformance,
 };
 use ordu::{Node, NodeBuilder, StartNodeError};
-use ordu_store_postgres::{Postgres, TestServer};
 use ordu_store_raft::{Backup, Raft};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
@@ -20,14 +18,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::cluster::{Counter, NAMES, Network, add};
 use crate::raw::{self, closed, copy, files, tables};
 
-async fn ready(builder: NodeBuilder) -> Node {
+pub(crate) async fn ready(builder: NodeBuilder) -> Node {
     let node = builder.entity::<Counter>(()).start().await.unwrap();
     node.wait_ready().await.unwrap();
     node
 }
 
 /// Starts a store of three in the directories `a`, `b` and `c` of `root`.
-async fn three(network: &Network, root: &Path) -> Vec<(Node, Raft)> {
+pub(crate) async fn three(network: &Network, root: &Path) -> Vec<(Node, Raft)> {
     let start = async |name| {
         let raft = Raft::new(root.join(name)).replicas(NAMES[..3].to_vec());
         (ready(network.builder(name, &["a"], raft.clone())).await, raft)
@@ -36,7 +34,7 @@ async fn three(network: &Network, root: &Path) -> Vec<(Node, Raft)> {
 }
 
 /// Waits for the timer of the counter `timed`.
-async fn timer_fires(node: &Node) {
+pub(crate) async fn timer_fires(node: &Node) {
     let timed = node.entity::<Counter>("timed");
     while timed.count().timeout(Duration::from_secs(60)).await.unwrap() != 1 {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -188,62 +186,6 @@ async fn recovery_from_a_minority_names_the_missing_replicas() {
         Backup::restore(path(name), &directory).await.unwrap();
         add(&ready(Network::at(1).builder("b", &[], Raft::new(directory))).await, 2).await;
     }
-}
-
-/// Runs `ordu-store` in `root`. Returns its output, or its complaint.
-async fn program(root: &Path, arguments: &str) -> Result<String, String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ordu-store"));
-    command.current_dir(root).args(arguments.split(' '));
-    let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-}
-
-#[tokio::test]
-async fn program_moves_states_and_timers_to_postgresql() {
-    let Some(server) = TestServer::start(&[]) else { return };
-    let network = Network::at(1);
-    let root = TempDir::new().unwrap();
-    let run = async |arguments: &str| program(root.path(), arguments).await;
-    let nodes = three(&network, root.path()).await;
-    add(&nodes[0].0, 1).await;
-    nodes[0].0.entity::<Counter>("timed").add_later().await.unwrap();
-    for (node, _) in nodes {
-        node.abort().await;
-    }
-    assert!(run("recover last a").await.unwrap_err().contains("--force"));
-    run("recover last a b").await.unwrap();
-    assert!(run("copy postgres://nowhere.invalid/shop other").await.is_err());
-    assert!(!root.path().join("other").exists());
-    let copied = run(&format!("copy last {} --shards 9", server.url())).await;
-    assert_eq!(copied.unwrap(), "copied 7 entities into 9 shards\n");
-
-    let node = ready(Network::at(3).builder("x", &[], Postgres::new(server.url())).shards(9)).await;
-    add(&node, 2).await;
-    timer_fires(&node).await;
-}
-
-#[tokio::test]
-async fn program_operates_a_running_store() {
-    let root = TempDir::new().unwrap();
-    let run = async |arguments: &str| program(root.path(), arguments).await;
-    let builder = |name| {
-        let store = Raft::new(root.path().join(name)).replicas(["a"]);
-        Node::builder(name).store(store).shards(4)
-    };
-    let a = ready(builder("a")).await;
-    let _b = ready(builder("b").seeds([a.local_addr().as_str()])).await;
-    add(&a, 1).await;
-    let online = async |command| run(&format!("{command} --seed {}", a.local_addr())).await;
-    assert!(online("add b").await.unwrap().contains("b: Voting"));
-    assert!(online("erase").await.unwrap().contains("holds 0 MiB"));
-    assert!(online("remove a").await.unwrap().starts_with("b leads"));
-    assert!(online("remove a").await.unwrap_err().contains("a has no replica"));
-    assert!(online("backup file").await.unwrap().starts_with("wrote "));
-
-    run("restore file c").await.unwrap();
-    assert!(run("restore file c").await.unwrap_err().contains("exists"));
-    add(&ready(Network::at(1).builder("c", &[], Raft::new(root.path().join("c")))).await, 2).await;
 }
 
 #[tokio::test]

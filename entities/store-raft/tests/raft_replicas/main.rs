@@ -9,6 +9,7 @@ mod faults;
 mod files;
 mod kills;
 mod losses;
+mod program;
 mod raw;
 mod sickness;
 mod space;
