@@ -1,6 +1,6 @@
 //! The rules for dependencies that `deny.toml` does not state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use ordu_tests::{cargo, root};
@@ -66,6 +66,34 @@ fn kit_is_light() {
         features.into_iter().chain(["ordu_console", "ordu_world", "clap", "criterion", "plotters"])
     {
         assert!(!words.contains(heavy), "users of the kit would build {heavy}");
+    }
+}
+
+/// One feature more or less in a crate below Ordu would make `cargo test` build all of Ordu again.
+#[test]
+fn tests_reuse_the_build_of_the_tour() {
+    let [tour, tests] = ["--package=tour", "--edges=dev"].map(|selection| {
+        let mut command = cargo();
+        command.args(["tree", "--locked", "--prefix=none", "--format={p}|{f}|", selection]);
+        command.args(["--edges=normal,no-proc-macro"]);
+        let output = command.current_dir(root()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let features = |line: &str| {
+            let mut parts = line.split('|').map(str::to_owned);
+            parts.next().zip(parts.next())
+        };
+        BTreeMap::from_iter(str::from_utf8(&output.stdout).unwrap().lines().filter_map(features))
+    });
+    assert!(tests.keys().any(|package| package.starts_with("ordu-store-raft ")), "{tests:?}");
+    let not_below_ordu = ["clap ", "clap_builder ", "memchr ", "serde_json "];
+    for (package, features) in tour {
+        assert!(
+            tests.get(&package).is_none_or(|in_tests| *in_tests == features)
+                || not_below_ordu.iter().any(|name| package.starts_with(name)),
+            "{package} has the features {features:?} in the tour, but {:?} in the tests; add the \
+             missing ones to examples/tour/Cargo.toml or tests/fixtures/Cargo.toml",
+            tests[&package]
+        );
     }
 }
 

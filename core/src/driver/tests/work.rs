@@ -33,7 +33,7 @@ fn handover(includes: u64) -> HandoverEntry {
     HandoverEntry { generation, stamp, ballot: None, bytes: 1, includes, taken_over: None }
 }
 
-fn invented(count: usize) -> impl Iterator<Item = NodeId> {
+fn invented(count: u64) -> impl Iterator<Item = NodeId> {
     (0..count).map(|number| id(&format!("invented-{number}")))
 }
 
@@ -41,13 +41,18 @@ fn assert_refused(c: &Cluster, part: &str) {
     assert!(c.seen.refusals.iter().any(|text| text.contains(part)), "{:?}", c.seen.refusals);
 }
 
+/// The size of a crowd: 5,000, or in a plain `cargo test` just enough to exceed each limit.
+fn crowd() -> u64 {
+    ordu_fixtures::cases(5_000).max(2_100).into()
+}
+
 const CROWDS: &[Row] = &[
-    ("R-5", "5,000 generations of one child", Bounded, |c| {
+    ("R-5", "a crowd of generations of one child", Bounded, |c| {
         let entry = SpecEntry::new(ChildSpec::new("cart", "")).encode();
         let generation = |creator| Generation::new(MemberKey(creator), Stamp::default());
         write_all(
             c,
-            (0..5_000).map(|creator| {
+            (0..crowd()).map(|creator| {
                 (Key::Spec(scope(), child("job"), generation(creator)), entry.clone())
             }),
         );
@@ -57,7 +62,7 @@ const CROWDS: &[Row] = &[
             (c.node("a").generations(scope(), child("job")).len(), c.seen.starts),
             (GENERATIONS_MAX, 1)
         );
-        for of in 1..5_000 {
+        for of in 1..crowd() {
             c.journal.delete(&Key::Spec(scope(), child("job"), generation(of)).encode(), 0);
         }
         c.push();
@@ -67,34 +72,34 @@ const CROWDS: &[Row] = &[
         write_all(c, (0..1_000).map(|id| losing_claim(id, &format!("forwarded/{id}"))));
         assert_eq!(c.received(|message| matches!(message, Message::ConflictNotice(_))), 1_000);
     }),
-    ("R-5", "5,000 states of one moving child", Bounded, |c| {
+    ("R-5", "a crowd of states of one moving child", Bounded, |c| {
         c.write_spec("job", ChildSpec::new("cart", ""));
         let key = |number| Key::Handover(scope(), child("job"), number);
-        write_all(c, (0..5_000).map(|number| (key(number), handover(0).encode())));
+        write_all(c, (0..crowd()).map(|number| (key(number), handover(0).encode())));
         assert_refused(c, "too many states");
         c.reincarnate();
     }),
-    ("R-5", "5,000 nodes that have given up on one child", Bounded, |c| {
+    ("R-5", "a crowd of nodes that have given up on one child", Bounded, |c| {
         let key = |node| SharedKey::GivenUp(scope(), child("job"), node);
         let incarnation = c.node("b").member_id().unwrap().incarnation();
         c.write_spec("job", ChildSpec::new("unknown", ""));
         let generation = Generation::default();
         let entry =
             GivenUpEntry { generation, incarnation, failures: 1, reason: String::new() }.encode();
-        write_all(c, invented(5_000).map(|node| shared(key(node), 1, entry.clone())));
+        write_all(c, invented(crowd()).map(|node| shared(key(node), 1, entry.clone())));
         write_all(c, [shared(key(id("b")), 1, entry.clone())]);
         assert_eq!(c.node("a").given_up_by(scope(), child("job")).count(), 1);
     }),
-    ("R-5", "5,000 concurrent writes of one key, which the victim must adopt", Bounded, |c| {
+    ("R-5", "a crowd of concurrent writes of a key, which the victim adopts", Bounded, |c| {
         let key = SharedKey::Meta(scope(), name("color"));
         let value = |writer| Blob::from(format!("{writer}").as_str());
-        write_all(c, (1..=5_000).map(|writer| shared(key.clone(), writer, value(writer))));
+        write_all(c, (1..=crowd()).map(|writer| shared(key.clone(), writer, value(writer))));
         // Each change has read all writes of the key.
         assert!((1..50).contains(&c.seen.metadata_changes), "{}", c.seen.metadata_changes);
         c.reincarnate();
         c.run_for(2 * SECOND);
         assert!(1_000 < c.copy(&c.a).len(), "{}", c.copy(&c.a).len());
-        assert!(c.node("a").metadata().eq([((scope(), name("color")), value(5_000))]));
+        assert!(c.node("a").metadata().eq([((scope(), name("color")), value(crowd()))]));
     }),
     ("M-11", "a member list of 2,000 nodes, without the victim", Bounded, |c| {
         let listed: BTreeSet<NodeId> = invented(2_000).collect();
@@ -154,7 +159,7 @@ const CHURN: &[Row] = &[
         let earlier = (1..INCARNATIONS_MAX as u64).map(|counter| member("invented", counter));
         c.send(digest(earlier.map(|member| digest_row(&member, 0, 0)).collect()));
         let [before, after] = [(); 2].map(|()| {
-            (0..100).for_each(|_| c.reincarnate());
+            (0..ordu_fixtures::cases(100)).for_each(|_| c.reincarnate());
             state_size(c)
         });
         assert!(after < before + 500, "the state has grown from {before} to {after} bytes");

@@ -90,7 +90,8 @@ fn missing_member_entry_delays_placement_by_the_timeout() {
 fn invented_members_are_bounded_and_do_not_prevent_a_join() {
     let mut cluster = TestCluster::converged(1, 2);
     let membership = cluster.of_mut(1);
-    let invented = (10..5_010).map(|number| member(number, 1));
+    let count = MEMBERS_MAX + ordu_fixtures::cases(4_000) as usize;
+    let invented = (10..10 + count).map(|number| member(number, 1));
     let admitted = invented.filter(|ghost| membership.handle_known_incarnation(ghost, ms(0)));
     assert_eq!(admitted.count(), MEMBERS_MAX - 2);
     assert_eq!(membership.table().members().count(), MEMBERS_MAX);
