@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ordu_core::internal::HandoverPayload;
 use ordu_core::internal::publications::{Author, PUBLICATION_HEADER_BYTES, PublicationStamp};
 use ordu_core::internal::services::{
     ASK_CAPACITY, ASK_MAILBOX, ASK_STATE, CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER,
@@ -32,7 +33,6 @@ use crate::entity::protocol::{EntityLocation, KeysPage, KeysQuery, ShardReply, S
 use crate::entity::store::{CommitId, Key, Shard};
 use crate::instance::current::entity_entry;
 use crate::instance::delivery::Delivery;
-use crate::instance::handover_payload::HandoverPayload;
 use crate::instance::inspection::{MailboxLoad, NoState};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
@@ -94,8 +94,8 @@ fn messages_and_states_match_their_golden_file() {
     let codec = Jar::STATE.unwrap();
     let jar = Jar { coins: 7 };
     let state = codec.pack(&node(), &jar, encode(&jar).unwrap());
-    let unread = [Delivery::new(Message::Encoded(call.clone()), None)];
-    let handover = HandoverPayload::new(Some(state.clone()), unread.iter()).encode().unwrap();
+    let messages = vec![Delivery::new(Message::Encoded(call.clone()), None).to_unread()];
+    let handover = HandoverPayload { state: Some(state.clone()), messages }.encode().unwrap();
     let questions = [ASK_MAILBOX, ASK_STATE, ASK_CAPACITY].concat();
     let store = STORE_NUMBER.to_le_bytes();
     let clock =

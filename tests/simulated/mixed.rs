@@ -234,6 +234,98 @@ fn names_groups_and_monitors_are_shared() {
     });
 }
 
+/// The old host and the new one, for each combination of the two sorts of node.
+const MOVES: [(usize, usize); 3] = [(0, 1), (0, EMBEDDED), (EMBEDDED, 0)];
+
+#[test]
+fn no_caller_on_either_sort_of_node_notices_a_planned_move() {
+    for (from, to) in MOVES {
+        on_seeds(4, move |log| async move {
+            let mix = Mix::boot(&log, None).await;
+            mix.start_on(from, "ada").await;
+            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            let call_until_moved = async |caller: usize| {
+                for number in 0.. {
+                    let ask = Ask::Greet { supervisor: 0, guest: format!("{caller}/{number}") };
+                    let answer = match caller {
+                        EMBEDDED => ask.on_embedded(async |call| mix.request(call).await).await,
+                        _ => ask.on_ordinary(&mix.cluster.node(HOSTS[caller])).await,
+                    };
+                    let greeter = answer.unwrap().unwrap();
+                    assert!(greeter.guests.contains(&format!("{caller}/0")), "{greeter:?}");
+                    if greeter.node == mixed::NODES[to] {
+                        break;
+                    }
+                    mix.cluster.pass(MS).await;
+                }
+            };
+            let drain = async { mix.ask(0, &Ask::RunOn(vec![to])).await.unwrap() };
+            tokio::join!(join_all([0, 1, EMBEDDED].map(call_until_moved)), drain);
+        });
+    }
+}
+
+#[test]
+fn unread_messages_move_with_a_child_between_both_sorts_of_node() {
+    const GUESTS: usize = 300;
+    for (from, to) in MOVES {
+        on_seeds(4, move |log| async move {
+            let mix = Mix::boot(&log, None).await;
+            mix.start_on(from, "ada").await;
+            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            let node = mix.cluster.node(N1);
+            let ada = node.supervisor("default").get::<Greeter>("ada");
+            node.admin().uncordon(&HOSTS[to].id()).await.unwrap();
+            let send = async {
+                for guest in 0..GUESTS {
+                    ada.greet(guest.to_string()).send_at_most_once().await.unwrap();
+                    // Bursts leave messages in the mailbox, and pauses let the move proceed.
+                    if guest % 20 == 19 {
+                        mix.cluster.pass(MS).await;
+                    }
+                }
+            };
+            let (admin, old_host) = (node.admin(), HOSTS[from].id());
+            let ((), drained) = tokio::join!(send, admin.drain(&old_host).into_future());
+            drained.unwrap();
+            let greeter = ada.greet("0".to_owned()).await.unwrap();
+            assert_eq!((greeter.node.as_str(), greeter.guests.len()), (mixed::NODES[to], GUESTS));
+        });
+    }
+}
+
+#[test]
+fn subscriber_on_either_sort_of_node_hears_of_a_gap_only_after_a_fault_or_a_move() {
+    for (from, to) in MOVES {
+        on_seeds(4, move |log| async move {
+            let mut mix = Mix::boot(&log, None).await;
+            let process = mix.start_on(from, "ada").await;
+            let node = mix.cluster.node(N1);
+            let ada = node.supervisor("default").get::<Greeter>("ada");
+            let gaps = async || ada.greet("x".to_owned()).await.unwrap().gaps;
+            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            node.groups("default").join("guests", process).await.unwrap();
+            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            let groups = mix.cluster.node(N2).groups("default");
+            for guest in 0..50 {
+                groups.publish_at_most_once("guests", &guest.to_string()).await.unwrap();
+            }
+            mix.cluster.pass(SECOND).await;
+            assert_eq!(gaps().await, 0);
+
+            mix.kill(1);
+            mix.restart(1);
+            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            let after_crash = gaps().await;
+            assert!(0 < after_crash, "the publisher has crashed");
+
+            mix.ask(0, &Ask::RunOn(vec![to])).await.unwrap();
+            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            assert!(after_crash < gaps().await, "the subscriber has moved");
+        });
+    }
+}
+
 #[test]
 fn embedded_process_gets_more_than_the_credits_and_the_window() {
     on_seeds(8, async |log| {

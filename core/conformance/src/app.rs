@@ -106,6 +106,11 @@ impl TestProcess {
         Ok(payload.into())
     }
 
+    /// Tells the process that it may have missed publications.
+    pub fn gap(&mut self) {
+        self.app.record(Fact::Gap(self.run.clone()));
+    }
+
     /// Merges the state of another process.
     pub fn merge(&mut self, state: &[u8]) {
         let state = decode_state(state);

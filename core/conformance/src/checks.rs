@@ -6,7 +6,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use ordu_core::driver::{Request, Response};
 use ordu_core::internal::services::CREDITS;
 use ordu_core::placement::Cordon;
-use ordu_core::{CallError, Command, Duty, Event, Reply, StartChildError, VoterChange};
+use ordu_core::{
+    Blob, CallError, Command, Duty, Event, Name, Replicas, Reply, StartChildError, VoterChange,
+};
 
 use crate::app::BROKEN;
 use crate::cluster::{
@@ -29,6 +31,7 @@ pub async fn check(harness: &mut impl Harness) -> Result<(), MissedDuty> {
     wall_time_advances(Cluster::new(harness)).await?;
     messages_arrive_and_a_child_fails_over(Cluster::new(harness)).await?;
     end_of_a_stream_is_reported(Cluster::new(harness)).await?;
+    publications_and_gaps_arrive(Cluster::new(harness)).await?;
     dials_repeat(Cluster::new(harness)).await?;
     state_moves(Cluster::new(harness)).await?;
     duplicates_merge(Cluster::new(harness)).await?;
@@ -153,6 +156,34 @@ async fn end_of_a_stream_is_reported(mut cluster: Cluster<'_, impl Harness>) -> 
     let otherwise = "a peer has closed its connection, but the node still waits for its reply; \
                      pass `Disconnected` when a read ends or fails";
     ensure(!has_waited, Duty::Disconnect, otherwise)
+}
+
+async fn publications_and_gaps_arrive(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    let history = cluster.history().clone();
+    cluster.join("a").await?;
+    let process = cluster.start("a", CART).await?.process;
+    cluster.join("b").await?;
+    cluster.command("a", Command::Converged).await?;
+    let scope = key(CART).0;
+    let group = Name::new("news").expect("the name is valid");
+    let join = Command::JoinGroup {
+        scope,
+        group: group.clone(),
+        process,
+        metadata: Blob::default(),
+        replicas: Replicas::Up,
+    };
+    cluster.command("a", join).await?;
+
+    cluster.submit("b", Request::Publish { scope, group, payload: Message::Add(1).encode() });
+    let otherwise = "a published message did not reach the member of its group";
+    cluster.until(Duty::Publication, otherwise, |_| cart_has(&history, &[1])).await?;
+
+    let gaps = || history.facts().iter().filter(|fact| matches!(fact, Fact::Gap(_))).count();
+    let earlier_gaps = gaps();
+    cluster.kill("b");
+    let otherwise = "a publisher has crashed, but its subscriber did not learn of a gap";
+    cluster.until(Duty::Publication, otherwise, |_| earlier_gaps < gaps()).await
 }
 
 async fn dials_repeat(mut cluster: Cluster<'_, impl Harness>) -> Checked {

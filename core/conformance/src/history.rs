@@ -84,6 +84,8 @@ pub enum Fact {
     Started(Run, State),
     /// A process has handled a message, with this time left on its lease.
     Handled(Run, Message, Option<Duration>),
+    /// A process has learned that it may have missed publications.
+    Gap(Run),
     /// A process has merged this state.
     Merged(Run, State),
     /// A process has stopped, and left this state.
@@ -101,6 +103,7 @@ impl fmt::Display for Fact {
         match self {
             Self::Started(run, state) => write!(f, "{run} starts with {} numbers", state.len()),
             Self::Handled(run, message, _) => write!(f, "{run} handles {message:?}"),
+            Self::Gap(run) => write!(f, "{run} learns of a gap"),
             Self::Merged(run, state) => write!(f, "{run} merges {} numbers", state.len()),
             Self::Stopped(run, state) => write!(f, "{run} stops with {} numbers", state.len()),
             Self::Ended(run) => write!(f, "{run} has ended"),

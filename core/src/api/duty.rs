@@ -30,6 +30,8 @@ pub enum Duty {
     StartState,
     /// Bring a message to its process, and report the answer to a call.
     Deliver,
+    /// Bring each publication to its subscriber, and tell the subscriber of each gap.
+    Publication,
     /// Report a process that ends by itself.
     Exited,
     /// Stop a process on request.
@@ -65,6 +67,7 @@ impl fmt::Display for Duty {
             Self::Deliver => {
                 "pass each message to its process in order, and `Answer` a call or an `AwaitCapacity`"
             }
+            Self::Publication => "pass each published message and each `Gap` to its process",
             Self::Exited => "report `Exited` when a process fails or ends by itself",
             Self::Stop => "stop the process within its grace period, and report `Stopped`",
             Self::Stopped => "answer `Stop` with `Stopped` and the final state, not with `Exited`",

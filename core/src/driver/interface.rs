@@ -175,6 +175,13 @@ pub enum Output<T> {
         /// Whether the message was [published](Request::Publish) to a group of the process.
         is_published: bool,
     },
+    /// Tell a member of a group that it may have missed publications, so that it reads the current
+    /// state from its source. This follows a broken link, a full queue, or a move of its child.
+    /// Keep the order with the process's other messages.
+    Gap {
+        /// The local id of the process.
+        number: u64,
+    },
     /// A peer asks whether it may send more one-way messages. Answer with an empty
     /// [`Input::Answer`] once the process has handled the messages now in its mailbox. This limits
     /// the backlog to 768 messages from each peer.
@@ -202,6 +209,9 @@ pub enum Output<T> {
     /// Stop a process once it has handled its queued messages and merges; it receives no new ones.
     /// Answer with [`ProcessEvent::Stopped`] and the final state. If its lease has expired, the
     /// process ends at once instead, and its state is lost.
+    ///
+    /// In a planned move, the driver keeps the one-way messages that arrive meanwhile, and the next
+    /// process receives them.
     ///
     /// Further `Stop`s can follow before the answer. They can only set or shorten the grace period.
     Stop {
@@ -254,8 +264,10 @@ pub enum Request {
         /// How long the response may take.
         timeout: Duration,
     },
-    /// Calls a process. Gets [`Response::Call`]. Fails at once while a child has no process, and
-    /// [`CallError::is_safe_to_retry`] tells whether to try again.
+    /// Calls a process. Gets [`Response::Call`].
+    ///
+    /// While a child moves or restarts, the call waits for its next process, and later calls can
+    /// overtake it. After an error, [`CallError::is_safe_to_retry`] tells whether to try again.
     Call {
         /// The receiver.
         to: Target,

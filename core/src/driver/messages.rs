@@ -1,10 +1,9 @@
 //! Passes requests and messages between the shell and the router.
 //!
 //! This module also implements the conventions of the crate `ordu`, so that a shell need not know
-//! them: credits for one-way messages, stamps on publications, and the calls that a node answers
-//! itself.
+//! them: credits for one-way messages, retries while a child moves, and the calls that a node
+//! answers itself.
 
-use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::api::{CallError, CallId, Event, Input as NodeInput, RequestError, Target};
@@ -12,13 +11,15 @@ use crate::codec::encode;
 use crate::driver::{
     CONGESTED_BYTES, Driver, Input, Output, Phase, REPLY_BYTES_MAX, Request, Response,
 };
-use crate::messages::publications::{Author, PUBLICATION_HEADER_BYTES};
+use crate::messages::publications::PUBLICATION_HEADER_BYTES;
+use crate::messages::routing::{Refund, Resend};
 use crate::messages::services::{
     ASK_CAPACITY, ASK_MAILBOX, ASK_STATE, CAPACITY_TIMEOUT, CLOCK_NUMBER, GO_AWAY_NUMBER,
 };
 use crate::messages::{CallInfo, Payload, RouterInput, RouterOutput};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
-use crate::types::{Blob, MemberId, Name, NodeId, ProcessId, Scope, Time, WallTime};
+use crate::types::{Blob, MemberId, NodeId, ProcessId, Time, WallTime};
+use crate::wire::handover_payload::UnreadMessage;
 use crate::wire::message::CallFailure;
 
 impl<T> Driver<T> {
@@ -41,8 +42,7 @@ impl<T> Driver<T> {
                         Response::Call(Err(RequestError::Unencodable { reason }.into())),
                     );
                 }
-                let info = CallInfo { remaining: timeout, ..CallInfo::default() };
-                RouterInput::Call { tag: id, to, info, payload }
+                self.retries.begin(self.now, id, (to, payload), timeout)
             }
             Request::Send { to, payload } => {
                 if let Some(process) = self.view().process(&to)
@@ -81,23 +81,26 @@ impl<T> Driver<T> {
             RouterOutput::Send { .. } | RouterOutput::Disconnect { .. } => {
                 unreachable!("the planes convert these outputs")
             }
-            RouterOutput::Deliver { number, payload, is_published: true, .. } => {
-                self.deliver_publication(number, payload);
-            }
-            RouterOutput::Deliver { number, payload, call, .. } => {
-                self.deliver(number, payload, call)
-            }
-            RouterOutput::Reply { tag, result } if self.go_aways.contains_key(&tag) => {
-                let is_late =
-                    matches!(result, Err(CallError::TimedOut { .. } | CallError::Request(_)));
-                if !is_late {
-                    self.go_aways.remove(&tag);
+            RouterOutput::Deliver { number, payload, call: None, group }
+                if self.moves.is_departing(number) =>
+            {
+                let bytes = Blob::from(&*payload);
+                if !self.moves.hold(number, UnreadMessage { bytes, is_published: group.is_some() })
+                {
+                    self.report_unread(number, 1);
                 }
             }
-            RouterOutput::Reply { tag, result } => match self.credits.end_request(tag) {
-                Some(process) => self.handle_capacity(process, &result),
-                None => self.respond(tag, Response::Call(result)),
-            },
+            RouterOutput::Deliver { number, payload, group: Some(group), .. } => {
+                if !self.subscribers.follows(self.now, (number, &group), &payload) {
+                    self.report_gap(number);
+                }
+                self.deliver_publication(number, payload);
+            }
+            RouterOutput::Deliver { number, payload, call, group: None } => {
+                self.deliver(number, payload, call)
+            }
+            RouterOutput::Gap => self.report_gaps(),
+            RouterOutput::Reply { tag, result } => self.handle_reply(tag, result),
             RouterOutput::Sent { tag, result } => {
                 if let Some(process) = self.credits.end_request(tag).filter(|_| result.is_ok()) {
                     self.credits.spend(&process);
@@ -120,6 +123,73 @@ impl<T> Driver<T> {
         }
     }
 
+    fn handle_reply(&mut self, id: u64, mut result: Result<Payload, CallError>) {
+        if let Some(process) = self.credits.end_request(id) {
+            return self.handle_capacity(process, &result);
+        }
+        let may_retry = result.as_ref().is_err_and(|error| self.may_retry(id, error));
+        if may_retry && self.retries.schedule(self.now, id) {
+            return;
+        }
+        if let Some(call) = self.retries.end(id)
+            && let Err(CallError::TimedOut { timeout }) = &mut result
+        {
+            // The router knows only the time that was left for the last attempt.
+            *timeout = call.timeout;
+        }
+        // A member that has not answered its `GoAway` in time stays on the list.
+        if !may_retry && !matches!(result, Err(CallError::TimedOut { .. } | CallError::Request(_)))
+        {
+            self.go_aways.remove(&id);
+        }
+        self.respond(id, Response::Call(result));
+    }
+
+    fn may_retry(&self, id: u64, error: &CallError) -> bool {
+        let Some(call) = self.retries.get(id) else { return false };
+        if let Some(peer) = self.go_aways.get(&id) {
+            // The next session needs a `GoAway` too.
+            let is_cut = matches!(
+                error,
+                CallError::Unreachable { .. }
+                    | CallError::Failed {
+                        failure: CallFailure::Ended | CallFailure::Overloaded,
+                        ..
+                    }
+            );
+            return is_cut && self.view().up(peer).is_some();
+        }
+        match Resend::after(error, (&call.to).into(), true) {
+            Some(Resend::NextHolder(_)) => true,
+            Some(Resend::NextProcess) => self.node().expected_child(&call.to).is_some(),
+            Some(Resend::Room(_)) | None => false,
+        }
+    }
+
+    pub(super) fn retry_calls(&mut self) {
+        while let Some(attempt) = self.retries.pop_due(self.now) {
+            self.route(attempt, CONGESTED_BYTES);
+        }
+    }
+
+    /// Gives a process that has just started the messages that its predecessor has not read.
+    pub(super) fn deliver_moved_messages(&mut self, number: u64) {
+        for UnreadMessage { bytes, is_published } in self.moves.handle_started(number) {
+            if is_published {
+                self.deliver_publication(number, bytes.into());
+            } else {
+                self.deliver(number, bytes.into(), None);
+            }
+        }
+    }
+
+    /// Reports `count` one-way messages that neither this process nor its successor will read.
+    pub(super) fn report_unread(&mut self, number: u64, count: usize) {
+        for _ in 0..count {
+            self.report(Event::MessageDropped { number, failure: CallFailure::NoProcess });
+        }
+    }
+
     /// Sends each member a `GoAway` call, which says that this node is about to leave.
     ///
     /// The node waits for the answers before it announces its departure. Otherwise the announcement
@@ -134,9 +204,9 @@ impl<T> Driver<T> {
             let tag = self.next_request_id();
             self.go_aways.insert(tag, member_id.node().clone());
             let to = Target::Process(ProcessId { member_id, number: GO_AWAY_NUMBER });
-            let info = CallInfo { remaining: until.since(self.now), ..CallInfo::default() };
-            self.planes
-                .route(self.now, RouterInput::Call { tag, to, info, payload: Blob::default() });
+            let call = (to, Blob::default());
+            let attempt = self.retries.begin(self.now, tag, call, until.since(self.now));
+            self.planes.route(self.now, attempt);
         }
     }
 
@@ -152,12 +222,10 @@ impl<T> Driver<T> {
     }
 
     fn handle_capacity(&mut self, process: ProcessId, answer: &Result<Payload, CallError>) {
-        // Refund the credits only on success, or if the process is gone. After other errors the
-        // messages may still be in the mailbox, so the next scan asks again.
-        let is_gone =
-            matches!(answer, Err(CallError::Failed { failure: CallFailure::NoProcess, .. }))
-                || !self.view().peer_status(process.node()).hosts(&process);
-        self.credits.handle_answer(&process, answer.is_ok() || is_gone);
+        let is_hosted = self.view().peer_status(process.node()).hosts(&process);
+        // The next scan asks again for the credits that stay spent. Those of an ended process are
+        // of no use, and need no record.
+        self.credits.handle_answer(&process, Refund::after(answer, is_hosted) != Refund::Later);
         if answer.is_ok() && self.credits.has_full_batch(&process) {
             self.ask_for_capacity(process);
         }
@@ -183,36 +251,7 @@ impl<T> Driver<T> {
         self.route(RouterInput::Answer { call, result }, REPLY_BYTES_MAX);
     }
 
-    fn deliver_publication(&mut self, number: u64, stamped: Payload) {
-        self.outputs.push_back(match stamped.skip(PUBLICATION_HEADER_BYTES) {
-            Some(payload) => Output::Deliver { number, payload, call: None, is_published: true },
-            // An empty message marks publications that were dropped because the publisher's send
-            // queue was full.
-            None => {
-                Output::Event(Event::MessageDropped { number, failure: CallFailure::Overloaded })
-            }
-        });
-    }
-
-    /// Prefixes `value` with the header that lets subscribers detect lost publications.
-    fn stamp(&mut self, group: &(Scope, Name), value: &[u8]) -> Blob {
-        let mut message = vec![0; PUBLICATION_HEADER_BYTES];
-        message.extend_from_slice(value);
-        if let Some(me) = self.planes.node().member_id() {
-            let has_members = |group: &_| self.planes.router().view().groups.contains_key(group);
-            let stamp = self.publications.stamp(
-                me.key().0,
-                Author::default(),
-                group,
-                self.now,
-                has_members,
-            );
-            stamp.write(&mut message);
-        }
-        message.into()
-    }
-
-    fn next_request_id(&mut self) -> u64 {
+    pub(super) fn next_request_id(&mut self) -> u64 {
         self.last_request_id = self.last_request_id.wrapping_add(1);
         self.last_request_id
     }

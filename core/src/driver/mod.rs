@@ -43,22 +43,28 @@
 //! ```
 
 // The driver takes over each duty of a shell that needs no I/O. Its parts do not know each other,
-// and this file, `messages.rs` and `network.rs` route between them:
+// and this file, `messages.rs`, `groups.rs` and `network.rs` route between them:
 //
 // * `Planes` has the `Node` and the `Router`.
 // * `Connections` turns byte streams into sessions, and `Relay` adds those around broken links.
 // * `LagMeter` notices an overload of this node, and `Credits` that of a peer's process.
 // * `Processes` has the phase, the lease and the open merges of each process.
+// * `Retries` has the calls that wait for a child's next process, and `Moves` the one-way messages.
+// * `Subscribers` notices lost publications.
 // * `Unanswered` has the outputs that wait for an answer.
 
 mod access;
 mod credits;
+mod groups;
 mod interface;
 mod lag;
 mod messages;
+mod moves;
 mod network;
 pub(crate) mod planes;
 mod processes;
+mod retries;
+mod subscribers;
 mod unanswered;
 
 use alloc::collections::VecDeque;
@@ -75,15 +81,19 @@ use crate::connection::crypto::entropy::EntropySource;
 use crate::connection::endpoint::HANDSHAKE_TIMEOUT;
 use crate::driver::credits::Credits;
 use crate::driver::lag::LagMeter;
+use crate::driver::moves::Moves;
 use crate::driver::planes::{Planes, PlanesOutput};
 use crate::driver::processes::Processes;
+use crate::driver::retries::Retries;
+use crate::driver::subscribers::Subscribers;
 use crate::driver::unanswered::{Awaited, Unanswered};
 use crate::messages::publications::Publications;
 use crate::messages::services::CLOCK_NUMBER;
 use crate::messages::{EndReason, ReadView, RouterInput};
 use crate::node::Node;
 use crate::relay::Relay;
-use crate::types::{Map, NodeId, Time, WallTime};
+use crate::types::{Blob, Map, NodeId, Time, WallTime};
+use crate::wire::handover_payload::HandoverPayload;
 
 pub use crate::driver::access::Access;
 pub use crate::driver::interface::{Direction, Input, Now, Output, Request, Response};
@@ -122,7 +132,10 @@ pub struct Driver<T> {
     lag: LagMeter,
     credits: Credits,
     publications: Publications,
+    subscribers: Subscribers,
     processes: Processes,
+    moves: Moves,
+    retries: Retries,
     unanswered: Unanswered,
     /// The tags of the open requests, by the ids that the node and the router know.
     tags: Map<u64, T>,
@@ -189,7 +202,10 @@ impl<T> Driver<T> {
             lag: LagMeter::default(),
             credits: Credits::default(),
             publications: Publications::default(),
+            subscribers: Subscribers::default(),
             processes: Processes::default(),
+            moves: Moves::default(),
+            retries: Retries::default(),
             unanswered: Unanswered::new(now.time(), config.heartbeat_interval),
             tags: Map::new(),
             last_request_id: 0,
@@ -227,6 +243,7 @@ impl<T> Driver<T> {
             return self.refuse(input);
         }
         self.is_unflushed = true;
+        self.retry_calls();
         self.handle_input(input);
         self.settle();
         self.drain();
@@ -257,6 +274,7 @@ impl<T> Driver<T> {
             self.connections.poll_timeout(),
             self.relay.poll_timeout(self.now),
             self.lag.poll_timeout(),
+            self.retries.poll_timeout(),
             scan,
             drain,
         ];
@@ -269,6 +287,7 @@ impl<T> Driver<T> {
         let abandoned = self.tags.iter().filter(|(_, tag)| is_abandoned(tag));
         for id in Vec::from_iter(abandoned.map(|(id, _)| *id)) {
             self.tags.remove(&id);
+            self.retries.end(id);
             self.planes.route(self.now, RouterInput::Cancel { tag: id });
         }
         self.is_unflushed = true;
@@ -349,6 +368,7 @@ impl<T> Driver<T> {
         }
         let Phase::Draining(until) = self.phase else { return };
         let is_busy = self.planes.router().has_open_calls()
+            || self.retries.poll_timeout().is_some()
             || self.connections.has_queued_frames()
             || self.relay.holds_frames();
         if !is_busy || until <= self.now {
@@ -380,7 +400,18 @@ impl<T> Driver<T> {
             self.unanswered.handle_answer(&Awaited::Stop(number));
             while self.end_merge(number, false) {}
         }
-        if let Some(event) = self.processes.handle(number, event) {
+        let restart = self.processes.restart(number);
+        let Some(mut event) = self.processes.handle(number, event) else { return };
+        if event == ProcessEvent::Started {
+            self.tell_node(NodeInput::Process { number, event });
+            self.deliver_moved_messages(number);
+            if self.processes.is_successor(number) {
+                self.await_publishers(number);
+            }
+        } else {
+            self.subscribers.handle_ended(number);
+            let lost = self.moves.pack(number, restart, &mut event);
+            self.report_unread(number, lost);
             self.tell_node(NodeInput::Process { number, event });
         }
     }
@@ -469,7 +500,8 @@ impl<T> Driver<T> {
             NodeOutput::Dial { address } => self.connections.dial(self.now, address),
             NodeOutput::HangUp { address } => self.connections.hang_up(&address),
             NodeOutput::Disconnect { peer } => self.relay.disconnect(self.now, &peer),
-            NodeOutput::Start(start) => {
+            NodeOutput::Start(mut start) => {
+                self.moves.unpack(&mut start);
                 self.processes.start(&start);
                 self.unanswered.expect(Awaited::Start(start.number), start.timeout);
                 self.outputs.push_back(Output::Start(start));
@@ -484,14 +516,7 @@ impl<T> Driver<T> {
                 self.expect(Awaited::Persist(number), Duration::ZERO);
                 self.outputs.push_back(Output::Persist { number, record });
             }
-            NodeOutput::Merge { number, state } => {
-                if self.processes.begin_merge(number) {
-                    self.expect(Awaited::Merge(number), Duration::ZERO);
-                    self.outputs.push_back(Output::Merge { number, state });
-                } else {
-                    self.report(self.processes.unmerged_state(number));
-                }
-            }
+            NodeOutput::Merge { number, state } => self.merge(number, state),
             NodeOutput::Reply { request_id, mut reply } => {
                 if matches!(reply, Reply::Leave(Ok(()))) && !self.go_aways.is_empty() {
                     // Messages to and from these members may have been lost.
@@ -502,12 +527,16 @@ impl<T> Driver<T> {
                 if let Reply::Spawn(Ok(process)) = &reply {
                     self.processes.spawn(process.number);
                 }
+                if let Some(number) = self.subscribers.take_successor(request_id) {
+                    self.handle_publishers(number, &reply);
+                }
                 self.respond(request_id, Response::Command(reply));
             }
             NodeOutput::View(change) => {
                 if let ViewChange::Member { node, view } = &change {
                     self.relay.handle_member(self.now, node, view.as_ref());
                 }
+                self.track_groups(&change);
                 self.outputs.push_back(Output::View(change));
             }
             NodeOutput::Event(event) => self.report(event),
@@ -516,8 +545,26 @@ impl<T> Driver<T> {
         }
     }
 
+    /// Passes on the state of a loser, or a state that has arrived after the start of its child.
+    fn merge(&mut self, number: u64, payload: Blob) {
+        let HandoverPayload { state, messages } = HandoverPayload::decode(payload);
+        // These messages would be out of order.
+        self.report_unread(number, messages.len());
+        let Some(state) = state else { return };
+        if self.processes.begin_merge(number) {
+            self.expect(Awaited::Merge(number), Duration::ZERO);
+            self.outputs.push_back(Output::Merge { number, state });
+        } else {
+            self.report(self.processes.unmerged_state(number));
+        }
+    }
+
     fn stop_process(&mut self, number: u64, reason: StopReason, grace: Option<Duration>) {
         if self.processes.stop(number) {
+            self.moves.handle_stop(number, reason.is_planned_move());
+            if reason.is_planned_move() {
+                self.planes.route(self.now, RouterInput::Moving { number });
+            }
             self.unanswered.handle_answer(&Awaited::Start(number));
             if let Some(grace) = grace {
                 self.expect(Awaited::Stop(number), grace);
@@ -535,9 +582,12 @@ impl<T> Driver<T> {
         self.flush_network();
         self.connections.close_all(self.now);
         self.settle();
-        // The router has answered all its requests, so only a command can remain.
-        while let Some((_, tag)) = self.tags.pop_first() {
-            let response = Response::Command(Reply::Refused(RequestError::Interrupted));
+        // The router has answered all its requests. Commands remain, and calls that await a retry.
+        while let Some((id, tag)) = self.tags.pop_first() {
+            let response = match self.retries.end(id) {
+                Some(_) => Response::Call(Err(RequestError::Interrupted.into())),
+                None => Response::Command(Reply::Refused(RequestError::Interrupted)),
+            };
             self.outputs.push_back(Output::Response { tag, response });
         }
         self.outputs.push_back(Output::Exit(reason));

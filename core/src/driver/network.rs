@@ -114,9 +114,17 @@ impl<T> Driver<T> {
 
     fn handle_transport_event(&mut self, event: TransportEvent) {
         match event {
-            TransportEvent::Connected { peer } => self.tell_node(NodeInput::Connected { peer }),
+            TransportEvent::Connected { peer } => {
+                if self.subscribers.handle_connected(&peer) {
+                    self.report_gaps();
+                }
+                self.tell_node(NodeInput::Connected { peer });
+            }
             TransportEvent::Disconnected { peer } => {
-                self.tell_node(NodeInput::Disconnected { peer })
+                if self.subscribers.handle_disconnected(&peer) {
+                    self.report_gaps();
+                }
+                self.tell_node(NodeInput::Disconnected { peer });
             }
             TransportEvent::Frame { peer, frame } => {
                 self.planes.handle_frame(self.now, peer, frame)

@@ -201,6 +201,7 @@ fn output_of_router<T>(output: RouterOutput<T>) -> PlanesOutput<T> {
         RouterOutput::Send { to, frame } => PlanesOutput::Send { to, lane: Lane::Bulk, frame },
         RouterOutput::Disconnect { peer } => PlanesOutput::Node(Output::Disconnect { peer }),
         RouterOutput::Deliver { .. }
+        | RouterOutput::Gap
         | RouterOutput::Reply { .. }
         | RouterOutput::Sent { .. }
         | RouterOutput::Ended { .. }

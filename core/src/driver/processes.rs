@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use crate::api::{Event, ProcessEvent, Start, StateLoss};
+use crate::api::{Event, ProcessEvent, Start, StartReason, StateLoss};
 use crate::spec::Restart;
 use crate::types::{ChildId, Map, Set, Time};
 
@@ -22,8 +22,10 @@ struct Process {
     /// `None` for an unsupervised process.
     child: Option<ChildId>,
     phase: Phase,
-    /// Whether the process runs a child that can end by itself.
-    can_finish: bool,
+    /// An unsupervised process counts as permanent, because it has no child that could finish.
+    restart: Restart,
+    /// Whether an earlier process has run the same child.
+    is_successor: bool,
     /// The number of merges without an answer.
     merges: usize,
 }
@@ -39,20 +41,43 @@ enum Phase {
 
 impl Processes {
     pub(super) fn start(&mut self, start: &Start) {
-        let can_finish = start.restart != Restart::Permanent;
-        let process =
-            Process { child: Some(start.child), phase: Phase::Starting, can_finish, merges: 0 };
+        let process = Process {
+            child: Some(start.child),
+            phase: Phase::Starting,
+            restart: start.restart,
+            is_successor: start.reason != StartReason::Fresh,
+            merges: 0,
+        };
         self.processes.insert(start.number, process);
         self.leases.set(start.number, start.lease.map(|lease| lease.until));
     }
 
     pub(super) fn spawn(&mut self, number: u64) {
-        let process = Process { child: None, phase: Phase::Running, can_finish: false, merges: 0 };
+        let process = Process {
+            child: None,
+            phase: Phase::Running,
+            restart: Restart::Permanent,
+            is_successor: false,
+            merges: 0,
+        };
         self.processes.insert(number, process);
     }
 
     pub(super) fn numbers(&self) -> Vec<u64> {
         self.processes.keys().copied().collect()
+    }
+
+    /// Returns whether a process has started, and was not told to stop.
+    pub(super) fn is_running(&self, number: u64) -> bool {
+        self.processes.get(&number).is_some_and(|process| process.phase == Phase::Running)
+    }
+
+    pub(super) fn is_successor(&self, number: u64) -> bool {
+        self.processes.get(&number).is_some_and(|process| process.is_successor)
+    }
+
+    pub(super) fn restart(&self, number: u64) -> Restart {
+        self.processes.get(&number).map_or(Restart::Permanent, |process| process.restart)
     }
 
     /// Records that a process must stop. Returns `false` if it has already ended.
@@ -108,7 +133,7 @@ impl Processes {
     pub(super) fn handle(&mut self, number: u64, event: ProcessEvent) -> Option<ProcessEvent> {
         let process = self.processes.get_mut(&number)?;
         let phase = process.phase;
-        let can_finish = process.can_finish;
+        let can_finish = process.restart != Restart::Permanent;
         if event == ProcessEvent::Started {
             if phase != Phase::Starting {
                 return None;

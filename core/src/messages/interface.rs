@@ -65,7 +65,8 @@ pub enum RouterInput<T> {
         scope: Scope,
         /// The name of the group.
         group: Name,
-        /// The encoded message, which the router does not read.
+        /// The encoded message. It must not be empty, because that reports a
+        /// [gap](RouterOutput::Gap).
         payload: Blob,
     },
     /// A user waits for a process to end. [`RouterOutput::Ended`] answers the request.
@@ -89,6 +90,12 @@ pub enum RouterInput<T> {
     /// A process of this node was told to stop. It receives no more messages, but can still answer
     /// its open calls.
     Stopping {
+        /// The local id of the process.
+        number: u64,
+    },
+    /// A [stopping](Self::Stopping) process receives messages without a call again, because they
+    /// will move with its child.
+    Moving {
         /// The local id of the process.
         number: u64,
     },
@@ -138,9 +145,11 @@ pub enum RouterOutput<T> {
         payload: Payload,
         /// The call to answer with [`RouterInput::Answer`]; `None` if the sender expects no reply.
         call: Option<CallId>,
-        /// Whether the message went to a group of the process.
-        is_published: bool,
+        /// The group of the process to which the message was published, if it was.
+        group: Option<(Scope, Name)>,
     },
+    /// A peer could not send a publication. The members of all groups may have missed one.
+    Gap,
     /// The result of a call.
     Reply {
         /// The tag of the request that this output answers.

@@ -6,6 +6,7 @@ use core::time::Duration;
 use crate::codec::WireError;
 use crate::messages::bundle::{self, Bundle};
 use crate::messages::frame::{self, CallKey, Frame, Header, PATH_MAX, shorten};
+use crate::messages::services::GO_AWAY_NUMBER;
 use crate::messages::slab::Slab;
 use crate::messages::{AnswerWhen, EndReason, Payload, TraceContext};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
@@ -57,6 +58,14 @@ pub struct RemoteCall {
 /// transport may switch to a new session before [`Peer::handle_connected`] reports the switch. A
 /// call sent between the switch and the report fails with the old session. The peer may still
 /// receive and handle that call.
+///
+/// # Leaving
+///
+/// A node's announcement of its leave ends the session, and can overtake messages that are still in
+/// flight. So the node first calls [`GO_AWAY_NUMBER`] on each peer. From then on, neither side
+/// [accepts](Peer::accepts) new messages for the other, and the peer
+/// [answers](Peer::take_due_go_away) once its open calls have ended. Frames arrive in order, so the
+/// answer proves that no message is still in flight.
 #[derive(Debug)]
 pub struct Peer<T> {
     is_connected: bool,
@@ -71,6 +80,14 @@ pub struct Peer<T> {
     open: Slab<Open<T>>,
     /// The peer's calls and monitors, each with the local id of the target process.
     served: Map<CallKey, u64>,
+    /// How many entries of `open` [delay a leave](Open::delays_leave).
+    calls: usize,
+    /// Whether a `GoAway` of either node has closed this session to new messages.
+    is_closing: bool,
+    /// The `GoAway` of the peer, until it is answered.
+    go_away: Option<RemoteCall>,
+    /// The last publication that the peer has missed, until it is told.
+    gap: Option<(MemberKey, (Scope, Name))>,
 }
 
 /// An open call or monitor that was started on this node and targets a process on the peer.
@@ -81,6 +98,9 @@ struct Open<T> {
     to: MemberKey,
     /// The local id of the monitored process; `None` for a call.
     monitored: Option<u64>,
+    /// Whether this node answers the peer's `GoAway` only after this call. Its own `GoAway` does
+    /// not count, or two leaving nodes would wait for each other.
+    delays_leave: bool,
 }
 
 /// The content of a frame received from a peer.
@@ -153,7 +173,8 @@ pub enum Arrival<T> {
     },
     /// The frame has arrived twice, or after a later one. Report that the transport is faulty.
     OutOfOrder,
-    /// The frame is outdated, of an unknown type, or for a group of another incarnation.
+    /// The frame is a `GoAway`, outdated, of an unknown type, or for a group of another
+    /// incarnation.
     Nothing,
 }
 
@@ -162,6 +183,22 @@ impl<T> Peer<T> {
     /// reach the peer.
     pub const fn is_connected(&self) -> bool {
         self.is_connected
+    }
+
+    /// Returns whether a `GoAway` of either node has closed the current session to new messages.
+    pub const fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
+    /// Returns whether a new call or message may be sent to the process `number` now.
+    pub const fn accepts(&self, number: u64) -> bool {
+        self.is_connected && (!self.is_closing || number == GO_AWAY_NUMBER)
+    }
+
+    /// Returns the peer's `GoAway` once it can be answered with an empty [reply](Peer::reply).
+    /// Call this after each frame, and whenever a call has ended in another way.
+    pub fn take_due_go_away(&mut self) -> Option<RemoteCall> {
+        self.go_away.take_if(|_| self.calls == 0)
     }
 
     /// Returns `true` if no session, call or monitor is open. The caller can drop the state of a
@@ -194,6 +231,9 @@ impl<T> Peer<T> {
     pub fn handle_disconnected(&mut self) -> Vec<T> {
         self.is_connected = false;
         self.served.clear();
+        self.calls = 0;
+        self.is_closing = false;
+        self.go_away = None;
         let calls = self.open.extract(|open| open.monitored.is_none());
         calls.into_iter().map(|open| open.tag).collect()
     }
@@ -205,6 +245,7 @@ impl<T> Peer<T> {
     /// [`EndReason::NodeDown`]. The calls fail with [`CallFailure::Ended`].
     pub fn handle_member(&mut self, up: Option<MemberKey>) -> Vec<(T, EndReason)> {
         let lost = self.open.extract(|open| Some(open.to) != up);
+        self.calls -= lost.iter().filter(|open| open.delays_leave).count();
         lost.into_iter().map(|open| (open.tag, EndReason::NodeDown)).collect()
     }
 
@@ -222,7 +263,11 @@ impl<T> Peer<T> {
     ) -> (CallKey, Blob) {
         let number = to.number;
         let to = to.member_id.key();
-        let key = CallKey(self.open.insert(Open { tag, to, monitored: None }));
+        let is_go_away = number == GO_AWAY_NUMBER;
+        self.is_closing |= is_go_away;
+        self.calls += usize::from(!is_go_away);
+        let open = Open { tag, to, monitored: None, delays_leave: !is_go_away };
+        let key = CallKey(self.open.insert(open));
         let dropped = info.path.len().saturating_sub(PATH_MAX);
         let path = info.path.iter().skip(dropped).copied().collect();
         let remaining_ms = millis(info.remaining);
@@ -249,6 +294,25 @@ impl<T> Peer<T> {
         self.encode(&Header::Publish { to, scope, group }, payload)
     }
 
+    /// Records that a publication could not be sent to the incarnation `to`. Returns `false` if a
+    /// report is due already; one report covers all groups.
+    pub fn record_gap(&mut self, to: MemberKey, group: &(Scope, Name)) -> bool {
+        self.gap.replace((to, group.clone())).is_none()
+    }
+
+    /// Returns the frame that tells the peer's subscribers of a [recorded gap](Peer::record_gap):
+    /// an empty publication. Returns `None` if there is no gap, or no session. The gap stays
+    /// recorded until [`Peer::clear_gap`], because the frame may find no room either.
+    pub fn gap_report(&mut self) -> Option<Blob> {
+        let (to, group) = self.gap.clone().filter(|_| self.is_connected)?;
+        Some(self.publish(to, &group, &[]))
+    }
+
+    /// Forgets the recorded gap, because it was reported or the peer is down.
+    pub fn clear_gap(&mut self) {
+        self.gap = None;
+    }
+
     /// Monitors a process. Returns the id of the monitor, and the request frame for the peer. Send
     /// the frame only if a session is open.
     ///
@@ -258,7 +322,8 @@ impl<T> Peer<T> {
     pub fn monitor(&mut self, process: &ProcessId, tag: T) -> (CallKey, Blob) {
         let to = process.member_id.key();
         let number = process.number;
-        let key = CallKey(self.open.insert(Open { tag, to, monitored: Some(number) }));
+        let open = Open { tag, to, monitored: Some(number), delays_leave: false };
+        let key = CallKey(self.open.insert(open));
         (key, self.encode(&Header::Monitor { to, key, number }, &[]))
     }
 
@@ -268,7 +333,7 @@ impl<T> Peer<T> {
     /// is open, also returns a frame that tells the peer of the cancellation. Returns `None` if the
     /// call or monitor has already ended.
     pub fn cancel(&mut self, key: CallKey) -> Option<(T, Option<Blob>)> {
-        let tag = self.open.remove(key.0)?.tag;
+        let tag = self.remove(key)?;
         Some((tag, self.is_connected.then(|| self.encode(&Header::Forget { key }, &[]))))
     }
 
@@ -315,6 +380,11 @@ impl<T> Peer<T> {
         Ok(match header {
             Header::Call { to, key, number, remaining_ms, when, path, trace } => {
                 match self.serve(to == me, key, number)? {
+                    Ok(call) if number == GO_AWAY_NUMBER => {
+                        self.is_closing = true;
+                        self.go_away = Some(call);
+                        Arrival::Nothing
+                    }
                     Ok(call) => {
                         let remaining = Duration::from_millis(remaining_ms.min(REMAINING_MS_MAX));
                         let info = CallInfo { remaining, path, trace };
@@ -400,7 +470,13 @@ impl<T> Peer<T> {
         if self.open.get(key.0)?.monitored.is_some() != is_monitor {
             return None;
         }
-        self.open.remove(key.0).map(|open| open.tag)
+        self.remove(key)
+    }
+
+    fn remove(&mut self, key: CallKey) -> Option<T> {
+        let open = self.open.remove(key.0)?;
+        self.calls -= usize::from(open.delays_leave);
+        Some(open.tag)
     }
 
     fn encode_reply(&mut self, key: CallKey, result: Result<&[u8], CallFailure>) -> Blob {
@@ -440,9 +516,18 @@ impl<T> Peer<T> {
 
 impl<T> Default for Peer<T> {
     fn default() -> Self {
-        let open = Slab::new();
-        let served = Map::new();
-        Self { is_connected: false, session: 0, sent: 0, received: 0, open, served }
+        Self {
+            is_connected: false,
+            session: 0,
+            sent: 0,
+            received: 0,
+            open: Slab::new(),
+            served: Map::new(),
+            calls: 0,
+            is_closing: false,
+            go_away: None,
+            gap: None,
+        }
     }
 }
 

@@ -1,10 +1,18 @@
 //! Numbers the messages that a node publishes to groups, so that subscribers can detect lost ones.
+//!
+//! Each publication names the previous one of its node to the same group, and how long ago that
+//! was. A subscriber has missed something if it has not seen that publication, although it had
+//! subscribed by then ([`GapDetector`]). A network delay can cause a false alarm, but cannot hide a
+//! gap. The last publications before a fault have no successor, so each interruption of a link
+//! counts as a gap too ([`LinkWatch`]).
 
 #![allow(missing_docs, reason = "exported only through `internal`")]
 
 use core::time::Duration;
 
-use crate::api::Start;
+use crate::api::{MemberStatus, MemberView, Start};
+use crate::messages::routing::PeerStatus;
+use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Map, Name, Scope, Time};
 
 /// The bytes of a publication before its value: an empty kind and method, and six numbers.
@@ -12,6 +20,9 @@ pub const PUBLICATION_HEADER_BYTES: usize = 2 + 6 * 8;
 
 /// The node tracks at least this many groups before it prunes those without members.
 const GROUPS_MIN: usize = 16_384;
+
+/// How many children a subscriber remembers. To forget them is a gap.
+const AUTHORS_MAX: usize = 1 << 16;
 
 pub struct PublicationStamp {
     /// The key of the publishing node's incarnation.
@@ -89,5 +100,82 @@ impl Publications {
         let (previous, pause) =
             last.map_or((0, Duration::MAX), |(number, at)| (number, now.since(at)));
         PublicationStamp { publisher, number: self.count, previous, pause, author }
+    }
+}
+
+/// Reads the stamps of the publications that one member of one group receives.
+#[derive(Debug, Default)]
+pub struct GapDetector {
+    /// When the subscription began.
+    since: Time,
+    /// The number of the last publication of each incarnation.
+    seen: Map<u64, u64>,
+    /// The claim under which each child has published its last value.
+    authors: Map<u64, u64>,
+}
+
+impl GapDetector {
+    pub fn new(since: Time) -> Self {
+        Self { since, ..Self::default() }
+    }
+
+    /// Returns whether no publication is missing before `message`, and none has overtaken it.
+    pub fn follows(&mut self, message: &[u8], arrived: Time) -> bool {
+        let Some(stamp) = PublicationStamp::read(message) else { return false };
+        if MEMBERS_MAX < self.seen.len() {
+            self.seen.clear();
+        }
+        let is_complete = self.seen.insert(stamp.publisher, stamp.number) == Some(stamp.previous)
+            || arrived.since(self.since) < stamp.pause;
+        self.is_in_order(stamp.author) && is_complete
+    }
+
+    fn is_in_order(&mut self, Author { generation, claimed }: Author) -> bool {
+        let is_full = AUTHORS_MAX < self.authors.len();
+        if is_full {
+            self.authors.clear();
+        }
+        self.authors.insert(generation, claimed) <= Some(claimed) && !is_full
+    }
+}
+
+/// Follows the link to one member. Each method returns whether the subscribers of this node must
+/// learn of a gap: once when the link fails, and once when it works again.
+#[derive(Debug, Default)]
+pub struct LinkWatch {
+    member: PeerStatus,
+    is_leaving: bool,
+    /// Whether a session with the current member has ended, and no other has begun.
+    was_cut: bool,
+}
+
+impl LinkWatch {
+    pub fn handle_connected(&mut self) -> bool {
+        core::mem::take(&mut self.was_cut)
+    }
+
+    pub fn handle_disconnected(&mut self) -> bool {
+        self.was_cut = self.member.incarnation().is_some();
+        // The session with a leaving member ends after its last frame.
+        self.was_cut && !self.is_leaving
+    }
+
+    /// `view` is `None` if the member was removed.
+    pub fn handle_member(&mut self, view: Option<&MemberView>) -> bool {
+        let is_interrupted = view.is_some_and(|view| self.is_interrupted_by(view));
+        self.member = PeerStatus::of(view);
+        self.is_leaving = view.is_some_and(|view| view.status == MemberStatus::Leaving);
+        self.was_cut &= view.is_some();
+        is_interrupted
+    }
+
+    fn is_interrupted_by(&self, view: &MemberView) -> bool {
+        let Some(known) = self.member.incarnation() else { return false };
+        let is_up = PeerStatus::of(Some(view)).up() == Some(known);
+        if self.member.up().is_none() {
+            return is_up;
+        }
+        // The end of the session may have reported the same fault.
+        !is_up && (!self.was_cut || self.is_leaving)
     }
 }

@@ -9,12 +9,11 @@ use crate::messages::deadlines::Deadlines;
 use crate::messages::frame::CallKey;
 use crate::messages::peer::{Arrival, Peer, RemoteCall};
 use crate::messages::routing::{self, ArrivalMode, Mailboxes};
-use crate::messages::services::GO_AWAY_NUMBER;
 use crate::messages::{
     AnswerWhen, CallInfo, EndReason, Payload, ReadView, RouterInput, RouterOutput,
 };
 use crate::types::limits::PAYLOAD_BYTES_MAX;
-use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Set, Time};
+use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
 use crate::wire::message::CallFailure;
 
 /// Tells whether the queue to a peer has capacity for a new message.
@@ -67,8 +66,8 @@ pub struct Router<T> {
     /// The state of this node, and of each peer that is a member, has a session, or has open
     /// monitors.
     peers: Map<NodeId, Peer<T>>,
-    /// The processes of this node, by local id. The value is whether the process accepts messages.
-    processes: Map<u64, bool>,
+    /// The processes of this node, by local id.
+    processes: Map<u64, Accepts>,
     /// The open calls and monitors that target the processes of this node.
     served: Map<CallId, Served>,
     /// The total number of calls and monitors ever added to `served`.
@@ -77,12 +76,15 @@ pub struct Router<T> {
     /// that the caller chose to identify the call or monitor.
     waits: Map<T, OpenCall>,
     deadlines: Deadlines<T>,
-    /// The peers that are leaving the cluster, and so get no new calls or messages. The value is
-    /// the peer's `GoAway` call, until this node has answered it.
-    leaving: Map<NodeId, Option<RemoteCall>>,
-    /// The members that have missed a publication to a group, and have not been told yet.
-    gaps: Set<(MemberId, (Scope, Name))>,
     outputs: VecDeque<RouterOutput<T>>,
+}
+
+/// Which messages a process of this node receives.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Accepts {
+    All,
+    OneWay,
+    Nothing,
 }
 
 /// A call or monitor that a caller on this node has started, and that has not ended yet.
@@ -114,8 +116,6 @@ impl<T: Clone + Ord> Router<T> {
             last_served: 0,
             waits: Map::new(),
             deadlines: Deadlines::default(),
-            leaving: Map::new(),
-            gaps: Set::new(),
             outputs: VecDeque::new(),
         }
     }
@@ -214,13 +214,10 @@ impl<T: Clone + Ord> Router<T> {
             RouterInput::Monitor { tag, process } => self.monitor(tag, process),
             RouterInput::Cancel { tag } => drop(self.abandon(&tag)),
             RouterInput::Started { number } => {
-                self.processes.get_or_insert_with(number, || true);
+                self.processes.get_or_insert_with(number, || Accepts::All);
             }
-            RouterInput::Stopping { number } => {
-                if let Some(is_reachable) = self.processes.get_mut(&number) {
-                    *is_reachable = false;
-                }
-            }
+            RouterInput::Stopping { number } => self.restrict(number, Accepts::Nothing),
+            RouterInput::Moving { number } => self.restrict(number, Accepts::OneWay),
             RouterInput::Ended { number, reason } => self.handle_ended(number, &reason),
             RouterInput::Answer { call, mut result } => {
                 if let Some(served) = self.served.remove(&call) {
@@ -233,27 +230,17 @@ impl<T: Clone + Ord> Router<T> {
             }
             RouterInput::Tick => (),
         }
-        if !self.leaving.is_empty() {
-            self.answer_go_aways();
+    }
+
+    fn restrict(&mut self, number: u64, accepts: Accepts) {
+        if let Some(process) = self.processes.get_mut(&number) {
+            *process = accepts;
         }
     }
 
-    /// Answers the `GoAway` of each leaving peer once this node has no open calls to that peer.
-    /// Frames arrive in order, so the answer also proves that no earlier message is still in
-    /// flight.
-    fn answer_go_aways(&mut self) {
-        let mut answers = Vec::new();
-        for (peer, go_away) in self.leaving.iter_mut() {
-            // Ignore this node's own `GoAway`, or two leaving nodes would wait for each other.
-            let is_open = |OpenCall { process, deadline, .. }: &OpenCall| {
-                deadline.is_some() && process.node() == peer && process.number != GO_AWAY_NUMBER
-            };
-            if let Some(call) = go_away.take_if(|_| !self.waits.values().any(is_open)) {
-                answers.push((peer.clone(), call));
-            }
-        }
-        for (peer, call) in answers {
-            self.answer(&peer, call, Ok(&[]));
+    fn answer_go_away(&mut self, peer: &NodeId) {
+        if let Some(call) = self.peers.get_mut(peer).and_then(Peer::take_due_go_away) {
+            self.answer(peer, call, Ok(&[]));
         }
     }
 
@@ -311,21 +298,21 @@ impl<T: Clone + Ord> Router<T> {
                 published.members += members;
             } else {
                 published.unreachable += members;
-                if !has_capacity(member_id.node()) {
-                    self.gaps.insert((member_id, group.clone()));
+                if let Some(peer) = self.peers.get_mut(member_id.node()) {
+                    peer.record_gap(member_id.key(), group);
                 }
             }
         }
         Ok(published)
     }
 
-    /// Sends an empty publication to the subscribers that missed some because the send queue was
-    /// full, so that they learn of the gap.
+    /// Tells the peers that have missed publications, for lack of room or of a session.
     pub(crate) fn report_gaps(&mut self) {
-        while let Some((member_id, group)) = self.gaps.pop_first() {
-            let peer = connected(&mut self.peers, member_id.node());
-            let frame = peer.map(|peer| peer.publish(member_id.key(), &group, &[]));
-            self.send_frames(member_id.node(), frame);
+        for (node, peer) in self.peers.iter_mut() {
+            if let Some(frame) = peer.gap_report() {
+                peer.clear_gap();
+                self.outputs.push_back(RouterOutput::Send { to: node.clone(), frame });
+            }
         }
     }
 
@@ -357,8 +344,7 @@ impl<T: Clone + Ord> Router<T> {
         let process = self.view.process(target).ok_or(CallError::NotFound)?;
         let node = process.node();
         if !routing::is_local(me.node(), me.key(), &process)? {
-            let has_session = self.peers.get(node).is_some_and(Peer::is_connected)
-                && !self.leaving.contains_key(node);
+            let has_session = self.peers.get(node).is_some_and(|peer| peer.accepts(process.number));
             self.view.peer_status(node).admit(&process, has_session)?;
             if !has_capacity(node) {
                 return Err(CallFailure::Overloaded.at(process));
@@ -370,7 +356,7 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     fn is_reachable(&self, number: u64) -> bool {
-        self.processes.get(&number) == Some(&true)
+        self.processes.get(&number) == Some(&Accepts::All)
     }
 
     /// Sends frames to a peer. If `to` is this node, handles the frames at once instead.
@@ -400,7 +386,6 @@ impl<T: Clone + Ord> Router<T> {
     fn handle_disconnected(&mut self, peer: &NodeId) {
         let Some(state) = self.peers.get_mut(peer) else { return };
         let calls = state.handle_disconnected();
-        self.leaving.remove(peer);
         self.prune(peer);
         self.served.retain(|_, served| served.by != *peer);
         for tag in calls {
@@ -423,6 +408,7 @@ impl<T: Clone + Ord> Router<T> {
         }
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let lost = peer.handle_member(up);
+        self.answer_go_away(&node);
         self.prune(&node);
         for (tag, reason) in lost {
             if self.waits.get(&tag).is_some_and(|wait| wait.deadline.is_some()) {
@@ -462,6 +448,7 @@ impl<T: Clone + Ord> Router<T> {
         } else if let Some(Arrival::Refuse(frame)) = rest {
             self.send_frames(from, [frame]);
         }
+        self.answer_go_away(from);
     }
 
     /// Records that the peer `by` has called, or begun to monitor, the local process `number`.
@@ -540,6 +527,7 @@ impl<T: Clone + Ord> Router<T> {
         let node = wait.process.node();
         let canceled = self.peers.get_mut(node).and_then(|peer| peer.cancel(wait.key));
         self.send_frames(node, canceled.and_then(|(_, frame)| frame));
+        self.answer_go_away(node);
         self.prune(node);
         Some(wait)
     }
@@ -558,24 +546,22 @@ impl<T: Clone + Ord> Mailboxes for Inbound<'_, T> {
         payload: Payload,
         by: ArrivalMode,
     ) -> Result<(), CallFailure> {
-        if let (GO_AWAY_NUMBER, ArrivalMode::Call(call, _)) = (number, &by) {
-            self.router.leaving.insert(self.from.clone(), Some(*call));
-            return Ok(());
-        }
-        if !self.router.is_reachable(number) {
+        let is_accepted = match self.router.processes.get(&number) {
+            Some(Accepts::All) => true,
+            Some(Accepts::OneWay) => !matches!(by, ArrivalMode::Call(..)),
+            Some(Accepts::Nothing) | None => false,
+        };
+        if !is_accepted {
             return Err(CallFailure::NoProcess);
         }
-        let is_published = matches!(by, ArrivalMode::Published);
-        let call = match by {
-            ArrivalMode::Call(call, _) => Some(self.router.serve(number, self.from, call, false)),
-            ArrivalMode::Confirmed | ArrivalMode::OneWay | ArrivalMode::Published => None,
+        let (call, group) = match by {
+            ArrivalMode::Call(call, _) => {
+                (Some(self.router.serve(number, self.from, call, false)), None)
+            }
+            ArrivalMode::Published(group) => (None, Some(group)),
+            ArrivalMode::Confirmed | ArrivalMode::OneWay => (None, None),
         };
-        self.router.outputs.push_back(RouterOutput::Deliver {
-            number,
-            payload,
-            call,
-            is_published,
-        });
+        self.router.outputs.push_back(RouterOutput::Deliver { number, payload, call, group });
         Ok(())
     }
 
@@ -611,6 +597,10 @@ impl<T: Clone + Ord> Mailboxes for Inbound<'_, T> {
 
     fn count_dropped(&mut self, number: u64, failure: CallFailure) {
         self.router.outputs.push_back(RouterOutput::Dropped { number, failure });
+    }
+
+    fn report_gap(&mut self) {
+        self.router.outputs.push_back(RouterOutput::Gap);
     }
 
     fn report_out_of_order(&mut self) {

@@ -8,7 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::api::{CallError, MemberStatus, MemberView};
+use crate::api::{CallError, MemberStatus, MemberView, Target};
 use crate::messages::peer::{Arrival, Peer, RemoteCall};
 use crate::messages::{AnswerWhen, CallInfo, EndReason, Payload};
 use crate::types::{Blob, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
@@ -124,8 +124,8 @@ pub enum ArrivalMode {
     Confirmed,
     /// The sender does not wait.
     OneWay,
-    /// The message went to a group.
-    Published,
+    /// The message went to this group.
+    Published((Scope, Name)),
 }
 
 /// Access to a node's processes, and a way to reply to the peer that sent the current frame.
@@ -161,6 +161,9 @@ pub trait Mailboxes {
     /// Counts a message that was dropped without its sender being told.
     fn count_dropped(&mut self, number: u64, failure: CallFailure);
 
+    /// Tells the members of all groups that they may have missed publications of the peer.
+    fn report_gap(&mut self);
+
     /// Reports a frame that has arrived twice, or after a later one.
     fn report_out_of_order(&mut self);
 }
@@ -191,9 +194,11 @@ pub fn dispatch<T>(arrival: Arrival<T>, to: &mut impl Mailboxes) -> Option<Arriv
             }
         }
         Arrival::Misaddressed { number } => to.count_dropped(number, CallFailure::NoProcess),
+        Arrival::Group { payload, .. } if payload.is_empty() => to.report_gap(),
         Arrival::Group { scope, group, payload } => {
-            for number in to.group(scope, group) {
-                deliver_or_count(to, number, payload.clone(), ArrivalMode::Published);
+            for number in to.group(scope, group.clone()) {
+                let by = ArrivalMode::Published((scope, group.clone()));
+                deliver_or_count(to, number, payload.clone(), by);
             }
         }
         Arrival::Monitor { number, monitor } => {
@@ -215,32 +220,86 @@ fn deliver_or_count(to: &mut impl Mailboxes, number: u64, payload: Payload, by: 
     }
 }
 
-/// Why a message is safe to retry, with no risk that a process handles it twice.
+/// How a message names its recipient, which decides whether a retry can reach another process.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Addressing {
+    /// By the id of one process.
+    Process,
+    /// By a registered name.
+    Name,
+    /// By the id or the name of a child.
+    Child,
+}
+
+impl From<&Target> for Addressing {
+    fn from(target: &Target) -> Self {
+        match target {
+            Target::Process(_) => Self::Process,
+            Target::Name(..) => Self::Name,
+            Target::Child(..) => Self::Child,
+        }
+    }
+}
+
+/// What a retry waits for. No process has received the message, so none can handle it twice.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Resend<'a> {
-    /// The mailbox of this process is full. Calls are not retried for this reason.
-    Full(&'a ProcessId),
-    /// No process received the message. A retry may reach the child's next process.
-    Undelivered,
+    /// Room in the mailbox of this process. Calls are not retried for this reason.
+    Room(&'a ProcessId),
+    /// The end of this process, which holds the name but reads no more messages. The name then
+    /// passes to the next process of a moving child, or becomes free.
+    NextHolder(&'a ProcessId),
+    /// The next process of the child. Retry only while [one is
+    /// expected](crate::Node::expected_child).
+    NextProcess,
 }
 
 impl<'a> Resend<'a> {
     /// Returns `None` if the message may have been delivered, or if another attempt cannot help.
-    pub fn after(error: &'a CallError, is_call: bool) -> Option<Self> {
-        if let CallError::Failed { process, failure: CallFailure::Overloaded } = error {
-            return (!is_call).then_some(Self::Full(process));
-        }
-        let is_undelivered = matches!(
-            error,
-            CallError::NotFound
+    pub fn after(error: &'a CallError, addressing: Addressing, is_call: bool) -> Option<Self> {
+        match (error, addressing) {
+            (CallError::Failed { process, failure: CallFailure::Overloaded }, _) => {
+                (!is_call).then_some(Self::Room(process))
+            }
+            (CallError::Failed { process, failure: CallFailure::NoProcess }, Addressing::Name) => {
+                Some(Self::NextHolder(process))
+            }
+            (
+                CallError::NotFound
                 | CallError::Unreachable { .. }
-                | CallError::Failed { failure: CallFailure::NoProcess, .. }
-        );
-        is_undelivered.then_some(Self::Undelivered)
+                | CallError::Failed { failure: CallFailure::NoProcess, .. },
+                Addressing::Child,
+            ) => Some(Self::NextProcess),
+            (_, _) => None,
+        }
     }
 
     /// Returns the time of the next attempt, if the first one was at `began`.
     pub fn next_attempt(began: Time, now: Time) -> Time {
         now + (now.since(began) / 8).clamp(BACKOFF_MIN, BACKOFF_MAX)
+    }
+}
+
+/// What the answer to a [question for capacity](super::services::ASK_CAPACITY) means for the
+/// credits that the question covers.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Refund {
+    /// The sender gets them back: the mailbox has room, or its node is no longer up.
+    Now,
+    /// They stay spent, and the sender asks again. The messages may still be in the mailbox,
+    /// because they outlast the end of their session.
+    Later,
+    /// The process reads no more messages, so senders must look for its successor.
+    Never,
+}
+
+impl Refund {
+    /// `is_hosted` tells whether the incarnation of the process is still up.
+    pub fn after<T>(answer: &Result<T, CallError>, is_hosted: bool) -> Self {
+        match answer {
+            Err(CallError::Failed { failure: CallFailure::NoProcess, .. }) => Self::Never,
+            Err(_) if is_hosted => Self::Later,
+            Ok(_) | Err(_) => Self::Now,
+        }
     }
 }

@@ -7,6 +7,7 @@
 pub(crate) mod entry;
 mod frame;
 mod greeting;
+pub(crate) mod handover_payload;
 #[allow(missing_docs, reason = "exported only through `internal`")]
 pub(crate) mod message;
 pub(crate) mod packed_state;

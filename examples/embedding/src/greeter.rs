@@ -26,6 +26,8 @@ pub struct Greeter {
     pub visited: BTreeSet<String>,
     /// Those whom it has greeted.
     pub guests: BTreeSet<String>,
+    /// How often it may have missed guests that were published to its groups.
+    pub gaps: u32,
 }
 
 impl Greeter {
@@ -118,6 +120,10 @@ impl<L: Fn(Event) + Send + 'static> App for Greeters<L> {
             }
             Err(failure) => Answer::Refuse(failure),
         }
+    }
+
+    fn gap(greeter: &mut Greeter) {
+        greeter.gaps += 1;
     }
 
     fn merge(greeter: &mut Greeter, state: &[u8]) -> bool {

@@ -29,6 +29,8 @@ pub trait App: Send + 'static {
     /// Handles a message, given the time left on the lease.
     fn handle(process: &mut Self::Process, message: Message<'_>, lease: Option<Duration>)
     -> Answer;
+    /// Tells a member of a group that it may have missed publications.
+    fn gap(process: &mut Self::Process);
     /// Merges the state of a process that has lost a conflict. Returns whether it was readable.
     fn merge(process: &mut Self::Process, state: &[u8]) -> bool;
     /// Stops a process, and returns its final state.

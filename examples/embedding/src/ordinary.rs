@@ -94,6 +94,11 @@ impl Greeter {
         self.clone()
     }
 
+    #[ordu(gap)]
+    fn gap(&mut self) {
+        self.gaps += 1;
+    }
+
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
         self.absorb(other);

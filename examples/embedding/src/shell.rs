@@ -48,6 +48,10 @@ impl<A: App> Shell<A> {
                 Output::Deliver { number, payload, call, is_published } => {
                     self.deliver(number, Message { bytes: &payload, is_published }, call);
                 }
+                Output::Gap { number } => {
+                    let Some((process, _)) = self.runnable(number) else { continue };
+                    A::gap(process);
+                }
                 Output::AwaitCapacity { call, .. } => {
                     self.handle(Input::Answer { call, result: Ok(Blob::default()) });
                 }

@@ -29,10 +29,9 @@
 //! * **The tables.** `Router` and `ReadView` belong to one thread, and treat their own node as a
 //!   peer. Here, each link and each mailbox has its own lock, names need none, and a local call is
 //!   not encoded. Both views apply the same `ViewChange`s.
-//! * **Waiting.** `Router` fails at once. Only this shell retries a message, when `routing::Resend`
-//!   allows it.
-//! * **Mailboxes.** `Router` leaves them to its embedder. So only this shell has their limits,
-//!   credits and `GoAway`, and only `tests/simulated` simulates these.
+//! * **Waiting.** `Router` fails at once. This shell and the `Driver` wait and retry, by the rules
+//!   of `routing::Resend` and `routing::Refund`.
+//! * **Mailboxes.** `Router` leaves them to its embedder, so only this shell has their limits.
 
 pub(crate) mod error;
 pub(crate) mod monitor;

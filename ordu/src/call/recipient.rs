@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ordu_core::internal::hash64;
-use ordu_core::internal::routing::Resend;
+use ordu_core::internal::routing::{Addressing, Resend};
 use ordu_core::{
     CausalToken, ChildId, Command, Name, ProcessId, RequestError, Scope, Target, Time, WriteError,
     wire,
@@ -146,6 +146,14 @@ impl To {
             Self::Child(scope, child) => Some((*scope, *child)),
             Self::NamedChild(scope, name) => Some((*scope, ChildId::of_name(name))),
             Self::Process(_) | Self::Holder(..) | Self::Invalid(_) => None,
+        }
+    }
+
+    pub(super) fn addressing(&self) -> Addressing {
+        match self {
+            Self::Process(_) | Self::Invalid(_) => Addressing::Process,
+            Self::Holder(..) => Addressing::Name,
+            Self::Child(..) | Self::NamedChild(..) => Addressing::Child,
         }
     }
 

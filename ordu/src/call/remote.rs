@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select};
+use ordu_core::internal::routing::Refund;
 use ordu_core::internal::services::{ASK_CAPACITY, CAPACITY_TIMEOUT};
 use ordu_core::messages::{AnswerWhen, CallInfo, Payload};
 use ordu_core::{CallError, CallFailure, ProcessId};
@@ -165,13 +166,11 @@ impl Remote {
         let count = credit.end_batch();
         loop {
             let options = CallOptions::new(runtime.now(), CAPACITY_TIMEOUT);
-            match self.call(&node, ASK_CAPACITY, AnswerWhen::Handled, &options).await {
-                Err(CallError::Failed { failure: CallFailure::NoProcess, .. }) => break,
-                // The messages stay in the mailbox when their session ends.
-                Err(_) if self.link.check_up(&self.process).is_ok() => {
-                    runtime.sleep_until(runtime.now() + CAPACITY_BACKOFF).await;
-                }
-                Ok(_) | Err(_) => return credit.refund(count),
+            let answer = self.call(&node, ASK_CAPACITY, AnswerWhen::Handled, &options).await;
+            match Refund::after(&answer, self.link.check_up(&self.process).is_ok()) {
+                Refund::Now => return credit.refund(count),
+                Refund::Later => runtime.sleep_until(runtime.now() + CAPACITY_BACKOFF).await,
+                Refund::Never => break,
             }
         }
         credit.close();

@@ -262,32 +262,24 @@ impl Route {
             let now = runtime.now();
             let next = Resend::next_attempt(options.began, now);
             let is_call = options.until == Some(AnswerWhen::Handled);
-            match Resend::after(&error, is_call).filter(|_| !options.fails_fast) {
-                // A process that waits for the current task cannot make room.
-                Some(Resend::Full(process)) => drop(path_to(process, now)?),
-                Some(Resend::Undelivered) if self.expects_next_holder(&error) => (),
-                Some(Resend::Undelivered) if next < deadline => {
+            let resend = Resend::after(&error, self.to.addressing(), is_call);
+            match resend.filter(|_| !options.fails_fast) {
+                // A process that waits for the current task can neither make room nor end.
+                Some(Resend::Room(process)) => drop(path_to(process, now)?),
+                Some(Resend::NextHolder(process))
+                    if calling_child(&self.node).is_none_or(|(_, own)| own != *process) => {}
+                Some(Resend::NextProcess) if next < deadline => {
                     let expected =
                         self.node.scheduler().until(deadline, self.expect_process(deadline));
                     if !expected.await.unwrap_or(Ok(false))? {
                         return Err(error);
                     }
                 }
-                Some(Resend::Undelivered) | None => return Err(error),
+                Some(Resend::NextHolder(_) | Resend::NextProcess) | None => return Err(error),
             }
             runtime.sleep_until(next.min(deadline)).await;
             if runtime.now() < deadline { Ok(()) } else { Err(error) }
         })
-    }
-
-    /// Returns whether a call by name has reached a holder that reads no more messages. The name
-    /// then passes to the next process of a moving child, or becomes free.
-    fn expects_next_holder(&self, error: &CallError) -> bool {
-        let CallError::Failed { process, failure: CallFailure::NoProcess } = error else {
-            return false;
-        };
-        matches!(self.to, To::Holder(..))
-            && calling_child(&self.node).is_none_or(|(_, own)| own != *process)
     }
 
     /// Returns whether the child runs or can start again, and creates it again if the route may.

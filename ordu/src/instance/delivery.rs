@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use ordu_core::internal::RemoteCall;
+use ordu_core::internal::{RemoteCall, UnreadMessage};
 use ordu_core::{CallFailure, Time};
 
 use crate::encoding::message::{AnyData, Message, encode_reply};
 use crate::instance::current::Waiting;
+use crate::instance::kind::Kind;
 use crate::links::Link;
 
 pub(crate) struct Delivery {
@@ -20,6 +21,17 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
+    /// Returns a message that has moved with its child, or why a process of `kind` rejects it.
+    pub(super) fn of_unread(unread: UnreadMessage, kind: &Kind) -> Result<Self, CallFailure> {
+        let message = Message::Encoded(unread.bytes.into());
+        Ok(Self { method: kind.accept(&message)?, ..Self::new(message, None) })
+    }
+
+    pub(crate) fn to_unread(&self) -> UnreadMessage {
+        let is_published = self.message.method().is_empty();
+        UnreadMessage { bytes: self.message.bytes().into(), is_published }
+    }
+
     pub(crate) fn new(message: Message, reply: Option<ReplyCell>) -> Self {
         Self { message, method: (0, 0), reply, since: None }
     }

@@ -3,7 +3,6 @@
 pub(crate) mod current;
 pub(crate) mod delivery;
 pub(crate) mod gate;
-pub(crate) mod handover_payload;
 pub(crate) mod inspection;
 pub(crate) mod kind;
 mod lease_guard;
@@ -19,8 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use ordu_core::internal::RemoteCall;
 use ordu_core::internal::services::{ASK_CAPACITY, ASK_MAILBOX};
+use ordu_core::internal::{HandoverPayload, RemoteCall};
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::messages::EndReason;
 use ordu_core::transport::Runtime;
@@ -33,7 +32,6 @@ use tokio::sync::Notify;
 
 use crate::encoding::message::Message;
 use crate::instance::delivery::{Delivery, Rejected};
-use crate::instance::handover_payload::HandoverPayload;
 use crate::instance::inspection::{MailboxLoad, NoState, WaitingSenders};
 use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
@@ -359,15 +357,15 @@ impl Instance {
         unread.retain(|_| !self.kind.is_subscriber());
         let watchers = std::mem::take(&mut last.watchers);
         let departure = last.departure.filter(|_| last.phase == ProcessPhase::Running);
-        // A temporary child continues only from a state, so its messages cannot move without one.
-        let departure =
-            departure.filter(|_| last.has_state || self.restart() != Restart::Temporary);
+        let departure = departure
+            .filter(|_| HandoverPayload::can_take_messages(self.restart(), last.has_state));
         let mut event = self.final_event(last, outcome, limiter);
         let mut dropped = unread.len();
         if let (Some(departure), ProcessEvent::Stopped { state, is_state_lost }) =
             (departure, &mut event)
         {
-            let mut handover = HandoverPayload::new(state.take(), unread.iter());
+            let messages = unread.iter().map(Delivery::to_unread).collect();
+            let mut handover = HandoverPayload { state: state.take(), messages };
             // The saved state lacks the effect of a message that was cut off.
             dropped = usize::from(departure.handles_excess);
             if departure.is_final {
@@ -447,7 +445,7 @@ impl Instance {
             return event;
         }
         // A process that was told to stop has stopped as requested, even if it failed.
-        let state = last.saved_state.or(last.handover.take_state());
+        let state = last.saved_state.or(last.handover.state.take());
         let mut is_state_lost = false;
         if let ProcessEvent::Exited { failure: Some(reason) } = event {
             counted!(limiter, warn, "a process failed while it stopped", %process, reason);
@@ -483,7 +481,8 @@ impl Instance {
         state.saved_state = None;
         let has_limit = state.must_stop || state.lease.0.is_some();
         self.is_limited.store(has_limit, Ordering::Release);
-        let moved = state.handover.take_messages(&self.kind).into_iter();
+        let moved = std::mem::take(&mut state.handover.messages).into_iter();
+        let moved = moved.map(|unread| Delivery::of_unread(unread, &self.kind));
         let arrived = state.messages.len();
         for message in moved.rev() {
             match message {
@@ -528,7 +527,7 @@ impl Instance {
                 if !is_rejected
                     && let Some(Departure { room: Some(room), .. }) = &mut state.departure
                 {
-                    match room.checked_sub(HandoverPayload::bytes_of(&delivery)) {
+                    match room.checked_sub(HandoverPayload::bytes_of(delivery.message.bytes())) {
                         Some(rest) => *room = rest,
                         None => state.rejects_messages = true,
                     }
@@ -620,7 +619,7 @@ impl Instance {
     /// Adds to the inbox the state of a process that lost a conflict. Returns `false` if this
     /// process has ended. Drops the messages that come with the state: they would be out of order.
     pub(crate) fn merge(&self, loser: Blob) -> bool {
-        let Some(loser) = HandoverPayload::decode(loser).take_state() else { return true };
+        let Some(loser) = HandoverPayload::decode(loser).state else { return true };
         let mut state = lock(&self.state);
         // A running process without a state has nothing to merge it into.
         if state.phase == ProcessPhase::Ended
@@ -752,7 +751,7 @@ impl Instance {
         departure.handles_excess = false;
         let saved = state.saved_state.as_ref().map_or(0, |saved| saved.len());
         let unread = state.messages.iter().filter(|unread| unread.outlives_process());
-        let bytes = unread.map(HandoverPayload::bytes_of).sum();
+        let bytes = unread.map(|unread| HandoverPayload::bytes_of(unread.message.bytes())).sum();
         departure.room = STATE_BYTES_MAX.checked_sub(saved)?.checked_sub(bytes);
         if departure.room.is_some() || is_closed {
             return None;
@@ -766,7 +765,7 @@ impl Instance {
     }
 
     pub(crate) fn take_initial_state(&self) -> Option<Blob> {
-        lock(&self.state).handover.take_state()
+        lock(&self.state).handover.state.take()
     }
 
     /// Waits for the next message or instruction. Only one task can wait at a time. Never completes

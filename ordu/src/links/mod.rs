@@ -9,7 +9,6 @@
 
 mod call_limit;
 pub(crate) mod credit;
-mod go_away;
 pub(crate) mod open_calls;
 pub(crate) mod sessions;
 
@@ -19,6 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
+use ordu_core::internal::publications::LinkWatch;
 use ordu_core::internal::routing::PeerStatus;
 use ordu_core::internal::services::GO_AWAY_NUMBER;
 use ordu_core::internal::{Arrival, Bundle, CallKey, Map, Peer, RemoteCall};
@@ -26,8 +26,8 @@ use ordu_core::messages::{AnswerWhen, CallInfo, EndReason};
 use ordu_core::transport::{Lane, Runtime, SendError};
 use ordu_core::wire::WireError;
 use ordu_core::{
-    Blob, CallError, CallFailure, MemberId, MemberKey, MemberStatus, MemberView, Name, NodeId,
-    ProcessId, Scope, Time,
+    Blob, CallError, CallFailure, MemberId, MemberKey, MemberView, Name, NodeId, ProcessId, Scope,
+    Time,
 };
 use tokio::sync::{oneshot, watch};
 
@@ -142,9 +142,9 @@ impl Links {
         let mut state = lock(&link.state);
         let monitors = state.peer.handle_connected();
         link.send_all(&mut state, monitors);
-        let was_cut = mem::take(&mut state.was_cut);
+        let is_interrupted = state.watch.handle_connected();
         drop(state);
-        if was_cut {
+        if is_interrupted {
             self.interrupt();
         }
     }
@@ -152,10 +152,7 @@ impl Links {
     pub(crate) fn handle_disconnected(&self, peer: &NodeId) {
         if let Some(link) = self.get(peer) {
             self.record_dropped(peer, link.handle_disconnected());
-            let mut state = lock(&link.state);
-            // The session with a leaving member ends after its last frame.
-            state.was_cut = state.member.incarnation().is_some();
-            if state.was_cut && !state.is_leaving {
+            if lock(&link.state).watch.handle_disconnected() {
                 self.interrupt();
             }
         }
@@ -166,7 +163,7 @@ impl Links {
     pub(crate) fn handle_member(&self, node: &NodeId, view: Option<&MemberView>) {
         self.sessions.handle_member(node, view);
         let link = self.get_or_add(node);
-        let is_interrupted = view.is_some_and(|view| lock(&link.state).is_interrupted_by(view));
+        let is_interrupted = lock(&link.state).watch.handle_member(view);
         let is_peer = *node != self.me && view.is_some_and(|view| view.address.is_some());
         link.handle_member(view, self.awaits_sessions && is_peer);
         if is_interrupted {
@@ -258,20 +255,10 @@ struct LinkState {
     unsent: u64,
     /// The total number of one-way messages that were still unsent when a session ended.
     dropped: u64,
-    /// The number of [`Waiter::Call`]s in `peer`.
-    calls: usize,
-    /// Whether a [`go_away`] of either node has closed this session to new calls and sends.
-    is_closing: bool,
-    /// The `GoAway` of the peer, until it is answered.
-    go_away: Option<RemoteCall>,
     member: PeerStatus,
     /// Whether a message waits while there is no session.
     awaits_session: bool,
-    is_leaving: bool,
-    /// Whether a session with the current member has ended, and no other has begun.
-    was_cut: bool,
-    /// Whether the peer has yet to learn that a publication was not sent.
-    owes_gap: bool,
+    watch: LinkWatch,
 }
 
 impl LinkState {
@@ -279,24 +266,11 @@ impl LinkState {
         self.held_bytes += frame.len();
         self.held.push_back(frame);
     }
-
-    /// Returns whether subscribers must learn that the member has changed to `view`.
-    fn is_interrupted_by(&self, view: &MemberView) -> bool {
-        let Some(known) = self.member.incarnation() else { return false };
-        let is_up = PeerStatus::of(Some(view)).up() == Some(known);
-        if self.member.up().is_none() {
-            return is_up;
-        }
-        // The end of the session may have reported the same fault.
-        !is_up && (!self.was_cut || self.is_leaving)
-    }
 }
 
 /// The task that waits for the result of a call or monitor.
 pub(crate) enum Waiter {
     Call(oneshot::Sender<RemoteReply>),
-    /// Does not count as a call, so that two leaving nodes do not wait for each other.
-    GoAway(oneshot::Sender<RemoteReply>),
     Monitor(oneshot::Sender<EndReason>),
 }
 
@@ -305,7 +279,7 @@ impl Waiter {
     pub(crate) fn end(self) {
         // The send fails if the task no longer waits.
         match self {
-            Self::Call(caller) | Self::GoAway(caller) => drop(caller.send(Err(CallFailure::Ended))),
+            Self::Call(caller) => drop(caller.send(Err(CallFailure::Ended))),
             Self::Monitor(owner) => drop(owner.send(EndReason::NodeDown)),
         }
     }
@@ -344,7 +318,6 @@ impl Link {
         let Some(mut state) = self.reachable(process)? else { return Ok(None) };
         let Some(()) = self.send_bundle(&mut state)? else { return Ok(None) };
         let (key, frame) = state.peer.call(process, info, when, message, Waiter::Call(caller));
-        state.calls += 1;
         let sent = self.send(frame);
         drop(state);
         let open = Open { link: Arc::clone(self), key, result };
@@ -366,6 +339,30 @@ impl Link {
         self.call(&ProcessId { member_id, number }, &info, AnswerWhen::Handled, request)
     }
 
+    /// Sends a `GoAway`, which [`Peer`] describes. Fails unless the peer is up.
+    pub(crate) fn go_away(self: &Arc<Self>, remaining: Duration) -> Sent<Open<RemoteReply>> {
+        let up = lock(&self.state).member.up().ok_or_else(|| self.unreachable())?;
+        let member_id = MemberId::new(self.node.clone(), up);
+        let info = CallInfo { remaining, ..CallInfo::default() };
+        self.call(&ProcessId { member_id, number: GO_AWAY_NUMBER }, &info, AnswerWhen::Handled, &[])
+    }
+
+    fn answer_go_away(&self, state: &mut LinkState) {
+        if let Some(call) = state.peer.take_due_go_away() {
+            self.send_reply(state, call, Ok(&[]));
+        }
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        lock(&self.state).peer.is_connected()
+    }
+
+    /// Returns how many one-way messages this link has dropped, and how many still wait.
+    pub(crate) fn dropped_and_unsent(&self) -> (u64, u64) {
+        let state = lock(&self.state);
+        (state.dropped, state.unsent)
+    }
+
     pub(crate) fn credit(&self, process: &ProcessId) -> Arc<Credit> {
         self.credits.of(process)
     }
@@ -374,7 +371,7 @@ impl Link {
     /// closing.
     pub(crate) fn check_up(&self, process: &ProcessId) -> Result<(), CallError> {
         let state = lock(&self.state);
-        let is_up = state.member.hosts(process) && !state.is_closing;
+        let is_up = state.member.hosts(process) && !state.peer.is_closing();
         if is_up { Ok(()) } else { Err(self.unreachable()) }
     }
 
@@ -426,22 +423,21 @@ impl Link {
     }
 
     /// Records that a publication was not sent. Returns `false` if a report is already due.
-    pub(crate) fn owe_gap(&self) -> bool {
-        !mem::replace(&mut lock(&self.state).owes_gap, true)
+    pub(crate) fn record_gap(&self, to: MemberKey, group: &(Scope, Name)) -> bool {
+        lock(&self.state).peer.record_gap(to, group)
     }
 
-    /// Sends an empty publication, which tells the peer's subscribers that they have missed one.
-    pub(crate) fn report_gap(&self, to: MemberKey, group: &(Scope, Name)) -> Sent<()> {
+    /// Tells the peer's subscribers that they have missed a publication.
+    pub(crate) fn report_gap(&self) -> Sent<()> {
         let mut state = lock(&self.state);
-        let sent = if state.peer.is_connected() {
-            let frame = state.peer.publish(to, group, &[]);
-            self.send_or_hold(&mut state, frame)
-        } else if state.member.up().is_some() {
-            Ok(None)
-        } else {
-            Err(self.unreachable())
+        let sent = match state.peer.gap_report() {
+            Some(frame) => self.send_or_hold(&mut state, frame),
+            None if !state.peer.is_connected() && state.member.up().is_some() => Ok(None),
+            None => Err(self.unreachable()),
         };
-        state.owes_gap = matches!(sent, Ok(None));
+        if !matches!(sent, Ok(None)) {
+            state.peer.clear_gap();
+        }
         sent
     }
 
@@ -470,7 +466,7 @@ impl Link {
         let mut state = lock(&self.state);
         let Some((tag, frame)) = state.peer.cancel(key) else { return };
         self.send_all(&mut state, frame);
-        self.record_end(&mut state, &tag);
+        self.answer_go_away(&mut state);
         drop(state);
         drop(tag);
     }
@@ -517,9 +513,6 @@ impl Link {
         state.bundle = Bundle::default();
         state.held = VecDeque::new();
         state.held_bytes = 0;
-        state.calls = 0;
-        state.is_closing = false;
-        state.go_away = None;
         drop(state);
         calls.into_iter().for_each(Waiter::end);
         unsent
@@ -528,14 +521,12 @@ impl Link {
     fn handle_member(&self, view: Option<&MemberView>, may_wait: bool) {
         let member = PeerStatus::of(view);
         let mut state = lock(&self.state);
-        state.is_leaving = view.is_some_and(|view| view.status == MemberStatus::Leaving);
-        state.was_cut &= view.is_some();
         state.awaits_session = may_wait && member.up().is_some();
         if mem::replace(&mut state.member, member) == member {
             return;
         }
         let lost = state.peer.handle_member(member.up_key(&self.node));
-        lost.iter().for_each(|(tag, _)| self.record_end(&mut state, tag));
+        self.answer_go_away(&mut state);
         drop(state);
         lost.into_iter().for_each(|(tag, _)| tag.end());
     }
@@ -558,15 +549,7 @@ impl Link {
             self.send_all(&mut state, [frame]);
             return Ok(Arrival::Nothing);
         }
-        if let Arrival::Message { number: GO_AWAY_NUMBER, call: Some((call, ..)), .. } = arrival {
-            state.is_closing = true;
-            state.go_away = Some(call);
-            self.answer_go_away(&mut state);
-            return Ok(Arrival::Nothing);
-        }
-        if let Arrival::Reply { tag, .. } = &arrival {
-            self.record_end(&mut state, tag);
-        }
+        self.answer_go_away(&mut state);
         Ok(arrival)
     }
 
@@ -585,7 +568,8 @@ impl Link {
     fn reachable(&self, process: &ProcessId) -> Sent<MutexGuard<'_, LinkState>> {
         let state = lock(&self.state);
         let is_connected = state.peer.is_connected();
-        let has_session = if is_connected { !state.is_closing } else { state.awaits_session };
+        let has_session =
+            if is_connected { state.peer.accepts(process.number) } else { state.awaits_session };
         state.member.admit(process, has_session)?;
         Ok(is_connected.then_some(state))
     }

@@ -3,6 +3,8 @@ use ordu_core::MemberStatus::{Alive, Down, Suspect};
 use ordu_core::internal::relay::Relay;
 use ordu_core::{Address, Config, ProcessEvent};
 
+use ordu_core::MemberStatus;
+
 use super::*;
 use crate::node::layer::Thread;
 use crate::node::local::LocalProcess;

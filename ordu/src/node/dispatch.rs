@@ -47,15 +47,10 @@ pub(crate) fn handle_frame(
         node.surveys().push(link, call);
         return Ok(false);
     }
-    // The peer reports that it could not send a publication.
-    if matches!(&arrival, Arrival::Group { payload, .. } if payload.is_empty()) {
-        node.links().interrupt();
-        return Ok(false);
-    }
     let mut inbound = Inbound { node, link, thread, now: None, last: None, is_filling: false };
     match routing::dispatch(arrival, &mut inbound) {
         // The sends fail if the task no longer waits.
-        Some(Arrival::Reply { tag: Waiter::Call(to) | Waiter::GoAway(to), result }) => {
+        Some(Arrival::Reply { tag: Waiter::Call(to), result }) => {
             drop(to.send(result));
         }
         Some(Arrival::Ended { tag: Waiter::Monitor(owner), reason }) => drop(owner.send(reason)),
@@ -104,14 +99,14 @@ impl Mailboxes for Inbound<'_> {
         }
         let delivery = |reply| Delivery::new(Message::Encoded(payload), reply).since(now);
         // These senders do not wait for room, so the reader of the session must slow down.
-        let is_unpaced = matches!(by, ArrivalMode::Call(..) | ArrivalMode::Published);
+        let is_unpaced = matches!(by, ArrivalMode::Call(..) | ArrivalMode::Published(_));
         let delivered = match by {
             ArrivalMode::Call(call, CallInfo { remaining, path, trace }) => {
                 let waiting = Waiting::new(path, now + remaining, trace);
                 let reply = ReplyCell::remote(Arc::clone(&self.link), call, waiting);
                 instance.deliver(delivery(Some(reply)))
             }
-            ArrivalMode::Confirmed | ArrivalMode::Published => instance.deliver(delivery(None)),
+            ArrivalMode::Confirmed | ArrivalMode::Published(_) => instance.deliver(delivery(None)),
             // Credits limit these messages, so a filling mailbox needs no pause.
             ArrivalMode::OneWay => {
                 let credits = || CREDITS * node.links().count();
@@ -154,6 +149,10 @@ impl Mailboxes for Inbound<'_> {
     fn count_dropped(&mut self, number: u64, failure: CallFailure) {
         let process = self.node.processes().label(number);
         self.node.reporter().record_refused_message(&process, failure);
+    }
+
+    fn report_gap(&mut self) {
+        self.node.links().interrupt();
     }
 
     fn report_out_of_order(&mut self) {

@@ -20,19 +20,28 @@ pub(super) struct Checker {
     /// Processes whose state was reported as lost before they stopped.
     given_up: BTreeSet<Run>,
     order: MessageOrder,
-    /// The caller of each call, by the number that it adds.
-    callers: BTreeMap<u64, Host>,
+    /// The number of calls and one-way messages so far. Each adds its own number to a state.
+    sent: u64,
+    /// The sender of each one-way message, by its number. Calls have no order: one that waits for
+    /// the next process of its child can be overtaken.
+    senders: BTreeMap<u64, Host>,
     handled: BTreeSet<u64>,
     /// The calls that have failed as safe to retry.
     refused: BTreeSet<u64>,
 }
 
 impl Checker {
-    /// Records a call to a process on one of `hosts`, and returns its number.
-    pub(super) fn begin_call(&mut self, caller: Host, hosts: impl Iterator<Item = Host>) -> u64 {
-        let number = self.callers.len() as u64;
-        self.callers.insert(number, caller);
-        hosts.for_each(|host| self.order.handle_sent(caller, host, None, number));
+    /// Returns the number of a new call.
+    pub(super) fn begin_call(&mut self) -> u64 {
+        self.sent += 1;
+        self.sent - 1
+    }
+
+    /// Records a one-way message to a process on one of `hosts`, and returns its number.
+    pub(super) fn begin_send(&mut self, sender: Host, hosts: impl Iterator<Item = Host>) -> u64 {
+        let number = self.begin_call();
+        self.senders.insert(number, sender);
+        hosts.for_each(|host| self.order.handle_sent(sender, host, None, number));
         number
     }
 
@@ -59,7 +68,7 @@ impl Checker {
             Fact::Handled(run, message, lease_left) => {
                 self.check_lease(run, *lease_left)?;
                 if let Message::Add(number) = message {
-                    self.handle_call(run, *number)?;
+                    self.handle_message(run, *number)?;
                 }
             }
             Fact::Stopped(run, state) => {
@@ -70,7 +79,7 @@ impl Checker {
             Fact::Ended(run) => {
                 self.running.remove(run);
             }
-            Fact::Persisted(..) => (),
+            Fact::Gap(_) | Fact::Persisted(..) => (),
             Fact::Event(node, event) => self.handle_event(node, event)?,
         }
         Ok(())
@@ -124,16 +133,20 @@ impl Checker {
         }
     }
 
-    fn handle_call(&mut self, run: &Run, number: u64) -> Result<(), Breach> {
-        self.handled.insert(number);
+    fn handle_message(&mut self, run: &Run, number: u64) -> Result<(), Breach> {
+        if self.sent <= number {
+            return Err(("S45", format!("{run} handles a message that was never sent")));
+        }
+        if !self.handled.insert(number) {
+            return Err(("S45", format!("{run} handles message {number} again")));
+        }
         self.check_refusal(number)?;
-        let unsent = || ("S45", format!("{run} handles a message that was never sent"));
-        let caller = *self.callers.get(&number).ok_or_else(unsent)?;
+        let Some(&sender) = self.senders.get(&number) else { return Ok(()) };
         // The id of a run is unique without an incarnation.
         let member_id = MemberId::new(run.node.clone(), Incarnation { counter: 1, nonce: 1 });
         let arrival =
-            self.order.handle_arrival(caller, &ProcessId { member_id, number: run.id }, number);
-        arrival.map_err(|_| ("S45", format!("{run} handles call {number} again, or too late")))
+            self.order.handle_arrival(sender, &ProcessId { member_id, number: run.id }, number);
+        arrival.map_err(|_| ("S45", format!("{run} handles message {number} too late")))
     }
 
     fn check_refusal(&self, number: u64) -> Result<(), Breach> {

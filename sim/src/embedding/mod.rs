@@ -70,7 +70,7 @@ impl ShellSimulation {
     /// |---|---|
     /// | S17 | No node runs two processes of one child. |
     /// | S18, S19 | An exclusive child runs only under its lease, and never twice. |
-    /// | S45 | A process gets the messages of a node in order, each at most once. |
+    /// | S45 | No message is handled twice, and a node's one-way messages stay in order. |
     /// | S46 | Each call ends by its deadline, unless its node freezes or stops. |
     /// | S48 | A final state reaches a process, unless its node reports the loss, or crashes. |
     /// | S53 | No process handles a call that has failed as safe to retry. |

@@ -211,7 +211,9 @@ impl EmbeddedRun<'_> {
         let caller = Host::new(1 + self.random.below(self.plan.setup.hosts.into()) as u16);
         let child = CHILDREN[self.random.below(CHILDREN.len() as u64) as usize];
         if self.status(caller) == Status::Up {
-            let number = self.checker.begin_call(caller, self.plan.hosts());
+            let one_way = Message::Add(self.checker.begin_send(caller, self.plan.hosts()));
+            self.submit(caller, Request::Send { to: target(child), payload: one_way.encode() });
+            let number = self.checker.begin_call();
             let response = self.submit(caller, call(child, &Message::Add(number)));
             let deadline = Some(self.now() + REQUEST_TIMEOUT + RESPONSE_DELAY_MAX);
             self.calls.push(OpenCall { number, caller, deadline, response });

@@ -47,6 +47,16 @@ impl Adapter {
         answer.map_err(|reason| cx.fail(reason)).unwrap_or_default()
     }
 
+    #[ordu(receive)]
+    fn receive(&mut self, payload: Blob, cx: &mut Context<Self>) {
+        self.take(payload, cx);
+    }
+
+    #[ordu(gap)]
+    fn gap(&mut self) {
+        self.process.as_mut().unwrap().gap();
+    }
+
     #[ordu(merge)]
     fn merge(&mut self, loser: Self) {
         self.process.as_mut().unwrap().merge(&loser.state.unwrap());
@@ -112,7 +122,11 @@ async fn execute(node: Node, request: Request, caller: Sender<Response>) {
             let sent = handle_of(&node, to).take(payload).send_at_most_once().await;
             Response::Sent(sent.map(|()| Published::default()))
         }
-        Request::Publish { .. } | Request::Monitor(_) => panic!("the suite sends no {request:?}"),
+        Request::Publish { group, payload, .. } => {
+            let published = node.groups("default").publish_at_most_once(group, &payload).await;
+            Response::Sent(published.map_err(Into::into))
+        }
+        Request::Monitor(_) => panic!("the suite sends no {request:?}"),
     };
     drop(caller.send(response));
 }

@@ -524,8 +524,7 @@ fn stopping_process_gets_no_message_and_its_exit_counts_as_a_lost_state() {
     pair.run(1);
     pair.request(1, call());
     pair.deliver_all();
-    let [Response::Call(Err(error))] = &pair.responses()[..] else { panic!() };
-    assert!(error.is_safe_to_retry());
+    assert_eq!((pair.deliveries(), pair.responses()), (0, vec![]), "the call waits for the child");
 
     pair.handle(0, Input::Process { number: 1, event: ProcessEvent::Exited { failure: None } });
     let losses = pair.count(|output| {
@@ -895,10 +894,7 @@ fn subscriber_learns_once_of_the_publications_that_found_no_capacity() {
     (0..10).for_each(|_| pair.request(1, publish.clone()));
     pair.run(1);
     assert_eq!(pair.deliveries(), 5);
-    assert_eq!(
-        pair.count(|output| matches!(output, Output::Event(Event::MessageDropped { .. }))),
-        1
-    );
+    assert_eq!(pair.count(|output| matches!(output, Output::Gap { .. })), 1);
 }
 
 #[test]

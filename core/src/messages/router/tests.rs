@@ -270,7 +270,8 @@ fn messages_reach_all_members_of_a_group() {
     };
     let deliver = |at| {
         let payload = Payload::from(Blob::from("hi"));
-        (at, RouterOutput::Deliver { number: NUMBER, payload, call: None, is_published: true })
+        let group = Some((scope, group.clone()));
+        (at, RouterOutput::Deliver { number: NUMBER, payload, call: None, group })
     };
     let sent = |tag, nodes, unreachable| {
         let result = Ok(Published { nodes, members: nodes, unreachable });
@@ -289,8 +290,7 @@ fn undelivered_messages_are_reported() {
     let result = Ok(Published { nodes: 1, members: 1, unreachable: 0 });
     let sent = (0, RouterOutput::Sent { tag: 1, result });
     let payload = Payload::from(Blob::from("hi"));
-    let deliver =
-        (1, RouterOutput::Deliver { number: NUMBER, payload, call: None, is_published: false });
+    let deliver = (1, RouterOutput::Deliver { number: NUMBER, payload, call: None, group: None });
     assert_eq!(net.handle(0, send()), [sent.clone(), deliver]);
     assert_eq!(net.handle(1, ended(EndReason::Finished)), []);
     let dropped = RouterOutput::Dropped { number: NUMBER, failure: CallFailure::NoProcess };

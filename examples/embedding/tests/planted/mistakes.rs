@@ -24,6 +24,8 @@ pub(crate) enum Mistake {
     IgnoresDeliver,
     IgnoresAwaitCapacity,
     DeliversTwice,
+    DropsPublications,
+    IgnoresGap,
     DoesNotReportExit,
     IgnoresStop,
     DoesNotReportStop,
@@ -44,7 +46,7 @@ pub(crate) enum Mistake {
 }
 
 /// Each mistake, and the duty that the suite must name for it.
-pub(crate) const MISTAKES: [(Mistake, Duty); 31] = [
+pub(crate) const MISTAKES: [(Mistake, Duty); 33] = [
     (Mistake::NoWallTime, Duty::WallTime),
     (Mistake::ReadsWallTimeOnce, Duty::WallTime),
     (Mistake::NoTicks, Duty::Tick),
@@ -59,6 +61,8 @@ pub(crate) const MISTAKES: [(Mistake, Duty); 31] = [
     (Mistake::IgnoresDeliver, Duty::Deliver),
     (Mistake::IgnoresAwaitCapacity, Duty::Deliver),
     (Mistake::DeliversTwice, Duty::Deliver),
+    (Mistake::DropsPublications, Duty::Publication),
+    (Mistake::IgnoresGap, Duty::Publication),
     (Mistake::DoesNotReportExit, Duty::Exited),
     (Mistake::IgnoresStop, Duty::Stop),
     (Mistake::DoesNotReportStop, Duty::Stopped),
@@ -213,6 +217,8 @@ impl<T: Clone> Driver<T> {
             | (Mistake::IgnoresStart, Output::Start(_))
             | (Mistake::IgnoresDeliver, Output::Deliver { .. })
             | (Mistake::IgnoresAwaitCapacity, Output::AwaitCapacity { .. })
+            | (Mistake::DropsPublications, Output::Deliver { is_published: true, .. })
+            | (Mistake::IgnoresGap, Output::Gap { .. })
             | (Mistake::IgnoresStop, Output::Stop { .. })
             | (Mistake::IgnoresMerge, Output::Merge { .. })
             | (Mistake::IgnoresRenew | Mistake::IgnoresLease, Output::Renew { .. })

@@ -20,6 +20,10 @@ impl App for SuiteApp {
         process.handle(message.bytes, lease).map_or_else(Answer::Fail, Answer::Reply)
     }
 
+    fn gap(process: &mut TestProcess) {
+        process.gap();
+    }
+
     fn merge(process: &mut TestProcess, state: &[u8]) -> bool {
         process.merge(state);
         true

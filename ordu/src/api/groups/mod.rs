@@ -316,12 +316,10 @@ impl Groups {
     fn send_to_peer(&self, peer: &MemberId, group: &(Scope, Name), message: &[u8]) -> bool {
         let Some(link) = self.node.links().get(peer.node()) else { return false };
         let is_sent = matches!(link.publish(peer.key(), group, message), Ok(Some(())));
-        if !is_sent && link.owe_gap() {
+        if !is_sent && link.record_gap(peer.key(), group) {
             let node = self.node.clone();
-            let to = peer.key();
-            let group = group.clone();
             self.node.runtime().spawn(Box::pin(async move {
-                drop(node.links().when_capacity(|| link.report_gap(to, &group)).await);
+                drop(node.links().when_capacity(|| link.report_gap()).await);
             }));
         }
         is_sent

@@ -1,20 +1,11 @@
-//! Streams of publications, and the stamps by which they detect a loss.
-//!
-//! To detect gaps, each publication names the previous one of its node to the same group, and how
-//! long ago that was. A subscriber has missed something if it has not seen that publication,
-//! although it had subscribed by then. A network delay can cause a false alarm, but cannot hide a
-//! gap. The last publications before a fault have no successor, so the links report each
-//! interruption too.
+//! Streams of publications. The core's module `publications` explains how they detect a loss.
 
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::stream::{BoxStream, Stream, StreamExt, unfold};
-use ordu_core::Time;
-use ordu_core::internal::Map;
-use ordu_core::internal::publications::{Author, PublicationStamp};
-use ordu_core::limits::MEMBERS_MAX;
+use ordu_core::internal::publications::GapDetector;
 use tokio::select;
 use tokio::sync::watch;
 
@@ -24,9 +15,6 @@ use crate::instance::delivery::Delivery;
 use crate::node::decoder::take_on;
 use crate::node::local::LocalProcess;
 use crate::telemetry::drops::Dropped;
-
-/// How many children a subscription remembers. To forget them is a gap.
-const AUTHORS_MAX: usize = 1 << 16;
 
 /// The values that are published to a group, from [`Groups::subscribe`](crate::Groups::subscribe).
 /// Any task can read this stream. Dropping it ends the subscription.
@@ -48,7 +36,7 @@ pub struct Gap;
 
 impl<T: Data> Subscription<T> {
     pub(super) fn new(mut reader: GroupReader) -> Self {
-        reader.since = reader.local.node().runtime().now();
+        reader.gaps = GapDetector::new(reader.local.node().runtime().now());
         let next = |mut reader: GroupReader| async move { Some((reader.next().await?, reader)) };
         Self(unfold(reader, next).fuse().boxed())
     }
@@ -77,11 +65,7 @@ impl<T> fmt::Debug for Subscription<T> {
 pub(super) struct GroupReader {
     local: LocalProcess,
     interruptions: watch::Receiver<()>,
-    since: Time,
-    /// The number of the last publication of each incarnation.
-    seen: Map<u64, u64>,
-    /// The claim under which each child has published its last value.
-    authors: Map<u64, u64>,
+    gaps: GapDetector,
     /// The publication that has revealed the gap that was reported last.
     held: Option<Delivery>,
 }
@@ -89,14 +73,7 @@ pub(super) struct GroupReader {
 impl GroupReader {
     pub(super) fn new(local: LocalProcess) -> Self {
         let interruptions = local.node().links().interruptions();
-        Self {
-            local,
-            interruptions,
-            since: Time::ZERO,
-            seen: Map::default(),
-            authors: Map::default(),
-            held: None,
-        }
+        Self { local, interruptions, gaps: GapDetector::default(), held: None }
     }
 
     async fn next<T: Data>(&mut self) -> Option<Result<T, Gap>> {
@@ -108,7 +85,8 @@ impl GroupReader {
                 () = self.local.instance().ended() => return None,
             };
             let Ok(Incoming::Message(delivery)) = next else { return None };
-            let follows = self.follows(&delivery);
+            let arrived = delivery.since.unwrap_or_default();
+            let follows = self.gaps.follows(delivery.message.bytes(), arrived);
             self.held = Some(delivery);
             let overflow = self.local.instance().take_overflow();
             self.local.report_drop(Dropped::Message, &"the subscriber reads too slowly", overflow);
@@ -123,26 +101,6 @@ impl GroupReader {
             self.local.report_drop(Dropped::Message, &format!("cannot decode {error}"), 1);
             Gap
         }))
-    }
-
-    /// Returns whether no publication is missing before `delivery`, and none has overtaken it.
-    fn follows(&mut self, delivery: &Delivery) -> bool {
-        let Some(stamp) = PublicationStamp::read(delivery.message.bytes()) else { return false };
-        if MEMBERS_MAX < self.seen.len() {
-            self.seen.clear();
-        }
-        let subscribed_for = delivery.since.unwrap_or(self.since).since(self.since);
-        let is_complete = self.seen.insert(stamp.publisher, stamp.number) == Some(stamp.previous)
-            || subscribed_for < stamp.pause;
-        self.is_in_order(stamp.author) && is_complete
-    }
-
-    fn is_in_order(&mut self, Author { generation, claimed }: Author) -> bool {
-        let is_full = AUTHORS_MAX < self.authors.len();
-        if is_full {
-            self.authors.clear();
-        }
-        self.authors.insert(generation, claimed) <= Some(claimed) && !is_full
     }
 }
 

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordu_core::internal::HandoverPayload;
 use ordu_core::internal::{Map, Set};
 use ordu_core::transport::SendError;
 use ordu_core::wire::encode_frame;
@@ -20,7 +21,6 @@ use crate::driver::watchdog::Watchdog;
 use crate::engine::lifecycle::Phase;
 use crate::engine::mail::Launch;
 use crate::instance::Instance;
-use crate::instance::handover_payload::HandoverPayload;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
 use crate::node::shard_kind::ShardKind;

@@ -242,6 +242,7 @@ impl Scenario {
             }
             RouterOutput::Disconnect { .. }
             | RouterOutput::Dropped { .. }
+            | RouterOutput::Gap
             | RouterOutput::OutOfOrder { .. } => (),
         }
     }

@@ -487,7 +487,7 @@ impl World {
                 self.handle_result(host, tag, MessageResult::Ended(reason));
             }
             // The simulated network duplicates and reorders frames on purpose.
-            RouterOutput::OutOfOrder { .. } => (),
+            RouterOutput::Gap | RouterOutput::OutOfOrder { .. } => (),
             RouterOutput::Dropped { number, failure } => {
                 let remark = format!("a message to process {number} was dropped: {failure}");
                 self.state.timeline.remark(host, &remark);

@@ -71,8 +71,7 @@ mod tests {
         invariant.record(N2, &view, &frame);
         let deliver = |text: &&str| {
             let payload = Payload::from(Blob::from(text));
-            let output =
-                RouterOutput::Deliver { number: 7, payload, call: None, is_published: false };
+            let output = RouterOutput::Deliver { number: 7, payload, call: None, group: None };
             invariant.check(&member_id, &output).is_ok()
         };
         arrived.iter().map(deliver).collect()

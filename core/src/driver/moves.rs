@@ -1,0 +1,89 @@
+//! Keeps the one-way messages that move with a child, so that a shell sees only bare states.
+//!
+//! A shell delivers all messages that precede a `Stop`. Those that arrive during the stop of a
+//! planned move wait here, and leave in the same envelope as the state. On the next node, they wait
+//! here again until the new process has started.
+
+use alloc::vec::Vec;
+
+use crate::api::{ProcessEvent, Start};
+use crate::spec::Restart;
+use crate::types::Map;
+use crate::types::limits::STATE_BYTES_MAX;
+use crate::wire::handover_payload::{HandoverPayload, UnreadMessage};
+
+/// The messages that no process can read now, by the process that they are for.
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    held: Map<u64, Held>,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    messages: Vec<UnreadMessage>,
+    bytes: usize,
+    /// Whether the process stops for a planned move.
+    is_departing: bool,
+}
+
+impl Moves {
+    /// Takes the envelope off the state in `start`, and keeps its messages.
+    pub(super) fn unpack(&mut self, start: &mut Start) {
+        let HandoverPayload { state, messages } =
+            start.state.take().map(HandoverPayload::decode).unwrap_or_default();
+        start.state = state;
+        if !messages.is_empty() {
+            let bytes = messages.iter().map(|unread| HandoverPayload::bytes_of(&unread.bytes));
+            let held = Held { bytes: bytes.sum(), messages, is_departing: false };
+            self.held.insert(start.number, held);
+        }
+    }
+
+    /// Returns the messages that have moved here with the child of a process that has now started.
+    pub(super) fn handle_started(&mut self, number: u64) -> Vec<UnreadMessage> {
+        self.held.remove(&number).map(|held| held.messages).unwrap_or_default()
+    }
+
+    /// Records that a process must stop, and whether its child continues elsewhere.
+    pub(super) fn handle_stop(&mut self, number: u64, is_planned_move: bool) {
+        self.held.get_or_default(number).is_departing = is_planned_move;
+    }
+
+    pub(super) fn is_departing(&self, number: u64) -> bool {
+        self.held.get(&number).is_some_and(|held| held.is_departing)
+    }
+
+    /// Keeps a message for a departing process. Returns `false` if it cannot fit into the envelope.
+    pub(super) fn hold(&mut self, number: u64, message: UnreadMessage) -> bool {
+        let held = self.held.get_or_default(number);
+        // The count includes refused messages, so that no later one overtakes them.
+        held.bytes = held.bytes.saturating_add(HandoverPayload::bytes_of(&message.bytes));
+        let fits = held.bytes <= STATE_BYTES_MAX;
+        if fits {
+            held.messages.push(message);
+        }
+        fits
+    }
+
+    /// Adds the messages of an ended process to the state in `event`. Returns how many are lost.
+    pub(super) fn pack(
+        &mut self,
+        number: u64,
+        restart: Restart,
+        event: &mut ProcessEvent,
+    ) -> usize {
+        let Held { mut messages, is_departing, .. } = self.held.remove(&number).unwrap_or_default();
+        let ProcessEvent::Stopped { state, is_state_lost } = event else {
+            // After a failed start, the previous node still has the envelope.
+            let is_kept = matches!(event, ProcessEvent::StartFailed { .. });
+            return if is_kept { 0 } else { messages.len() };
+        };
+        let can_move = is_departing && HandoverPayload::can_take_messages(restart, state.is_some());
+        let stranded = if can_move { 0 } else { messages.drain(..).count() };
+        let mut payload = HandoverPayload { state: state.take(), messages };
+        let excess = payload.drop_excess();
+        *is_state_lost |= excess > 0;
+        *state = payload.encode();
+        stranded + excess
+    }
+}
