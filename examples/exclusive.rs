@@ -66,7 +66,7 @@ async fn run(
         .cluster("exclusive")
         .voters(Voters { lease, ..Voters::try_from(VOTERS)? })
         .supervisor(SupervisorConfig::exclusive(SUPERVISOR))
-        .kind_fn("ledger", write_ledger)
+        .child::<write_ledger>(())
         .failure_timeout(lease)
         .configure(|config| config.heartbeat_interval = lease / 6)
         .seeds(seeds)
@@ -76,8 +76,8 @@ async fn run(
 
     node.wait_ready().timeout(START_TIMEOUT).await?;
     if is_first {
-        let supervisor = node.supervisor(SUPERVISOR);
-        let ledger = || supervisor.ensure_fn("ledger", "ledger", ());
+        let supervisor = node.supervisor_named(SUPERVISOR)?;
+        let ledger = || supervisor.ensure::<write_ledger>("ledger", ());
         // Starts are rejected until a quorum of voters is up.
         while let Err(error) = ledger().timeout(START_TIMEOUT).await {
             let StartChildError::NoQuorum { child: None, .. } = error else {
@@ -90,6 +90,7 @@ async fn run(
 }
 
 /// Writes to the ledger repeatedly. The node runs this only while it holds the lease.
+#[ordu::child]
 async fn write_ledger(context: Context) -> io::Result<()> {
     let token = context.fencing_token().expect("the supervisor is exclusive");
     loop {

@@ -35,7 +35,7 @@ struct Cart {
     items: u64,
 }
 
-#[ordu::process(kind = "cart")]
+#[ordu::child(kind = "cart")]
 impl Cart {
     fn add(&mut self, items: u64) -> u64 {
         self.items += items;
@@ -107,7 +107,7 @@ fn configure() -> Result<NodeBuilder> {
     if let Some(secret) = secret {
         builder = builder.secret(secret.parse()?);
     }
-    let Some(directory) = variable("SHOP_DATA") else { return Ok(builder.kind::<Cart>(())) };
+    let Some(directory) = variable("SHOP_DATA") else { return Ok(builder.child::<Cart>(())) };
     let replicas = variable("SHOP_REPLICAS").unwrap_or(name);
     let store = Raft::new(directory).replicas(replicas.split(',').map(str::trim));
     Ok(builder.entity::<DurableCart>(()).store(store))
@@ -129,7 +129,7 @@ async fn add_item(node: &Node, name: &str) -> Result<u64> {
     if variable("SHOP_DATA").is_some() {
         return Ok(node.entity::<DurableCart>(name).add(1).await?);
     }
-    let cart = node.supervisor("default").ensure::<Cart>(name, ()).await?;
+    let cart = node.supervisor().ensure::<Cart>(name, ()).await?;
     Ok(cart.add(1).await?)
 }
 

@@ -93,8 +93,7 @@ pub use crate::api::{
     ExitReason, Explanation, Failing, GivenUp, Holder, Input, JoinError, JoinFailure, Lease,
     LeaveError, LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published,
     Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartDelay, StartReason,
-    StartedChild, StateLoss, StopReason, Target, UnknownRegistry, ViewChange, WaitError,
-    WriteError, transport,
+    StartedChild, StateLoss, StopReason, Target, ViewChange, WaitError, WriteError, transport,
 };
 #[cfg(feature = "secret")]
 pub use crate::connection::crypto::credentials::Credentials;
@@ -113,8 +112,8 @@ pub use crate::spec::{
 };
 pub use crate::types::{
     Address, Backoff, Blob, ChildId, Generation, IdError, Incarnation, LabelError, Labels,
-    LawViolation, MemberId, MemberKey, Name, NameError, NodeId, ProcessId, Role, Scope, Stamp,
-    Time, WallTime, limits,
+    LawViolation, MemberId, MemberKey, Name, NameError, Namespace, NodeId, ProcessId, Role, Scope,
+    Stamp, Time, WallTime, limits,
 };
 #[cfg(feature = "node")]
 pub use crate::wire::entry::DeletionReason;

@@ -26,8 +26,11 @@ pub use crate::entity::{
 use crate::node::Node;
 use crate::node::operation::{Operation, QueryError};
 pub use crate::node::shard_kind::ShardKind;
+pub use crate::process::context::{IsFunction, untyped};
+use crate::process::handle::Handle;
 pub use crate::process::reply_error::{DebugError, DisplayError, NoError, OpaqueError, Returned};
 pub use crate::process::state::fields_of;
+use crate::process::supervisor::{StartChild, Supervisor};
 pub use crate::process::{IntoStart, NoArguments, WithoutNew};
 use crate::telemetry::entity_reports::EntityStats;
 pub use crate::telemetry::observer::{
@@ -41,6 +44,11 @@ pub async fn execute(
     timeout: Duration,
 ) -> Result<Reply, RequestError> {
     node.requests().execute(command, None, timeout).await
+}
+
+/// Starts a child of a kind that is chosen at run time, without arguments, for random workloads.
+pub fn start_kind(supervisor: &Supervisor, name: Option<&str>, kind: &str) -> StartChild<Handle> {
+    supervisor.start_kind(name, kind, &())
 }
 
 /// Returns only [`Stats::entities`](crate::inspect::Stats::entities), which reads no children.

@@ -1,8 +1,8 @@
 //! A distributed supervisor and registry, and durable entities, for any Rust program.
 //!
 //! * A [`Node`] is one member of a cluster. [`Node::builder`] configures and starts a node.
-//! * A [`Supervisor`] keeps children running somewhere in the cluster. Each child runs a
-//!   [`macro@process`]: a struct with methods, which any node calls through a [`Handle`].
+//! * A [`Supervisor`] keeps children running somewhere in the cluster. A [`macro@child`] is an
+//!   `async fn`, or a struct with methods that any node can call.
 //! * An [`macro@entity`] is a struct with methods and a key, which never loses an acknowledged
 //!   change. Its state is in a [`store`], and can hold a [`Map`] or a [`Log`] of any size. Entities
 //!   need the Cargo feature `entities`, which the store crates enable.
@@ -24,7 +24,7 @@
 //!     items: Vec<String>,
 //! }
 //!
-//! #[ordu::process(kind = "cart")]
+//! #[ordu::child(kind = "cart")]
 //! impl Cart {
 //!     fn add(&mut self, item: String) -> usize {
 //!         self.items.push(item);
@@ -34,14 +34,14 @@
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let a = Node::builder("a").kind::<Cart>(()).start().await?;
-//! let cart = a.supervisor("default").ensure::<Cart>("cart/7", ()).await?;
+//! let a = Node::builder("a").child::<Cart>(()).start().await?;
+//! let cart = a.supervisor().ensure::<Cart>("cart/7", ()).await?;
 //! assert_eq!(cart.add("tea".into()).await?, 1);
 //!
-//! let b = Node::builder("b").kind::<Cart>(()).seeds([a.local_addr()]).start().await?;
+//! let b = Node::builder("b").child::<Cart>(()).seeds([a.local_addr()]).start().await?;
 //! b.wait_converged().await?;
 //! a.leave().await?;
-//! assert_eq!(b.supervisor("default").get::<Cart>("cart/7").add("milk".into()).await?, 2);
+//! assert_eq!(b.supervisor().get::<Cart>("cart/7").add("milk".into()).await?, 2);
 //! # Ok(())
 //! # }
 //! ```
@@ -122,17 +122,17 @@ pub mod admin {
     pub use crate::entity::collections::stored::StoredCollection;
 }
 
-/// Tests of processes, without a socket or a thread. A [`Network`](test::Network) runs several
+/// Tests of children, without a socket or a thread. A [`Network`](test::Network) runs several
 /// nodes.
 ///
 /// ```
 /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// # struct Cart(u64);
-/// # #[ordu::process(kind = "cart")]
+/// # #[ordu::child(kind = "cart")]
 /// # impl Cart { fn add(&mut self, more: u64) -> u64 { self.0 += more; self.0 } }
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() {
-/// let cart = ordu::test::start::<Cart>((), ()).await;
+/// let cart = ordu::test::child::<Cart>((), ()).await;
 /// assert_eq!(cart.add(2).await, Ok(2));
 /// # }
 /// ```
@@ -142,11 +142,11 @@ pub mod admin {
 pub mod test {
     #[cfg(feature = "proptest")]
     pub use crate::builder::test::laws::{
-        BrokenLaw, check_conflict_rule, check_conflict_rule_with, check_merge,
-        check_merge_of_changes,
+        BrokenLaw, changes::check_merge_of_changes, check_conflict_rule, check_conflict_rule_with,
+        check_merge,
     };
     pub use crate::builder::test::network::Network;
-    pub use crate::builder::test::{node, start};
+    pub use crate::builder::test::{child, node};
     #[cfg(feature = "entities")]
     pub use crate::entity::testing::{
         entity,
@@ -183,7 +183,8 @@ pub mod config {
         BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent,
     };
     pub use ordu_core::{
-        ConfigError, IdError, LabelError, Labels, Role, VoterRecordError, Voters, VotersError,
+        ConfigError, IdError, LabelError, Labels, Namespace, Role, VoterRecordError, Voters,
+        VotersError,
     };
     pub use ordu_core::{Credentials, CredentialsError, SecretError};
 
@@ -229,13 +230,13 @@ pub mod inspect {
     pub use crate::telemetry::queues::QueueView;
 }
 
-/// The traits behind [`macro@process`] and [`macro@entity`], which you can implement by hand, for
-/// example for a generic type. An entity differs from the process below in three ways: it
+/// The traits behind [`macro@child`] and [`macro@entity`], which you can implement by hand, for
+/// example for a generic type. An entity differs from the child below in three ways: it
 /// implements [`Entity`], and has a [`Turn`] and an [`EntityHandle`].
 ///
 /// ```
 /// use ordu::manual::{Actor, Handler, Method, State};
-/// use ordu::{Context, Handle, Later, Process, StartError};
+/// use ordu::{Child, Context, Handle, Later, StartError};
 /// use serde::{Deserialize, Serialize};
 ///
 /// #[derive(Serialize, Deserialize)]
@@ -251,7 +252,7 @@ pub mod inspect {
 ///     type Handle = Handle<Self>;
 /// }
 ///
-/// impl Process for Counter {
+/// impl Child for Counter {
 ///     async fn create(first: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
 ///         Ok(Self(first))
 ///     }
@@ -274,7 +275,7 @@ pub mod inspect {
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() {
-/// let counter = ordu::test::start::<Counter>((), 40).await;
+/// let counter = ordu::test::child::<Counter>((), 40).await;
 /// assert_eq!(counter.call(Add { more: 2 }).await, Ok(42));
 /// # }
 /// ```
@@ -292,6 +293,7 @@ pub mod manual {
     #[cfg(feature = "entities")]
     pub use crate::entity::api::reply_method::ReplyMethod;
     pub use crate::process::method::{Handler, Method};
+    pub use crate::process::runner::FunctionBody;
     pub use crate::process::state::State;
     pub use crate::process::{Actor, Termination};
 }
@@ -341,6 +343,104 @@ pub use ordu_core::{
 /// loses nothing, and otherwise in the current one. So each write runs both conversions until
 /// `downgrade` returns `None`. Each read copies the bytes of the value once.
 pub use ordu_macros::Versioned;
+/// Declares a [`Child`]: an `async fn`, or the `impl` block of a struct with methods.
+///
+/// # A function
+///
+/// The attribute adds a type with the name of the function, by which you register and start it.
+/// The function takes its arguments as owned values, and last the [`Context`] if it needs one. It
+/// returns `()` or a `Result`. A start passes several arguments as a tuple.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// #[ordu::child]
+/// async fn poller(host: String, cx: ordu::Context) {
+///     loop {
+///         println!("polling {host}");
+///         cx.sleep(Duration::from_secs(60)).await;
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = ordu::Node::builder("a").child::<poller>(()).start().await?;
+/// node.supervisor().ensure::<poller>("feeds", "example.com".into()).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// A function has no state, so it starts from its arguments on each node, and rebalancing
+/// [leaves it where it is](StartChild::movable). With the option `env`, it takes a `Context<Self>`.
+///
+/// # A struct with methods
+///
+/// Each method in the `impl` block becomes a message.
+/// For a type `Cart`, the attribute adds the type `CartHandle`. It has the same methods with the
+/// same visibility, without the context. Each of them returns a [`Call`]. Helpers belong in another
+/// `impl` block. The only other method is `as_handle`, which returns the [`Handle`], as in
+/// `cart.as_handle().terminate()`. That name is reserved.
+///
+/// ```
+/// use ordu::Context;
+///
+/// struct Shop {
+///     items_max: usize,
+/// }
+///
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Cart {
+///     items: Vec<String>,
+/// }
+///
+/// #[ordu::child(kind = "cart", env = Shop)]
+/// impl Cart {
+///     pub async fn add(&mut self, item: String, cx: &mut Context<Self>) -> Result<(), String> {
+///         if cx.env().items_max <= self.items.len() {
+///             return Err("the cart is full".into());
+///         }
+///         self.items.push(item);
+///         Ok(())
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let cart = ordu::test::child::<Cart>(Shop { items_max: 0 }, ()).await;
+/// assert_eq!(cart.add("tea".into()).await, Ok(Err("the cart is full".into())));
+/// # }
+/// ```
+///
+/// A method takes `&self` or `&mut self`, then owned values, and last the [`Context`] if it needs
+/// one. It can be `async`, and can reply [`Later`]. Messages contain the names of the method and of
+/// its parameters. After a rename, `#[ordu(name = "old")]` keeps the name of a method. A parameter
+/// accepts serde's attributes for fields, such as `#[serde(default)]`.
+///
+/// | option | meaning |
+/// |---|---|
+/// | `kind = "cart"` | Its [name](manual::Actor::KIND) in the cluster. Default: that in the code. |
+/// | `env = Shop` | The type of the [environment](Context::env). Default: `()`. |
+/// | `stateless` | The value is no [state](manual::Actor::STATE), and needs no serde. |
+/// | `version`, `oldest`, `removed` | The [earlier forms](macro@entity#versions) of the state. |
+///
+/// If you rename a type or function that a cluster already runs, keep its old name with `kind`.
+///
+/// These functions are hooks rather than messages. All are optional.
+///
+/// | hook | runs |
+/// |---|---|
+/// | `fn new(args) -> Self` | When the process receives no state. Without it, `Default` does. |
+/// | `#[ordu(start)] fn(&mut self)` | At [each start](Child::start), also after a move. |
+/// | `#[ordu(stop)] fn(&mut self, reason)` | When the process is [told to stop](Child::stop). |
+/// | `#[ordu(receive)] fn(&mut self, value)` | For each value that its [`Groups`] publish. |
+/// | `#[ordu(gap)] fn(&mut self)` | When it may have missed such values, as in a move. |
+/// | `#[ordu(merge)] fn(&mut self, other: Self)` | When the process has won a conflict. |
+/// | `#[ordu(inspect)] fn(&self) -> Option<String>` | For [operators](Child::inspect). |
+///
+/// The first four can be `async` and take the context. The first two can return a `Result` with a
+/// [`StartError`]. Both sides of a merge can have started from the same state, so the hook should
+/// not count the common part twice: a union of sets is right, and a sum of counters is not.
+pub use ordu_macros::child;
 /// Makes a type an [`Entity`]. Each method in the `impl` block becomes a message. The type needs
 /// `Default`, `Serialize` and `Deserialize`.
 ///
@@ -379,7 +479,7 @@ pub use ordu_macros::Versioned;
 /// # }
 /// ```
 ///
-/// Methods follow the rules of [`macro@process`], with a [`Turn`] in place of the context. A method
+/// Methods follow the rules of [`macro@child`], with a [`Turn`] in place of the context. A method
 /// with `&self` and without `&mut Turn` only reads. For a method with `&self` that returns
 /// `&Log<T>` or `Option<&Log<T>>`, the handle returns a [`LogSubscriber`].
 ///
@@ -452,71 +552,6 @@ pub use ordu_macros::entity_without_feature as entity;
 /// ```
 #[cfg(feature = "entities")]
 pub use ordu_macros::ordered_key;
-/// Makes a type a [`Process`]. Each method in the `impl` block becomes a message.
-///
-/// For a type `Cart`, the attribute adds the type `CartHandle`. It has the same methods with the
-/// same visibility, without the context. Each of them returns a [`Call`]. Helpers belong in another
-/// `impl` block. The only other method is `as_handle`, which returns the [`Handle`], as in
-/// `cart.as_handle().terminate()`. That name is reserved.
-///
-/// ```
-/// use ordu::Context;
-///
-/// struct Shop {
-///     items_max: usize,
-/// }
-///
-/// #[derive(Default, serde::Serialize, serde::Deserialize)]
-/// struct Cart {
-///     items: Vec<String>,
-/// }
-///
-/// #[ordu::process(kind = "cart", env = Shop)]
-/// impl Cart {
-///     pub async fn add(&mut self, item: String, cx: &mut Context<Self>) -> Result<(), String> {
-///         if cx.env().items_max <= self.items.len() {
-///             return Err("the cart is full".into());
-///         }
-///         self.items.push(item);
-///         Ok(())
-///     }
-/// }
-///
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() {
-/// let cart = ordu::test::start::<Cart>(Shop { items_max: 0 }, ()).await;
-/// assert_eq!(cart.add("tea".into()).await, Ok(Err("the cart is full".into())));
-/// # }
-/// ```
-///
-/// A method takes `&self` or `&mut self`, then owned values, and last the [`Context`] if it needs
-/// one. It can be `async`, and can reply [`Later`]. Messages contain the names of the method and of
-/// its parameters. After a rename, `#[ordu(name = "old")]` keeps the name of a method. A parameter
-/// accepts serde's attributes for fields, such as `#[serde(default)]`.
-///
-/// | option | meaning |
-/// |---|---|
-/// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the cluster. Required. |
-/// | `env = Shop` | The type of the [environment](Context::env). Default: `()`. |
-/// | `stateless` | The value is no [state](manual::Actor::STATE), and needs no serde. |
-/// | `version`, `oldest`, `removed` | The [earlier forms](macro@entity#versions) of the state. |
-///
-/// These functions are hooks rather than messages. All are optional.
-///
-/// | hook | runs |
-/// |---|---|
-/// | `fn new(args) -> Self` | When the process receives no state. Without it, `Default` does. |
-/// | `#[ordu(start)] fn(&mut self)` | At [each start](Process::start), also after a move. |
-/// | `#[ordu(stop)] fn(&mut self, reason)` | When the process is [told to stop](Process::stop). |
-/// | `#[ordu(receive)] fn(&mut self, value)` | For each value that its [`Groups`] publish. |
-/// | `#[ordu(gap)] fn(&mut self)` | When it may have missed such values, as in a move. |
-/// | `#[ordu(merge)] fn(&mut self, other: Self)` | When the process has won a conflict. |
-/// | `#[ordu(inspect)] fn(&self) -> Option<String>` | For [operators](Process::inspect). |
-///
-/// The first four can be `async` and take the context. The first two can return a `Result` with a
-/// [`StartError`]. Both sides of a merge can have started from the same state, so the hook should
-/// not count the common part twice: a union of sets is right, and a sum of counters is not.
-pub use ordu_macros::process;
 #[cfg(feature = "entities")]
 pub use ordu_shards::{EntityError, JobEnd, JobId, NotRunCause, RollbackCause, UnknownCause};
 
@@ -557,11 +592,12 @@ pub use crate::entity::collections::{Log, Map, Position};
 pub use crate::entity::{collections, store};
 pub use crate::node::Node;
 pub use crate::node::operation::Operation;
+pub use crate::node::scopes::UnknownName;
 pub use crate::process::context::{Clock, Context, Timer};
 pub use crate::process::handle::Handle;
 pub use crate::process::method::Later;
 pub use crate::process::supervisor::{StartChild, Supervisor};
-pub use crate::process::{Process, StartError};
+pub use crate::process::{Child, StartError};
 
 // Lets the unit tests use the attribute, which names this crate.
 #[cfg(test)]

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
-    Blob, CausalToken, Command, ExitReason, LeaveError, ProcessId, Reply, RequestError, WaitError,
+    Blob, CausalToken, Command, ExitReason, LeaveError, Namespace, ProcessId, Reply, RequestError,
+    Scope, WaitError,
 };
 use tokio::select;
 
@@ -22,16 +23,14 @@ use crate::call::monitor::ProcessEnd;
 use crate::call::recipient::Recipient;
 use crate::encoding::encode;
 use crate::engine::lifecycle::Phase;
-use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT};
-use crate::process::context::Context;
+use crate::node::scopes::{DEFAULT, UnknownName};
 use crate::process::handle::Handle;
-use crate::process::runner::{run_function, run_process};
+use crate::process::runner::run_child;
 use crate::process::spawn::{ProcessFnOnce, Spawn};
 use crate::process::supervisor::Supervisor;
-use crate::process::{Process, Termination, kind_of};
-use crate::util::panics::Contained;
+use crate::process::{Child, kind_of};
 
 impl Node {
     /// Creates a builder for a node called `node`. Each node of a cluster needs its own name, which
@@ -40,60 +39,68 @@ impl Node {
         NodeBuilder::new(node.into())
     }
 
-    /// Returns the supervisor called `name`. Supervisors need no declaration, and exist on every
-    /// node. A name of `#` and 16 hexadecimal digits is a hash from
-    /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
-    pub fn supervisor(&self, name: &str) -> Supervisor {
-        Supervisor::new(self, name)
+    /// Returns the default supervisor, which every node has.
+    pub fn supervisor(&self) -> Supervisor {
+        Supervisor::new(self, Scope::named(DEFAULT))
     }
 
-    /// Returns the registry called `name`.
+    /// Returns the supervisor called `name`, which [`NodeBuilder::supervisor`] declares.
     ///
-    /// The registry must be declared ([`NodeBuilder::registry`](crate::NodeBuilder::registry)),
-    /// except for `default`. In an undeclared registry, lookups find no names, and operations that
-    /// return a `Result` fail.
-    pub fn registry(&self, name: &str) -> Registry {
-        Registry::new(self, name)
-    }
-
-    /// Returns the namespace of process groups called `name`.
+    /// # Errors
     ///
-    /// The set must be declared ([`NodeBuilder::groups`](crate::NodeBuilder::groups)), except for
-    /// `default`. Operations on an undeclared set return an error.
-    pub fn groups(&self, name: &str) -> Groups {
-        Groups::new(self, name)
+    /// Fails if no member declares that supervisor, and it has no children. So a misspelt name
+    /// cannot run an exclusive child without its lease. Until the node is
+    /// [ready](Node::wait_ready), it knows only its own declarations.
+    pub fn supervisor_named(&self, name: &str) -> Result<Supervisor, UnknownName> {
+        Ok(Supervisor::new(self, self.scope_of(Namespace::Supervisor, name)?))
     }
 
-    /// Runs a `P` on this node as an unsupervised process. The process never restarts or moves, and
-    /// its names are released when it ends. Default timeout: 5 s.
-    pub fn spawn<P: Process>(&self, env: P::Env, args: P::Args) -> Spawn<P::Handle> {
+    /// Returns the default registry, which every node has.
+    pub fn registry(&self) -> Registry {
+        Registry::new(self, Scope::named(DEFAULT))
+    }
+
+    /// Returns the registry called `name`, which [`NodeBuilder::registry`] declares.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no member declares that registry, and it is empty. Until the node is
+    /// [ready](Node::wait_ready), it knows only its own declarations.
+    pub fn registry_named(&self, name: &str) -> Result<Registry, UnknownName> {
+        Ok(Registry::new(self, self.scope_of(Namespace::Registry, name)?))
+    }
+
+    /// Returns the default namespace of process groups, which every node has.
+    pub fn groups(&self) -> Groups {
+        Groups::new(self, Scope::named(DEFAULT))
+    }
+
+    /// Returns the namespace of process groups called `name`, which [`NodeBuilder::groups`]
+    /// declares.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no member declares that namespace, and it has no groups. Until the node is
+    /// [ready](Node::wait_ready), it knows only its own declarations.
+    pub fn groups_named(&self, name: &str) -> Result<Groups, UnknownName> {
+        Ok(Groups::new(self, self.scope_of(Namespace::Groups, name)?))
+    }
+
+    /// Runs a `C` on this node without a supervisor. The process never restarts or moves, and its
+    /// names are released when it ends. Default timeout: 5 s.
+    pub fn spawn<C: Child>(&self, env: C::Env, args: C::Args) -> Spawn<C::Handle> {
         let code = encode(&args).map(Blob::from).map(|args| ProcessFnOnce {
-            kind: kind_of::<P>(env),
-            begin: Box::new(|local| Box::pin(run_process::<P>(local, args))),
+            kind: kind_of::<C>(env),
+            begin: Box::new(|local| run_child::<C>(local, args)),
         });
         Spawn::with_code(self, code.map_err(RequestError::from), |node, process| {
-            node.handle::<P>(process)
+            node.handle::<C>(process)
         })
-    }
-
-    /// Like [`Node::spawn`], for an `async fn`. A function has no methods.
-    pub fn spawn_fn<F, Fut>(&self, process: F) -> Spawn<ProcessId>
-    where
-        F: FnOnce(Context) -> Fut + Send + 'static,
-        Fut: Future<Output: Termination> + Send + 'static,
-    {
-        // The node drops the function if it does not start the process, so use `Contained`.
-        let process = Contained::new(process);
-        let code = ProcessFnOnce {
-            kind: Kind::function("function"),
-            begin: Box::new(|local| Box::pin(run_function(local, process.into_inner()))),
-        };
-        Spawn::with_code(self, Ok(code), |_, process| process)
     }
 
     /// Returns a handle to the `P` at `address`, which calls from this node. A process of another
     /// kind refuses its calls.
-    pub fn handle<P: Process>(&self, address: impl Into<Recipient>) -> P::Handle {
+    pub fn handle<P: Child>(&self, address: impl Into<Recipient>) -> P::Handle {
         Handle::to(self, address.into().0).into()
     }
 

@@ -48,7 +48,7 @@ struct Jar {
     coins: u64,
 }
 
-#[ordu::process(kind = "jar")]
+#[ordu::child(kind = "jar")]
 impl Jar {}
 
 #[derive(Default, Serialize, Deserialize)]

@@ -147,7 +147,7 @@ impl Rig {
 
     /// Starts the nodes `a` and `b`, which can run a [`Puppet`].
     pub(crate) async fn pair(&self, configure: fn(NodeBuilder) -> NodeBuilder) -> [Node; 2] {
-        cluster(|name| configure(self.node(name).kind::<Puppet>(()))).await
+        cluster(|name| configure(self.node(name).child::<Puppet>(()))).await
     }
 
     /// Starts the nodes `a`, `b` and so on, which can run a [`Counter`].
@@ -155,7 +155,7 @@ impl Rig {
         &self,
         configure: impl Fn(&str, NodeBuilder) -> NodeBuilder,
     ) -> [Node; N] {
-        cluster(|name| configure(name, self.node(name).kind::<Counter>(()))).await
+        cluster(|name| configure(name, self.node(name).child::<Counter>(()))).await
     }
 }
 
@@ -177,7 +177,7 @@ pub(crate) async fn started(builder: NodeBuilder) -> Node {
 
 /// Starts a single node with the registry `carts` and the groups `rooms`.
 pub(crate) async fn lone_node() -> Node {
-    started(isolated_node().kind::<Counter>(()).registry("carts").groups("rooms")).await
+    started(isolated_node().child::<Counter>(()).registry("carts").groups("rooms")).await
 }
 
 /// Returns the builder of a node that waits forever for an unreachable seed.
@@ -254,16 +254,21 @@ pub(crate) fn some_process() -> ProcessId {
     ProcessId { member_id, number: 1 }
 }
 
+#[ordu::child]
+pub(crate) async fn waiter(cx: Context) {
+    cx.stopped().await;
+}
+
 /// Starts a process that runs until its node stops.
 pub(crate) async fn idle(node: &Node) -> ProcessId {
-    node.spawn_fn(async |cx: Context| drop(cx.stopped().await)).await.unwrap()
+    node.spawn::<waiter>((), ()).await.unwrap().process_id().unwrap()
 }
 
 /// Adds up the numbers of its calls and its groups. Each process starts at zero.
 #[derive(Default)]
 pub(crate) struct Counter(u64);
 
-#[ordu::process(kind = "counter", stateless)]
+#[ordu::child(kind = "counter", stateless)]
 impl Counter {
     pub(crate) fn add(&mut self, more: u64) -> u64 {
         self.0 += more;
@@ -304,7 +309,7 @@ impl Counter {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Puppet(Option<String>);
 
-#[ordu::process(kind = "puppet")]
+#[ordu::child(kind = "puppet")]
 impl Puppet {
     pub(crate) fn show(&mut self, text: String) {
         self.0 = Some(text);

@@ -27,7 +27,7 @@ pub(crate) struct Counter {
     total: u64,
 }
 
-#[ordu::process(kind = "counter")]
+#[ordu::child(kind = "counter")]
 impl Counter {
     #[ordu(start)]
     fn start(&mut self, cx: &mut Context<Self>) {
@@ -64,12 +64,12 @@ pub(crate) fn running(child: ChildId) -> Vec<Host> {
 }
 
 pub(crate) async fn boot_three_nodes(log: &Log, medium: Medium) -> Cluster {
-    converged(log, medium, 3, |node| node.kind::<Counter>(())).await
+    converged(log, medium, 3, |node| node.child::<Counter>(())).await
 }
 
 /// Starts the children `counter/0` and so on from `host`, and waits until the cluster converges.
 pub(crate) async fn start_children(cluster: &Cluster, host: Host) -> Vec<ChildId> {
-    let supervisor = cluster.node(host).supervisor("default");
+    let supervisor = cluster.node(host).supervisor();
     let mut children = Vec::new();
     for number in 0..CHILD_COUNT {
         let child =
@@ -95,7 +95,7 @@ pub(crate) async fn add(
     number: usize,
     more: u64,
 ) -> Result<u64, CallError> {
-    let supervisor = cluster.node(host).supervisor("default");
+    let supervisor = cluster.node(host).supervisor();
     let total = supervisor.get::<Counter>(counter_name(number)).add(more).await;
     cluster.note(format_args!("{host} adds {more} to {}: {total:?}", counter_name(number)));
     total
@@ -121,7 +121,7 @@ pub(crate) async fn assert_each_runs_once(
         assert_eq!(hosts.len(), 1, "{child} runs on {hosts:?}");
         assert!(cluster.up().contains(&hosts[0]), "{child} runs on {hosts:?}");
         for host in cluster.up() {
-            let found = cluster.node(host).supervisor("default").lookup(counter_name(number));
+            let found = cluster.node(host).supervisor().lookup(counter_name(number));
             let found = found.and_then(|found| Some((found.id, Host::of(found.process?.node())?)));
             assert_eq!(found, Some((child, hosts[0])), "{host} shows another child or none");
             let told = add(cluster, host, number, 0).await;
@@ -129,6 +129,6 @@ pub(crate) async fn assert_each_runs_once(
         }
     }
     for host in cluster.up() {
-        assert_eq!(cluster.node(host).supervisor("default").count(), children.len(), "{host}");
+        assert_eq!(cluster.node(host).supervisor().count(), children.len(), "{host}");
     }
 }

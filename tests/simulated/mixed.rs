@@ -28,7 +28,7 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Default, Serialize, Deserialize)]
 struct Slow(u64);
 
-#[ordu::process(kind = "slow")]
+#[ordu::child(kind = "slow")]
 impl Slow {
     async fn count(&mut self) -> u64 {
         madsim::time::sleep(MS).await;
@@ -72,7 +72,7 @@ struct Mix {
 impl Mix {
     /// The embedded node uses `other_access` if there is one.
     async fn boot(log: &Log, other_access: Option<Access>) -> Self {
-        Self::boot_with(log, other_access, |node| node.kind::<Slow>(())).await
+        Self::boot_with(log, other_access, |node| node.child::<Slow>(())).await
     }
 
     async fn with_entities(log: &Log) -> Self {
@@ -196,7 +196,7 @@ fn names_groups_and_monitors_are_shared() {
         let mix = Mix::boot(&log, None).await;
         let node = mix.cluster.node(N1);
         let process = mix.start_on(EMBEDDED, "ada").await;
-        node.registry("default").register("host", process.clone()).await.unwrap();
+        node.registry().register("host", process.clone()).await.unwrap();
         let join = Command::JoinGroup {
             scope: scope(),
             group: name("guests"),
@@ -205,7 +205,7 @@ fn names_groups_and_monitors_are_shared() {
             replicas: Replicas::Up,
         };
         mix.command(join).await;
-        let mut guests = node.groups("default").subscribe::<String>("guests").await.unwrap();
+        let mut guests = node.groups().subscribe::<String>("guests").await.unwrap();
         mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
 
         for guest in ["x", "y"] {
@@ -213,14 +213,14 @@ fn names_groups_and_monitors_are_shared() {
             mix.request(Request::Publish { scope: scope(), group: name("guests"), payload }).await;
             assert_eq!(guests.next().await, Some(Ok(guest.to_owned())));
         }
-        node.groups("default").publish_at_most_once("guests", &"z").await.unwrap();
-        let host = node.registry("default").get::<Greeter>("host");
+        node.groups().publish_at_most_once("guests", &"z").await.unwrap();
+        let host = node.registry().get::<Greeter>("host");
         assert_eq!(
             Vec::from_iter(host.greet("a".to_owned()).await.unwrap().guests),
             ["a", "x", "y", "z"]
         );
 
-        let error = node.registry("default").get::<Slow>("host").count().await.unwrap_err();
+        let error = node.registry().get::<Slow>("host").count().await.unwrap_err();
         let failure = CallFailure::OtherKind { kind: "greeter".into(), expected: "slow".into() };
         assert_eq!(error, CallError::Failed { process: process.clone(), failure });
 
@@ -274,7 +274,7 @@ fn unread_messages_move_with_a_child_between_both_sorts_of_node() {
             mix.start_on(from, "ada").await;
             mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
             let node = mix.cluster.node(N1);
-            let ada = node.supervisor("default").get::<Greeter>("ada");
+            let ada = node.supervisor().get::<Greeter>("ada");
             node.admin().uncordon(&HOSTS[to].id()).await.unwrap();
             let send = async {
                 for guest in 0..GUESTS {
@@ -301,12 +301,12 @@ fn subscriber_on_either_sort_of_node_hears_of_a_gap_only_after_a_fault_or_a_move
             let mut mix = Mix::boot(&log, None).await;
             let process = mix.start_on(from, "ada").await;
             let node = mix.cluster.node(N1);
-            let ada = node.supervisor("default").get::<Greeter>("ada");
+            let ada = node.supervisor().get::<Greeter>("ada");
             let gaps = async || ada.greet("x".to_owned()).await.unwrap().gaps;
             mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-            node.groups("default").join("guests", process).await.unwrap();
+            node.groups().join("guests", process).await.unwrap();
             mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-            let groups = mix.cluster.node(N2).groups("default");
+            let groups = mix.cluster.node(N2).groups();
             for guest in 0..50 {
                 groups.publish_at_most_once("guests", &guest.to_string()).await.unwrap();
             }
@@ -331,7 +331,7 @@ fn embedded_process_gets_more_than_the_credits_and_the_window() {
     on_seeds(8, async |log| {
         let mix = Mix::boot(&log, None).await;
         mix.start_on(EMBEDDED, "ada").await;
-        let ada = mix.cluster.node(N1).supervisor("default").get::<Greeter>("ada");
+        let ada = mix.cluster.node(N1).supervisor().get::<Greeter>("ada");
         for number in 0..2_000 {
             ada.greet(format!("{}", number / 200)).send_at_most_once().await.unwrap();
         }
@@ -344,8 +344,7 @@ fn embedded_process_gets_more_than_the_credits_and_the_window() {
 fn slow_ordinary_process_gets_each_message_that_the_embedded_node_has_accepted() {
     on_seeds(8, async |log| {
         let mix = Mix::boot(&log, None).await;
-        let slow =
-            mix.cluster.node(N1).supervisor("default").ensure::<Slow>("slow", ()).await.unwrap();
+        let slow = mix.cluster.node(N1).supervisor().ensure::<Slow>("slow", ()).await.unwrap();
         let to = Target::Process(slow.as_handle().process_id().unwrap());
         let payload = MethodCall { kind: "slow", method: "count", arguments: b"\x80" }.encode();
         let send = Request::Send { to, payload };

@@ -14,7 +14,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Adds up the numbers that it receives.
 pub(crate) struct Clerk(u64);
 
-#[ordu::process(kind = "clerk", stateless)]
+#[ordu::child(kind = "clerk", stateless)]
 impl Clerk {
     fn new(first: u64) -> Self {
         Self(first)
@@ -85,7 +85,7 @@ pub(crate) fn on_machines<const N: usize, F: Future<Output = ()>>(
 
 /// Configures the node `name`. Each node proposes different metadata for the registry `rules`.
 fn describe(builder: NodeBuilder, name: &str) -> NodeBuilder {
-    let builder = builder.kind::<Clerk>(()).registry("carts").registry("rules");
+    let builder = builder.child::<Clerk>(()).registry("carts").registry("rules");
     builder.metadata("rules", "made-by", name).metadata("rules", "version", "1")
 }
 
@@ -120,9 +120,14 @@ impl Harness {
     }
 }
 
+#[ordu::child]
+pub(crate) async fn waiter(cx: Context) {
+    cx.stopped().await;
+}
+
 /// Spawns a process on `node` that does nothing until it is told to stop.
 pub(crate) async fn spawn_idle(node: &Node) -> ProcessId {
-    node.spawn_fn(async |context: Context| drop(context.stopped().await)).await.unwrap()
+    node.spawn::<waiter>((), ()).await.unwrap().process_id().unwrap()
 }
 
 /// Returns the members in the view of `node`, in order.

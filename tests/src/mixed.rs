@@ -55,7 +55,7 @@ fn id(node: &str) -> NodeId {
 }
 
 pub fn describe_ordinary(node: NodeBuilder) -> NodeBuilder {
-    node.kind::<Greeter>(()).voters(NODES).supervisor(SupervisorConfig::exclusive(SUPERVISORS[1]))
+    node.child::<Greeter>(()).voters(NODES).supervisor(SupervisorConfig::exclusive(SUPERVISORS[1]))
 }
 
 pub fn describe_embedded(config: &mut Config) {
@@ -85,12 +85,12 @@ impl Ask {
     async fn perform(&self, node: &Node) -> Result<Option<Greeter>, Box<dyn Error>> {
         match self {
             Self::Greet { supervisor, guest } => {
-                let child = node.supervisor(SUPERVISORS[*supervisor]).get::<Greeter>(CHILD);
+                let child = node.supervisor_named(SUPERVISORS[*supervisor])?.get::<Greeter>(CHILD);
                 return Ok(Some(child.greet(guest.clone()).timeout(CALL_TIMEOUT).await?));
             }
             Self::Start => {
                 for supervisor in SUPERVISORS {
-                    node.supervisor(supervisor).ensure::<Greeter>(CHILD, ()).await?;
+                    node.supervisor_named(supervisor)?.ensure::<Greeter>(CHILD, ()).await?;
                 }
             }
             Self::RunOn(hosts) => {

@@ -106,7 +106,7 @@ pub async fn probe(node: &Node, credentials: Credentials) -> Option<RejectionKin
 #[derive(Default)]
 struct Echo;
 
-#[ordu::process(kind = "echo", stateless)]
+#[ordu::child(kind = "echo", stateless)]
 impl Echo {
     fn echo(&self, number: u32) -> u32 {
         number
@@ -131,7 +131,7 @@ pub async fn rotate(all: &Generations, folder: &Path, rate: u32, pause: Duration
     let builder = |name| watching(name, &all.write(folder, name, &[OLD])).failure_timeout(TIMEOUT);
     let a = start(builder("a")).await;
     let b = start(builder("b").seeds([a.local_addr()]).may_create_cluster(false)).await;
-    let echo = a.supervisor("default").start::<Echo>(()).needs_node(b.id().clone());
+    let echo = a.supervisor().start::<Echo>(()).needs_node(b.id().clone());
     let echo = echo.timeout(TIMEOUT).await.expect("the child starts");
     echo.echo(0).timeout(TIMEOUT).await.expect("the nodes are connected");
 
@@ -168,7 +168,7 @@ pub async fn rotate(all: &Generations, folder: &Path, rate: u32, pause: Duration
 }
 
 async fn start(builder: NodeBuilder) -> Node {
-    let node = builder.kind::<Echo>(()).start().await.expect("the node starts");
+    let node = builder.child::<Echo>(()).start().await.expect("the node starts");
     node.wait_ready().timeout(TIMEOUT).await.expect("the node joins");
     node
 }

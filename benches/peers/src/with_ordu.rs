@@ -11,7 +11,7 @@ const SERVER: &str = "server";
 #[derive(Default)]
 struct Sum(u64);
 
-#[ordu::process(kind = "sum", stateless)]
+#[ordu::child(kind = "sum", stateless)]
 impl Sum {
     async fn add(&mut self, number: u64) -> u64 {
         self.0 += number;
@@ -30,7 +30,7 @@ impl Children {
     /// Joins the server at `address`.
     pub(crate) async fn connect(address: &str) -> Self {
         let node = builder(CLIENT).seeds([address]).start().await.expect("the node starts");
-        let supervisor = node.supervisor("default");
+        let supervisor = node.supervisor();
         let start = async |name: &str| {
             let node = NodeId::new(name).expect("the name is valid");
             supervisor.ensure::<Sum>(name, ()).needs_node(node).await.expect("the child starts")
@@ -92,5 +92,5 @@ pub(crate) async fn listen() -> Node {
 fn builder(name: &str) -> NodeBuilder {
     let secret =
         Secret::from_bytes("the secret of a benchmark on loopback").expect("the secret is long");
-    Node::builder(name).secret(secret).kind::<Sum>(())
+    Node::builder(name).secret(secret).child::<Sum>(())
 }

@@ -123,11 +123,8 @@ impl Live {
         health
     }
 
-    async fn supervisor(&self, name: &str) -> Result<Supervisor, ApiError> {
-        let scopes = scope_names(&self.node);
-        let wanted = name.to_owned();
-        read(&self.node, move |machine| scopes.supervisor(machine, &wanted)).await??;
-        Ok(self.node.supervisor(name))
+    fn supervisor(&self, name: &str) -> Result<Supervisor, ApiError> {
+        self.node.supervisor_named(name).map_err(not_found)
     }
 
     /// Returns the supervisor of the child `id`, the parsed id, and the name for people.
@@ -135,7 +132,7 @@ impl Live {
         let id = child_id(id)?;
         let child = self.explain(id).await?.child;
         let name = child.name.unwrap_or_else(|| format!("child {id:?}"));
-        Ok((self.node.supervisor(&child.supervisor), id, name))
+        Ok((self.supervisor(&child.supervisor)?, id, name))
     }
 
     async fn explain(&self, child: ChildId) -> Result<ChildDetail, ApiError> {
@@ -145,7 +142,8 @@ impl Live {
 
     /// Adds the mailbox and the state of the child's process to `detail`, or returns why not.
     async fn inspect(&self, child: ChildId, detail: &mut ChildDetail) -> Result<(), String> {
-        let handle = self.node.supervisor(&detail.child.supervisor).child(child);
+        let supervisor = self.node.supervisor_named(&detail.child.supervisor);
+        let handle = supervisor.map_err(|error| error.to_string())?.child(child);
         let process = handle.process_id().filter(|_| detail.process.is_some());
         let process = process.ok_or("the child is not running")?;
         let inspection = self.node.admin().inspect_process(&process).timeout(INSPECT_TIMEOUT).await;
@@ -180,11 +178,11 @@ impl Live {
             }
             Action::Evict { node } => self.evict(&node_id(&node)?).await?,
             Action::PauseMoves { supervisor } => {
-                self.supervisor(&supervisor).await?.pause_moves().await?;
+                self.supervisor(&supervisor)?.pause_moves().await?;
                 format!("paused the moves of supervisor {supervisor}")
             }
             Action::ResumeMoves { supervisor } => {
-                self.supervisor(&supervisor).await?.resume_moves().await?;
+                self.supervisor(&supervisor)?.resume_moves().await?;
                 format!("resumed the moves of supervisor {supervisor}")
             }
             Action::AcceptLostWrites {} => entities::accept_lost_writes(&self.node).await?,
@@ -275,12 +273,12 @@ impl Live {
     }
 
     pub(crate) async fn names(&self, query: NameQuery) -> Result<Names, ApiError> {
-        let mut select = self.node.registry(&query.registry).select().prefix(query.prefix);
+        let registry = self.node.registry_named(&query.registry).map_err(not_found)?;
+        let mut select = registry.select().prefix(query.prefix);
         if !query.after.is_empty() {
             select = select.after(query.after);
         }
         let entries = select.limit(query.limit + 1).entries();
-        let entries = entries.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
         Ok(convert::page(&entries, query.limit))
     }
 
@@ -385,4 +383,8 @@ async fn record(live: Weak<Live>, mut events: Events) -> Option<()> {
             }
         }
     }
+}
+
+fn not_found(error: ordu::UnknownName) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, error)
 }

@@ -25,10 +25,9 @@ async fn detail(http: &Http, id: &str) -> ChildDetail {
 
 #[tokio::test]
 async fn snapshot_shows_the_whole_cluster() {
-    let (a, b, http) = pair(builder("a")).await;
+    let (a, b, http) = pair(builder("a").supervisor("jobs")).await;
     register_children(&a).await;
-    // Only `b` knows the name of this supervisor.
-    b.supervisor("jobs").start::<Counter>(0).await.unwrap();
+    b.supervisor_named("jobs").unwrap().start::<Counter>(0).await.unwrap();
     converge(&a).await;
     wait_until("both links", async || snapshot(&http).await.links.len() == 2).await;
 
@@ -36,7 +35,7 @@ async fn snapshot_shows_the_whole_cluster() {
     assert_eq!((seen.cluster.as_str(), seen.observer.as_str()), ("shop", "a"));
     assert!(seen.health.ready && seen.can.contains(&"drain".into()));
     assert_eq!((seen.children.len(), &seen.members[1].labels["zone"]), (21, &"b".to_owned()));
-    for view in a.supervisor("default").children() {
+    for view in a.supervisor().children() {
         let child = seen.children.iter().find(|child| child.id == view.id.to_string()).unwrap();
         assert_eq!(child.name, view.name.map(|name| name.to_string()));
         assert_eq!(child.node, view.process.map(|process| process.node().to_string()));
@@ -46,14 +45,14 @@ async fn snapshot_shows_the_whole_cluster() {
         let own = seen.children.iter().filter(|child| child.node.as_ref() == Some(&member.id));
         assert_eq!((member.children, member.role.as_str()), (own.count(), "worker"));
     }
-    let [jobs, default] = seen.supervisors.as_slice() else { panic!("{:?}", seen.supervisors) };
+    let [default, jobs] = seen.supervisors.as_slice() else { panic!("{:?}", seen.supervisors) };
     assert_eq!((jobs.children, default.children, default.mode.as_str()), (1, 20, "eventual"));
     let pause = json!({"action": "pause_moves", "supervisor": jobs.name});
     http.act(pause).await.json::<Outcome>();
     converge(&a).await;
-    assert!(b.supervisor("jobs").plan_moves().await.unwrap().paused);
+    assert!(b.supervisor_named("jobs").unwrap().plan_moves().await.unwrap().paused);
     let overview: Snapshot = http.get("api/overview").await.json();
-    assert!(overview.children.is_empty() && overview.supervisors[0].moves_paused);
+    assert!(overview.children.is_empty() && overview.supervisors[1].moves_paused);
     let plan = async |query: &str| http.get(&format!("api/plan?{query}")).await.json::<Plan>();
     let all = [plan("without=a").await, plan("supervisor=&without=b").await];
     assert_eq!(all[0].moves.len() + all[1].moves.len(), 21);
@@ -68,9 +67,7 @@ async fn snapshot_shows_the_whole_cluster() {
     assert_eq!(texts, ["cart/11", "cart/12", "cart/13"]);
     assert_eq!(http.get("api/names?limit=20").await.json::<Names>().next, None);
     assert_eq!(http.get("api/names?limit=&registry=").await.json::<Names>().names.len(), 20);
-
-    a.supervisor("jobs");
-    assert_eq!(snapshot(&http).await.supervisors[1].name, "jobs");
+    assert_eq!(jobs.name, "jobs");
 }
 
 #[tokio::test]
@@ -78,7 +75,7 @@ async fn history_of_a_child_covers_other_nodes() {
     let (a, b, http) = pair(builder("a")).await;
     let seen = snapshot(&http).await;
     let child = seen.children.iter().find(|child| child.node.as_deref() == Some("b")).unwrap();
-    let counter = a.supervisor("default").get::<Counter>(child.name.as_deref().unwrap());
+    let counter = a.supervisor().get::<Counter>(child.name.as_deref().unwrap());
     let total = Some(json!({"total": counter.add(100).await.unwrap()}));
     wait_until("the state", async || detail(&http, &child.id).await.state == total).await;
     let plan: Plan = http.get("api/plan?without=b").await.json();
@@ -149,7 +146,7 @@ async fn stranded_child_is_named() {
     let node = started(builder("a")).await;
     let child = quarantine(&node).await;
     node.admin().cordon(node.id()).await.unwrap();
-    node.supervisor("default").release(child).await.unwrap();
+    node.supervisor().release(child).await.unwrap();
     let problem = node.health().await.problems[0].to_string();
     assert!(problem.contains(r#"such as fragile of kind "counter""#), "{problem}");
 }
@@ -226,7 +223,7 @@ async fn node_is_not_ready_while_it_joins_or_leaves() {
 
     let (a, _b, http) = pair(builder("a")).await;
     assert_eq!(probes(&http).await, (200, 200, true));
-    let blocker = a.supervisor("default").ensure::<Blocker>("blocker", ()).grace(TIMEOUT);
+    let blocker = a.supervisor().ensure::<Blocker>("blocker", ()).grace(TIMEOUT);
     let blocker = start(blocker.needs_node(NodeId::new("a").unwrap())).await;
     let id = blocker.as_handle().child_id().unwrap().to_string();
     for _ in 0..3 {

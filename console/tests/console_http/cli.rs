@@ -101,7 +101,7 @@ async fn exit_status_tells_what_went_wrong() {
     wait_until("the warning", warns).await;
 
     quarantine(&node).await;
-    start(node.supervisor("default").start::<Counter>(0)).await;
+    start(node.supervisor().start::<Counter>(0)).await;
     for (words, status, reason) in [
         ("health", 1, "not healthy"),
         ("restart fragile", 1, "fragile is in quarantine"),
@@ -120,7 +120,7 @@ async fn exit_status_tells_what_went_wrong() {
         ("import room --overwrite --yes", 2, "--keys"),
         ("kinds counter", 4, "no member has the kind"),
         ("children --node z", 4, "not a member"),
-        ("names --registry other", 4, "not declared"),
+        ("names --registry other", 4, "there is no registry"),
     ] {
         let (found, _, errors) = cli.run(words).await;
         assert!(found == status && errors.contains(reason), "{words}: {found} {errors}");
@@ -149,7 +149,7 @@ async fn exit_status_tells_what_went_wrong() {
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Brittle(u64);
 
-#[ordu::process(kind = "brittle")]
+#[ordu::child(kind = "brittle")]
 impl Brittle {
     async fn fail(&self, context: &mut Context<Self>) {
         while context.node().admin().cordons().await.expect("the node runs").is_empty() {
@@ -162,10 +162,10 @@ impl Brittle {
 
 #[tokio::test]
 async fn drain_fails_if_a_state_is_lost() {
-    let a = started(builder("a").kind::<Brittle>(())).await;
-    let child = start(a.supervisor("default").start::<Brittle>(())).await;
+    let a = started(builder("a").child::<Brittle>(())).await;
+    let child = start(a.supervisor().start::<Brittle>(())).await;
     child.fail().deliver_at_most_once().await.unwrap();
-    let b = started(builder("b").kind::<Brittle>(()).seeds([a.local_addr()])).await;
+    let b = started(builder("b").child::<Brittle>(()).seeds([a.local_addr()])).await;
     converge(&b).await;
     let cli = Cli {
         url: serve(Console::new(b).token(AccessLevel::Operator, TOKEN)).await.url,

@@ -16,7 +16,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(serde::Serialize, serde::Deserialize)]
 pub(crate) struct Counter(u64);
 
-#[ordu::process(kind = "counter")]
+#[ordu::child(kind = "counter")]
 impl Counter {
     fn new(total: u64) -> Self {
         Self(total)
@@ -41,7 +41,7 @@ pub(crate) static IS_UNBLOCKED: AtomicBool = AtomicBool::new(false);
 #[derive(Default)]
 pub(crate) struct Blocker;
 
-#[ordu::process(kind = "blocker", stateless)]
+#[ordu::child(kind = "blocker", stateless)]
 impl Blocker {
     pub(crate) async fn block(&self, context: &mut Context<Self>) {
         while !IS_UNBLOCKED.load(Ordering::Relaxed) {
@@ -51,7 +51,7 @@ impl Blocker {
 }
 
 pub(crate) fn builder(id: &str) -> NodeBuilder {
-    let builder = Node::builder(id).cluster("shop").kind::<Counter>(()).kind::<Blocker>(());
+    let builder = Node::builder(id).cluster("shop").child::<Counter>(()).child::<Blocker>(());
     builder.label("zone", id).rebalance(Rebalance::Passive)
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn pair(a: NodeBuilder) -> (Node, Node, Http) {
     // From the first snapshot on, new children count as started.
     http.get("api/overview").await;
     for number in 0..20 {
-        let cart = a.supervisor("default").ensure::<Counter>(format!("cart/{number}"), number);
+        let cart = a.supervisor().ensure::<Counter>(format!("cart/{number}"), number);
         start(cart.placement_key(number.to_string())).await;
     }
     converge(&a).await;
@@ -83,9 +83,9 @@ pub(crate) async fn serve(console: Console) -> Http {
 
 /// Registers the name of each child for its process.
 pub(crate) async fn register_children(node: &Node) {
-    for child in node.supervisor("default").children() {
+    for child in node.supervisor().children() {
         let (name, process) = child.name.zip(child.process).expect("a named child runs");
-        let register = node.registry("default").register(name, process);
+        let register = node.registry().register(name, process);
         register.timeout(TIMEOUT).await.expect("the name is free");
     }
     converge(node).await;
@@ -98,12 +98,12 @@ pub(crate) async fn start<H: Send + 'static>(child: StartChild<H>) -> H {
 /// Starts the child `fragile` on `node`, and makes it fail into quarantine.
 pub(crate) async fn quarantine(node: &Node) -> ChildId {
     let budget = Budget { failures: 0, within: TIMEOUT, nodes: 1 };
-    let child = node.supervisor("default").ensure::<Counter>("fragile", 0);
+    let child = node.supervisor().ensure::<Counter>("fragile", 0);
     let child = child.needs_node(node.id().clone()).restart(Restart::Permanent).budget(budget);
     let child = start(child).await;
     child.add(0).deliver_at_most_once().await.expect("the child runs");
     wait_until("the quarantine", async || {
-        !node.supervisor("default").quarantined().await.expect("the node runs").is_empty()
+        !node.supervisor().quarantined().await.expect("the node runs").is_empty()
     })
     .await;
     child.as_handle().child_id().expect("the handle is for a child")

@@ -46,10 +46,10 @@ async fn updates_lead_to_the_same_cluster_as_a_snapshot() {
     };
     let mut seen: Snapshot = serde_json::from_str(&next().await.unwrap()).unwrap();
 
-    let old = a.supervisor("default").children();
-    a.supervisor("default").child(old[7].id).terminate().await.unwrap();
-    a.supervisor("default").child(old[19].id).terminate().await.unwrap();
-    start(a.supervisor("default").ensure::<Counter>("new", 0)).await;
+    let old = a.supervisor().children();
+    a.supervisor().child(old[7].id).terminate().await.unwrap();
+    a.supervisor().child(old[19].id).terminate().await.unwrap();
+    start(a.supervisor().ensure::<Counter>("new", 0)).await;
     let wanted: Snapshot = http.get("api/snapshot").await.json();
     assert_eq!(wanted.children.len(), 19);
     let mut is_idle = false;

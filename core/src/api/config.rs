@@ -16,9 +16,9 @@ use crate::ring::Weight;
 use crate::spec::{UserStrategies, VoterSet, VoterStore, Voters, VotersError};
 use crate::types::limits::{
     DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, JOURNAL_BYTES_MAX, KINDS_MAX, MEMBERS_MAX,
-    METADATA_ENTRIES_MAX, STRATEGIES_MAX, VALUE_BYTES_MAX,
+    METADATA_ENTRIES_MAX, NAMESPACES_MAX, STRATEGIES_MAX, VALUE_BYTES_MAX,
 };
-use crate::types::{Address, Blob, Labels, Name, NodeId, Role, Scope, hash64};
+use crate::types::{Address, Blob, Labels, Name, Namespace, NodeId, Role, Scope, hash64};
 
 /// The configuration of a [`Node`](crate::Node), fixed at its start.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -157,8 +157,10 @@ pub struct Config {
     /// partition runs all children. Nodes may list different supervisors, but reject each other if
     /// they list the same one with different modes. Maximum: 1,024 supervisors.
     pub modes: BTreeMap<Scope, Mode>,
-    /// The names of the supervisors in `modes`, for error messages. A [`Scope`] is only a hash.
-    pub supervisor_names: BTreeMap<Scope, String>,
+    /// The supervisors, registries and group namespaces that this node declares. Default: none.
+    /// Maximum: 256. Commands carry only the hash of a name, its [`Scope`], and accept any. All
+    /// members see this list, so that they can show names and detect a misspelt one.
+    pub namespaces: BTreeSet<(Namespace, String)>,
     /// Not a part of the stable API.
     #[doc(hidden)]
     pub tuning: Tuning,
@@ -241,7 +243,7 @@ impl Config {
             voters: None,
             voter_store: VoterStore::Absent,
             modes: BTreeMap::new(),
-            supervisor_names: BTreeMap::new(),
+            namespaces: BTreeSet::new(),
             tuning: Tuning::default(),
         }
     }
@@ -273,6 +275,7 @@ impl Config {
             ("max_all_journals_bytes", self.max_all_journals_bytes, usize::MAX),
             ("kinds", self.kinds.len().max(self.versions.len()).max(1), KINDS_MAX),
             ("modes", self.modes.len().max(1), KINDS_MAX),
+            ("namespaces", self.namespaces.len().max(1), NAMESPACES_MAX),
             ("strategies", self.strategies.names().count().max(1), STRATEGIES_MAX),
             ("metadata keys", metadata_keys.unwrap_or(1), METADATA_ENTRIES_MAX),
             ("metadata value", metadata_bytes.unwrap_or(1), VALUE_BYTES_MAX),
@@ -367,8 +370,8 @@ impl Config {
     /// Says how this node declares the supervisor `scope`, for an error message.
     pub(crate) fn describe_mode(&self, scope: Scope) -> String {
         let mode = self.declared_mode(scope).unwrap_or_default();
-        match self.supervisor_names.get(&scope) {
-            Some(name) => format!("this node declares supervisor {name:?} as {mode:?}"),
+        match self.namespaces.iter().find(|(_, name)| Scope::named(name) == scope) {
+            Some((_, name)) => format!("this node declares supervisor {name:?} as {mode:?}"),
             None => format!("this node declares supervisor {scope:?} as {mode:?}"),
         }
     }

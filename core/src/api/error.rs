@@ -18,18 +18,6 @@ pub use crate::api::error::child::*;
 pub use crate::api::error::join::*;
 pub use crate::api::error::node::*;
 
-/// The requested registry or process group namespace is not declared on this node. The name
-/// probably has a typo.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
-#[error("{name:?} is not declared on this node; the declared names are {}", declared.join(", "))]
-pub struct UnknownRegistry {
-    /// The requested name.
-    pub name: String,
-    /// The names of the registries or group namespaces that this node has declared, in alphabetical
-    /// order.
-    pub declared: Vec<String>,
-}
-
 /// An error that is common to most requests.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -61,10 +49,6 @@ pub enum RequestError {
     /// The name or key is invalid. Choose another name.
     #[error(transparent)]
     BadName(#[from] NameError),
-    /// The registry is not declared on this node. Declare the registry when you build the node, or
-    /// correct the name.
-    #[error(transparent)]
-    UnknownRegistry(#[from] UnknownRegistry),
     /// The journal (replicated data) of `node` is full. Nothing was changed. Remove names, groups,
     /// children or metadata from `node`, use another node, or raise
     /// [`Config::max_journal_bytes`](crate::Config::max_journal_bytes) on all nodes.

@@ -18,8 +18,8 @@ use crate::crdt::CausalToken;
 use crate::ring::Weight;
 use crate::spec::{Fitness, VoterRecord, VoterSet};
 use crate::types::{
-    Address, Blob, ChildId, Generation, Incarnation, Labels, Name, NodeId, ProcessId, Role, Scope,
-    Time,
+    Address, Blob, ChildId, Generation, Incarnation, Labels, Name, Namespace, NodeId, ProcessId,
+    Role, Scope, Time,
 };
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::{ClaimKey, Envelope};
@@ -345,6 +345,8 @@ pub struct MemberView {
     pub weight: Weight,
     /// The kinds for which the member is not [fit](Fitness::Fit).
     pub fitness: Vec<(String, Fitness)>,
+    /// The supervisors, registries and group namespaces that the member declares.
+    pub namespaces: Vec<(Namespace, String)>,
 }
 
 impl MemberView {
@@ -367,6 +369,7 @@ impl MemberView {
             full: false,
             weight: Weight::DEFAULT,
             fitness: Vec::new(),
+            namespaces: Vec::new(),
         }
     }
 }

@@ -84,6 +84,7 @@ impl Announcement {
             can_lease: self.can_lease,
             fitness: fitness.collect(),
             settings: config.shared_settings(),
+            namespaces: config.namespaces.iter().cloned().collect(),
         }
     }
 }

@@ -18,6 +18,8 @@ pub const PRECEDENCE_BYTES_MAX: usize = 64;
 pub const RULE_BYTES_MAX: usize = 64;
 /// Maximum number of custom placement strategies on a node.
 pub const STRATEGIES_MAX: usize = 64;
+/// The number of supervisors, registries and group namespaces that one node declares.
+pub const NAMESPACES_MAX: usize = 256;
 /// The number of ended children from which a node forgets the member that has been down longest. A
 /// node keeps the end of a child until all members have acknowledged it, so a down member blocks
 /// this cleanup. The node also forgets that member if its own journal is full and ended children

@@ -8,6 +8,7 @@ pub mod limits;
 #[allow(missing_docs, reason = "exported only through `internal`")]
 mod map;
 pub(crate) mod name;
+mod namespace;
 mod peer_clock;
 pub(crate) mod random;
 pub(crate) mod role;
@@ -28,6 +29,7 @@ pub use crate::types::id::*;
 pub use crate::types::law::LawViolation;
 pub use crate::types::map::Map;
 pub use crate::types::name::*;
+pub use crate::types::namespace::Namespace;
 pub(crate) use crate::types::peer_clock::*;
 pub use crate::types::random::*;
 pub use crate::types::role::*;

@@ -26,10 +26,10 @@ use crate::quorum::{Mode, SharedSettings};
 use crate::resolution::{Origin, Precedence, Rank};
 use crate::ring::Weight;
 use crate::spec::{ChildOutcome, ChildSpec, Fitness, Restart};
-use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, STRATEGIES_MAX};
+use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, NAMESPACES_MAX, STRATEGIES_MAX};
 use crate::types::{
-    Address, Blob, ChildId, Generation, Incarnation, Labels, MemberId, MemberKey, Name, NodeId,
-    ProcessId, Role, Scope, Stamp, ThinList,
+    Address, Blob, ChildId, Generation, Incarnation, Labels, MemberId, MemberKey, Name, Namespace,
+    NodeId, ProcessId, Role, Scope, Stamp, ThinList,
 };
 
 /// The format version of the journal entries that this build writes.
@@ -560,6 +560,8 @@ pub(crate) struct MemberEntry {
     pub(crate) fitness: Vec<(String, Fitness)>,
     /// The modes of the member's supervisors, and the voters with which it has started.
     pub(crate) settings: SharedSettings,
+    #[serde(deserialize_with = "truncated::<_, _, NAMESPACES_MAX>")]
+    pub(crate) namespaces: Vec<(Namespace, String)>,
 }
 
 impl MemberEntry {

@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     smol::block_on(async {
         let builder = on_smol(name, address.parse()?, Secret::from_env("ORDU_SECRET")?).await?;
-        let node = builder.kind::<Greeter>(()).seeds(seeds).start().await?;
+        let node = builder.child::<Greeter>(()).seeds(seeds).start().await?;
         println!("listening {}", node.local_addr());
         node.wait_ready().await?;
         loop {
@@ -39,6 +39,6 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn greet(node: &Node, name: &str) -> Result<Greeter, Box<dyn Error>> {
-    let greeter = node.supervisor("default").ensure::<Greeter>(name, ()).await?;
+    let greeter = node.supervisor().ensure::<Greeter>(name, ()).await?;
     Ok(greeter.greet("you".to_owned()).await?)
 }

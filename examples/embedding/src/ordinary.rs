@@ -81,7 +81,7 @@ impl Net for Smol {
     }
 }
 
-#[ordu::process(kind = "greeter")]
+#[ordu::child(kind = "greeter")]
 impl Greeter {
     #[ordu(start)]
     fn start(&mut self, cx: &mut Context<Self>) {

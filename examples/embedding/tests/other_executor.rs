@@ -16,20 +16,20 @@ fn child_answers_a_peer_and_moves_with_its_state() -> Result<(), Box<dyn Error>>
     let secret = Secret::from_bytes(random_seed())?;
     let builder = async |name| -> Result<_, Box<dyn Error>> {
         let builder = on_smol(name, "127.0.0.1:0".parse()?, secret.clone()).await?;
-        Ok(builder.kind::<Greeter>(()).failure_timeout(TIMEOUT))
+        Ok(builder.child::<Greeter>(()).failure_timeout(TIMEOUT))
     };
     smol::block_on(async {
         let a = builder("a").await?.start().await?;
-        a.supervisor("default").ensure::<Greeter>("ada", ()).await?;
+        a.supervisor().ensure::<Greeter>("ada", ()).await?;
         let b = builder("b").await?.seeds([a.local_addr()]).start().await?;
         b.wait_converged().timeout(TIMEOUT).await?;
         for node in [&a, &b] {
-            let ada = node.supervisor("default").get::<Greeter>("ada");
+            let ada = node.supervisor().get::<Greeter>("ada");
             ada.greet(node.id().to_string()).timeout(TIMEOUT).await?;
         }
 
         a.leave().await?;
-        let ada = b.supervisor("default").get::<Greeter>("ada");
+        let ada = b.supervisor().get::<Greeter>("ada");
         let state = ada.greet("c".to_owned()).timeout(TIMEOUT).await?;
         assert_eq!(Vec::from_iter(state.visited), ["a", "b"]);
         assert_eq!(Vec::from_iter(state.guests), ["a", "b", "c"]);

@@ -29,7 +29,7 @@ pub struct Viewers {
     users: BTreeSet<u64>,
 }
 
-#[ordu::process(kind = "viewers")]
+#[ordu::child(kind = "viewers")]
 impl Viewers {
     /// Returns the number of viewers.
     pub fn add(&mut self, user: u64) -> usize {

@@ -29,9 +29,9 @@ fn cart_survives_all_faults() {
 #[test]
 fn no_viewer_is_lost_in_a_merge() {
     Simulation::new(3)
-        .kind::<Viewers>(|_| ())
+        .child::<Viewers>(|_| ())
         .client(SECOND / 2, async |client| {
-            let supervisor = client.node().supervisor("default");
+            let supervisor = client.node().supervisor();
             supervisor.ensure::<Viewers>("page/7", ()).await?.add(client.below(1_000)).await?;
             Ok(())
         })

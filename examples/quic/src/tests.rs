@@ -66,7 +66,7 @@ async fn transport_conforms() {
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
 
-#[ordu::process(kind = "counter")]
+#[ordu::child(kind = "counter")]
 impl Counter {
     fn add(&mut self, more: u64) -> u64 {
         self.0 += more;
@@ -79,14 +79,14 @@ async fn two_nodes_call_and_hand_over_a_child() {
     let authority = Authority::new("shop");
     let builder = |name: &str| {
         let quic = bind("shop", name, certify(&authority, name));
-        Node::builder(name).kind::<Counter>(()).failure_timeout(TIMEOUT).transport(Arc::new(quic))
+        Node::builder(name).child::<Counter>(()).failure_timeout(TIMEOUT).transport(Arc::new(quic))
     };
     let a = builder("a").start().await.unwrap();
-    a.supervisor("default").ensure::<Counter>("counter", ()).timeout(TIMEOUT).await.unwrap();
+    a.supervisor().ensure::<Counter>("counter", ()).timeout(TIMEOUT).await.unwrap();
     let b = builder("b").seeds([a.local_addr()]).start().await.unwrap();
     b.wait_ready().timeout(TIMEOUT).await.unwrap();
 
-    let counter = b.supervisor("default").get::<Counter>("counter");
+    let counter = b.supervisor().get::<Counter>("counter");
     assert_eq!(counter.add(40).timeout(TIMEOUT).await.unwrap(), 40);
     a.leave().timeout(TIMEOUT).await.unwrap();
     assert_eq!(counter.add(2).timeout(TIMEOUT).await.unwrap(), 42);

@@ -28,7 +28,7 @@ struct Billing {
     last_number: Option<u64>,
 }
 
-#[ordu::process(kind = "billing", env = Arc<dyn Database>, stateless)]
+#[ordu::child(kind = "billing", env = Arc<dyn Database>, stateless)]
 impl Billing {
     #[ordu(start)]
     fn start(&mut self, cx: &mut Context<Self>) {
@@ -59,7 +59,8 @@ impl Billing {
 
 /// Every node calls this at startup.
 async fn ensure_billing(node: &Node) -> Result<(), Box<dyn Error>> {
-    node.supervisor("workers").ensure::<Billing>("billing", ()).keep_trying().await?;
+    let workers = node.supervisor_named("workers")?;
+    workers.ensure::<Billing>("billing", ()).keep_trying().await?;
     Ok(())
 }
 
@@ -72,7 +73,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
             .seeds(nodes.iter().map(Node::local_addr))
             .voters(["a", "b", "c"])
             .supervisor(SupervisorConfig::exclusive("workers"))
-            .kind::<Billing>(database.clone());
+            .child::<Billing>(database.clone());
         nodes.push(builder.start().await?);
     }
     for node in &nodes {
@@ -159,10 +160,11 @@ mod tests {
         Simulation::new(3)
             .configure(|node| node.voters(["n1", "n2", "n3"]))
             .configure(|node| node.supervisor(SupervisorConfig::exclusive("workers")))
-            .kind::<Billing>(|testbed| Arc::new(testbed.fake::<Tables>()))
+            .child::<Billing>(|testbed| Arc::new(testbed.fake::<Tables>()))
             .on_start(async |client| ensure_billing(client.node()).await)
             .client(2 * SECOND, async |client| {
-                Ok(client.node().supervisor("workers").get::<Billing>("billing").bill().await?)
+                let workers = client.node().supervisor_named("workers")?;
+                Ok(workers.get::<Billing>("billing").bill().await?)
             })
             .expect(at_most_one())
             .expect(always("the numbers count up", |moment| {

@@ -24,7 +24,7 @@ struct Poller {
     reading: Option<u64>,
 }
 
-#[ordu::process(kind = "poller", env = Box<dyn Meters>)]
+#[ordu::child(kind = "poller", env = Box<dyn Meters>)]
 impl Poller {
     fn new(device: String) -> Self {
         Self { device, reading: None }
@@ -55,14 +55,14 @@ impl Poller {
 /// Every node calls this at startup.
 async fn ensure_pollers(node: &Node) -> Result<(), Box<dyn Error>> {
     for device in DEVICES {
-        node.supervisor("default").ensure::<Poller>(device, device.into()).keep_trying().await?;
+        node.supervisor().ensure::<Poller>(device, device.into()).keep_trying().await?;
     }
     Ok(())
 }
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
-    let builder = |name| Node::builder(name).kind::<Poller>(Box::new(DemoMeters));
+    let builder = |name| Node::builder(name).child::<Poller>(Box::new(DemoMeters));
     let a = builder("a").start().await?;
     let b = builder("b").seeds([a.local_addr()]).start().await?;
     b.wait_converged().await?;
@@ -78,7 +78,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 
 async fn print_readings(node: &Node) {
     for device in DEVICES {
-        let poller = node.supervisor("default").get::<Poller>(device);
+        let poller = node.supervisor().get::<Poller>(device);
         loop {
             if let Ok(Some(reading)) = poller.reading().await
                 && let Some(process) = poller.as_handle().process_id()
@@ -133,12 +133,12 @@ mod tests {
     #[test]
     fn each_device_ends_with_one_poller_that_is_up_to_date() {
         Simulation::new(3)
-            .kind::<Poller>(|testbed| Box::new(testbed.fake::<House>()))
+            .child::<Poller>(|testbed| Box::new(testbed.fake::<House>()))
             .on_start(async |client| ensure_pollers(client.node()).await)
             .client(SECOND, async |client| {
                 let device = DEVICES[client.below(3) as usize];
                 client.fake::<House>().call("consume", |house| house.consume(device)).await?;
-                client.node().supervisor("default").get::<Poller>(device).reading().await?;
+                client.node().supervisor().get::<Poller>(device).reading().await?;
                 Ok(())
             })
             .expect(eventually("each poller is up to date", |moment| {

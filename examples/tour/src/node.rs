@@ -25,7 +25,6 @@ use crate::protocol::{
 };
 
 const CLUSTER: &str = "tour";
-const SUPERVISOR: &str = "default";
 const MAX_CONCURRENT: usize = 32;
 /// The timeout of a call, and the delay before the next attempt.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,7 +51,7 @@ struct Child {
     instance: Option<Arc<u32>>,
 }
 
-#[ordu::process(kind = "tour/child", env = Instances)]
+#[ordu::child(kind = "tour/child", env = Instances)]
 impl Child {
     fn new(place: u32) -> Self {
         Self { place, calls: BTreeSet::new(), instance: None }
@@ -156,7 +155,7 @@ async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultContro
 
     let builder = Node::builder(name)
         .cluster(CLUSTER)
-        .kind::<Child>(instances)
+        .child::<Child>(instances)
         .entity::<Account>(())
         .store(Raft::new(setup.data.join(name)).replicas(["n1", "n2", "n3"]))
         .rebalance(Rebalance::Active { stable_for: Duration::from_secs(1) })
@@ -233,7 +232,7 @@ impl NodeService {
     async fn start_children(&self, from: usize, to: usize) -> Result<(), Failure> {
         let start = |place: usize| async move {
             let name = self.names[place].as_str();
-            let started = self.node.supervisor(SUPERVISOR).ensure::<Child>(name, place as u32);
+            let started = self.node.supervisor().ensure::<Child>(name, place as u32);
             started.await.map(drop).map_err(|error| format!("{name}: {error}").into())
         };
         stream::iter(from..to).map(Ok).try_for_each_concurrent(MAX_CONCURRENT, start).await
@@ -283,7 +282,7 @@ impl NodeService {
 
     /// Calls the child `name` until it answers, on any node.
     async fn call_until_answered(&self, name: &str, round: Option<u64>) -> Called {
-        let child = self.node.supervisor(SUPERVISOR).get::<Child>(name);
+        let child = self.node.supervisor().get::<Child>(name);
         let call = round.map(|round| (self.node.id().to_string(), round));
         loop {
             match child.count(call.clone()).timeout(CALL_TIMEOUT).await {

@@ -26,7 +26,7 @@ struct Printer {
     labels: u32,
 }
 
-#[ordu::process(kind = "printer")]
+#[ordu::child(kind = "printer")]
 impl Printer {
     #[ordu(start)]
     fn start(&mut self, cx: &mut Context<Self>) {
@@ -58,14 +58,14 @@ async fn main() -> Result<(), Error> {
         .seeds(other_ports.iter().map(|port| format!("127.0.0.1:{port}")))
         .store(Raft::new(format!("data/{name}")).replicas(["a", "b", "c"]))
         .entity::<Cart>(())
-        .kind::<Printer>(())
+        .child::<Printer>(())
         .start()
         .await?;
     println!("waiting for the others");
     node.wait_ready().timeout(Duration::from_secs(600)).await?;
 
     let cart = node.entity::<Cart>("alice");
-    let printer = node.supervisor("default").ensure::<Printer>("printer", ()).await?;
+    let printer = node.supervisor().ensure::<Printer>("printer", ()).await?;
     println!("ready");
 
     // This loop blocks only the main thread. The node runs on tokio's worker threads.

@@ -16,7 +16,7 @@ pub(crate) fn all(actor: &Actor) -> TokenStream {
     let handle_type = handle_type(actor, &handle);
     let actor_impl = actor_impl(actor, &handle);
     let hooks_impl = match actor.flavor {
-        Flavor::Process => process_impl(actor),
+        Flavor::Child => process_impl(actor),
         Flavor::Entity => entity_impl(actor),
     };
     let callable = || methods(actor).chain(jobs(actor));
@@ -68,11 +68,11 @@ fn split_parameters(function: &Function) -> (&[Parameter], Option<&Parameter>) {
 fn handle_type(Actor { flavor, ty, name, .. }: &Actor, handle: &Ident) -> TokenStream {
     let about = format!("A handle to a `{name}` on any node.");
     let (inner, bound) = match flavor {
-        Flavor::Process => (quote!(::ordu::Handle), ""),
+        Flavor::Child => (quote!(::ordu::Handle), ""),
         Flavor::Entity => (quote!(::ordu::EntityHandle), "P: ::ordu::Entity"),
     };
     // An entity has no process that could hold a name or join a group.
-    let recipient = (*flavor == Flavor::Process).then(|| {
+    let recipient = (*flavor == Flavor::Child).then(|| {
         quote! {
             impl<P> ::core::convert::From<&#handle<P>> for ::ordu::Recipient {
                 fn from(handle: &#handle<P>) -> Self {
@@ -155,7 +155,7 @@ fn process_impl(actor: &Actor) -> TokenStream {
     let default = (!has_hook(actor, &Role::New)).then(|| create(&default));
     let hooks = hooks(actor);
     quote! {
-        impl ::ordu::Process for #ty {
+        impl ::ordu::Child for #ty {
             #default
             #(#hooks)*
         }
@@ -483,7 +483,7 @@ fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenSt
             let value = filled.map(|parameter| &parameter.ty);
             (quote!(::ordu::ReplyTo<#ty, #value>), quote!(reply_to))
         }
-        (Flavor::Process, _) => (quote!(::ordu::Call<#reply>), quote!(call)),
+        (Flavor::Child, _) => (quote!(::ordu::Call<#reply>), quote!(call)),
         (Flavor::Entity, None) => (quote!(::ordu::EntityCall<#ty, #reply>), quote!(call)),
         (Flavor::Entity, Some(entry)) => (quote!(::ordu::LogSubscriber<#entry>), quote!(subscribe)),
     };

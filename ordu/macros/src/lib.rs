@@ -1,7 +1,8 @@
-//! The attributes `#[ordu::process]`, `#[ordu::entity]` and `#[ordu::ordered_key]`, and the derive
+//! The attributes `#[ordu::child]`, `#[ordu::entity]` and `#[ordu::ordered_key]`, and the derive
 //! `Versioned`. The crate `ordu` exports and documents them.
 
 mod expand;
+mod function;
 mod ordered_key;
 mod parse;
 mod versioned;
@@ -15,8 +16,8 @@ use crate::parse::Flavor;
 
 #[allow(missing_docs, reason = "the export in `ordu` has the text, with links and tested examples")]
 #[proc_macro_attribute]
-pub fn process(options: TokenStream, item: TokenStream) -> TokenStream {
-    attribute(Flavor::Process, options, item)
+pub fn child(options: TokenStream, item: TokenStream) -> TokenStream {
+    attribute(Flavor::Child, options, item)
 }
 
 #[allow(missing_docs, reason = "the export in `ordu` has the text, with links and tested examples")]
@@ -51,12 +52,18 @@ pub fn ordered_key(options: TokenStream, item: TokenStream) -> TokenStream {
 
 fn attribute(flavor: Flavor, options: TokenStream, item: TokenStream) -> TokenStream {
     let mut item = parse_macro_input!(item as Item);
+    if let (Flavor::Child, Item::Fn(function)) = (flavor, &mut item) {
+        let added = function::expand(options.into(), function);
+        return quote!(#item #added).into();
+    }
     let actor = if let Item::Impl(block) = &mut item {
         let actor = parse::actor(flavor, options.into(), block);
         parse::remove_own_attributes(block);
         actor
     } else {
-        let advice = format!("put `#[ordu::{flavor}]` on the `impl` block of the type");
+        let or_function = if flavor == Flavor::Child { ", or on an `async fn`" } else { "" };
+        let advice =
+            format!("put `#[ordu::{flavor}]` on the `impl` block of the type{or_function}");
         Err(Error::new_spanned(&item, advice))
     };
     // The item stays after an error, so that its uses cause no further errors.

@@ -1,4 +1,4 @@
-//! Reads an `impl` block, and refuses what cannot be a process or an entity.
+//! Reads an `impl` block, and refuses what cannot be a child or an entity.
 
 use std::fmt;
 
@@ -19,7 +19,7 @@ use crate::versions::Versions;
 /// The attribute on the block. It displays as its name.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Flavor {
-    Process,
+    Child,
     Entity,
 }
 
@@ -27,7 +27,7 @@ impl Flavor {
     /// Returns the name of the type that the methods receive.
     pub(crate) fn context(self) -> &'static str {
         match self {
-            Self::Process => "Context",
+            Self::Child => "Context",
             Self::Entity => "Turn",
         }
     }
@@ -36,13 +36,13 @@ impl Flavor {
 impl fmt::Display for Flavor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Process => "process",
+            Self::Child => "child",
             Self::Entity => "entity",
         })
     }
 }
 
-/// The `impl` block of a process or an entity.
+/// The `impl` block of a child or an entity.
 pub(crate) struct Actor {
     pub(crate) flavor: Flavor,
     pub(crate) ty: Type,
@@ -132,12 +132,12 @@ impl Parameter {
     }
 }
 
-fn refuse<T>(place: impl ToTokens, advice: &str) -> Result<T> {
+pub(crate) fn refuse<T>(place: impl ToTokens, advice: &str) -> Result<T> {
     Err(Error::new_spanned(place, advice))
 }
 
 pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) -> Result<Actor> {
-    let options = options(flavor, arguments)?;
+    let mut options = options(flavor, arguments)?;
     let ty = (*block.self_ty).clone();
     if let Some((_, name, _)) = &block.trait_ {
         return refuse(
@@ -152,6 +152,7 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
     let Some(name) = last_segment(&ty).map(|segment| segment.ident.clone()) else {
         return refuse(ty, &format!("the {flavor} must be a struct or an enum"));
     };
+    options.kind.get_or_insert_with(|| default_kind(&name));
     let mut functions = Vec::<Function>::new();
     for item in &block.items {
         let ImplItem::Fn(item) = item else { continue };
@@ -180,22 +181,28 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
 
 fn check_role(flavor: Flavor, role: &Role, name: &Ident) -> Result<()> {
     let advice = match role {
-        Role::Reply(_) | Role::Job(_) if flavor == Flavor::Process => {
+        Role::Reply(_) | Role::Job(_) if flavor == Flavor::Child => {
             "only an entity has replies and jobs; use `#[ordu::entity]`, or `cx.spawn`"
         }
-        _ if flavor == Flavor::Process => return Ok(()),
+        _ if flavor == Flavor::Child => return Ok(()),
         Role::New => "an entity begins with its `Default` value; set it up in a method instead",
         Role::Merge => "an entity has one history, and never merges; remove this hook",
         Role::Inspect => "the console shows the stored state of an entity; remove this hook",
         Role::Receive | Role::Gap => {
-            "an entity joins no group; let a process receive the value, and call it"
+            "an entity joins no group; let a child receive the value, and call it"
         }
         Role::Method(_) | Role::Start | Role::Stop | Role::Reply(_) | Role::Job(_) => return Ok(()),
     };
     refuse(name, advice)
 }
 
-fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options> {
+/// Returns the kind of a child without the option `kind`, which is its name in the code.
+pub(crate) fn default_kind(name: &Ident) -> Expr {
+    let text = name.unraw().to_string();
+    parse_quote!(#text)
+}
+
+pub(crate) fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options> {
     let mut options = Options::default();
     let parser = syn::meta::parser(|meta| {
         if options.versions.parse_option(&meta)? {
@@ -205,7 +212,7 @@ fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options> {
             "kind" => options.kind = Some(meta.value()?.parse()?),
             "env" => options.env = Some(meta.value()?.parse()?),
             "stateless" if flavor == Flavor::Entity => {
-                let advice = "an entity has a state; remove `stateless`, or use `#[ordu::process]`";
+                let advice = "an entity has a state; remove `stateless`, or use `#[ordu::child]`";
                 return Err(meta.error(advice));
             }
             "stateless" => options.is_stateless = true,
@@ -220,9 +227,9 @@ fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options> {
         Ok(())
     });
     parser.parse2(arguments)?;
-    if options.kind.is_none() {
-        let advice =
-            format!("name the kind of the {flavor}, as in `#[ordu::{flavor}(kind = \"cart\")]`");
+    // The store outlives a rename of the type, so an entity has no default.
+    if flavor == Flavor::Entity && options.kind.is_none() {
+        let advice = "name the kind of the entity, as in `#[ordu::entity(kind = \"cart\")]`";
         return Err(Error::new(Span::call_site(), advice));
     }
     options.versions.check()?;
@@ -339,7 +346,7 @@ fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<
 fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
     let count = function.parameters.len();
     let is_plain = !function.is_async && !function.takes_context;
-    if function.log_entry.is_some() && flavor == Flavor::Process {
+    if function.log_entry.is_some() && flavor == Flavor::Child {
         return refuse(&function.output, "only an entity has a `Log`; use `#[ordu::entity]`");
     }
     let (fits, shape) = match function.role {
@@ -392,8 +399,8 @@ fn parameter(flavor: Flavor, input: PatType, role: &Role) -> Result<Parameter> {
     if is_context(flavor, &input.ty) {
         return refuse(input, "make the context the last parameter");
     }
-    if is_context(Flavor::Process, &input.ty) {
-        return refuse(input.ty, "only a process has a `Context`; an entity takes a `Turn<Self>`");
+    if is_context(Flavor::Child, &input.ty) {
+        return refuse(input.ty, "only a child has a `Context`; an entity takes a `Turn<Self>`");
     }
     if is_context(Flavor::Entity, &input.ty) {
         let advice =
@@ -410,7 +417,7 @@ fn parameter(flavor: Flavor, input: PatType, role: &Role) -> Result<Parameter> {
     Ok(Parameter { name, ty: owned(*input.ty)?, serde: attributes(&input.attrs, "serde") })
 }
 
-fn owned(ty: Type) -> Result<Type> {
+pub(crate) fn owned(ty: Type) -> Result<Type> {
     if matches!(ty, Type::Reference(_) | Type::ImplTrait(_)) {
         let advice = "this value travels between nodes: use an owned type such as `String`, or \
                       move a helper to another `impl` block";
@@ -428,7 +435,7 @@ fn is_reference_to(name: &str, ty: &Type) -> bool {
     last_segment(&reference.elem).is_some_and(|segment| segment.ident == name)
 }
 
-fn last_segment(ty: &Type) -> Option<&PathSegment> {
+pub(crate) fn last_segment(ty: &Type) -> Option<&PathSegment> {
     if let Type::Group(group) = ty {
         return last_segment(&group.elem);
     }

@@ -6,6 +6,11 @@ fn wrong_uses_of_the_attribute_say_what_to_do() {
     trybuild::TestCases::new().compile_fail("tests/ui/wrong_uses.rs");
 }
 
+#[test]
+fn function_is_checked_like_a_method() {
+    trybuild::TestCases::new().compile_fail("tests/ui/wrong_functions.rs");
+}
+
 /// A private method, a hook and a helper have the names of methods of `ordu::Handle`.
 #[test]
 fn missing_method_does_not_become_an_operation_of_the_handle() {

@@ -178,17 +178,16 @@ fn join_problem(node: &Node, phase: &Phase) -> Option<Problem> {
 
 /// Returns the problems with quorums and children. A joining node knows too little about them.
 fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
-    let domains = node.domains();
     let mut problems = Vec::new();
     if !machine.is_ready() {
         return problems;
     }
-    for (name, scope) in domains.supervisors.iter() {
+    for (name, scope) in node.domains().own_supervisors() {
         let QuorumView { may_run, up, of, .. } = machine.quorum_of(scope);
         problems.extend((!may_run).then(|| Problem::NoQuorum { supervisor: name.into(), up, of }));
     }
     for scope in node.view().supervisors() {
-        problems.extend(child_problems(machine, scope, &domains.supervisor_name(scope)));
+        problems.extend(child_problems(machine, scope, &node.supervisor_name(scope)));
     }
     problems.extend(other_arguments(node, machine));
     if let Err(RequestError::JournalFull { max, .. }) = machine.check_own_capacity() {
@@ -203,7 +202,7 @@ fn other_arguments(node: &Node, machine: &ordu_core::Node) -> Option<Problem> {
     });
     let (scope, child, _) = children.pop()?;
     let name = machine.spec(scope, child)?.name?.to_string();
-    Some(Problem::OtherArguments { supervisor: node.domains().supervisor_name(scope), name })
+    Some(Problem::OtherArguments { supervisor: node.supervisor_name(scope), name })
 }
 
 fn connected_members(node: &Node) -> Vec<MemberView> {

@@ -21,7 +21,8 @@ use ordu_core::resolution::Rule;
 use ordu_core::ring::Weight;
 use ordu_core::transport::{BoxFuture, Runtime, Transport};
 use ordu_core::{
-    Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Scope, Voters, VotersError,
+    Address, Blob, Config, ConfigError, Name, NameError, Namespace, NodeId, Role, Scope, Voters,
+    VotersError,
 };
 
 use crate::api::admin::survey::answer_surveys;
@@ -35,16 +36,15 @@ use crate::driver::machine::Machine;
 use crate::driver::transport_events::forward_events;
 use crate::driver::voter_store::{self, RecordSaver, VoterStorage};
 use crate::driver::watchdog::{OnLeaseExpiry, Watchdog};
-use crate::engine::scopes::Domains;
 use crate::instance::kind::Kind;
 use crate::links::Links;
 use crate::links::sessions::Sessions;
 use crate::node::layer::LayerSetup;
+use crate::node::scopes::{DEFAULT, Domains};
 use crate::node::shard_kind::{SHARDS, ShardKind};
 use crate::node::{Node, NodeSetup};
-use crate::process::context::Context;
-use crate::process::runner::{Kinds, ProcessFn, function_code, process_code};
-use crate::process::{Process, Termination, kind_of};
+use crate::process::runner::{Kinds, ProcessFn, process_code};
+use crate::process::{Child, kind_of};
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::observer::Observer;
@@ -61,9 +61,7 @@ pub struct NodeBuilder {
     error: Option<StartNodeError>,
     kinds: Kinds,
     layer: Option<Box<dyn LayerSetup>>,
-    metadata: Vec<(String, Name, Blob)>,
     mailbox_capacity: usize,
-    domains: Domains,
     voter_store: Option<Arc<dyn VoterStorage>>,
     /// The supervisors with [`OnLeaseExpiry::Abort`].
     watched: Set<Scope>,
@@ -91,9 +89,7 @@ impl NodeBuilder {
             error: None,
             kinds: Map::new(),
             layer: None,
-            metadata: Vec::new(),
             mailbox_capacity: 1_024,
-            domains: Domains::default(),
             voter_store: None,
             watched: Set::new(),
             discoveries: Vec::new(),
@@ -125,38 +121,23 @@ impl NodeBuilder {
         self
     }
 
-    /// Lets the node run children of type `P`. They access `env` through [`Context::env`]; pass
-    /// `()` if the type has no environment. You don't need this on a node that only calls a `P`.
-    pub fn kind<P: Process>(mut self, env: P::Env) -> Self {
-        self.config.versions.extend((1 < P::VERSION).then(|| (P::KIND.to_owned(), P::VERSION)));
-        self.add_process_kind(kind_of::<P>(env), process_code::<P>())
-    }
-
-    /// Lets the node run the function `process` as a child of `kind`, like a `Task` of Horde. A
-    /// function has no methods and no state.
-    /// [`Supervisor::ensure_fn`](crate::Supervisor::ensure_fn) starts such a child.
-    pub fn kind_fn<F, Fut>(self, kind: &str, process: F) -> Self
-    where
-        F: Fn(Context) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output: Termination> + Send + 'static,
-    {
-        self.add_process_kind(Kind::function(kind), function_code(process))
+    /// Lets the node run children of type `C`. They access `env` through
+    /// [`Context::env`](crate::Context::env); pass `()` if the type has no environment. You don't
+    /// need this on a node that only starts or calls a `C`.
+    pub fn child<C: Child>(mut self, env: C::Env) -> Self {
+        self.config.versions.extend((1 < C::VERSION).then(|| (C::KIND.to_owned(), C::VERSION)));
+        if ShardKind::decode(C::KIND).is_some() {
+            // The cluster would take these children for shards.
+            let reason = "this name is reserved for the shards of entities; choose another ending";
+            self.valid::<()>(format!("kind {:?}", C::KIND), Err(reason));
+        }
+        self.add_kind(kind_of::<C>(env), process_code::<C>())
     }
 
     /// Returns the settings of the entity layer, which `create` makes on first use.
     pub(crate) fn layer_setup<S: LayerSetup>(&mut self, create: fn() -> S) -> &mut S {
         let setup: &mut dyn Any = &mut **self.layer.get_or_insert_with(|| Box::new(create()));
         setup.downcast_mut().expect("a node has only one type of layer")
-    }
-
-    /// Adds a user's kind. Its name must not read as a [`ShardKind`], or the cluster would take its
-    /// children for shards.
-    fn add_process_kind(mut self, kind: Arc<Kind>, code: Arc<ProcessFn>) -> Self {
-        if ShardKind::decode(kind.name()).is_some() {
-            let reason = "this name is reserved for the shards of entities; choose another ending";
-            self.valid::<()>(format!("kind {:?}", kind.name()), Err(reason));
-        }
-        self.add_kind(kind, code)
     }
 
     pub(crate) fn add_kind(mut self, kind: Arc<Kind>, code: Arc<ProcessFn>) -> Self {
@@ -168,11 +149,14 @@ impl NodeBuilder {
         self
     }
 
-    /// Declares a namespace of process groups called `name`, in addition to `default`. Operations
-    /// in an undeclared namespace fail, as for an undeclared [`registry`](Self::registry).
-    pub fn groups(mut self, name: &str) -> Self {
-        self.valid(format!("group name {name:?}"), Name::new(name));
-        self.domains.groups.declare(name);
+    /// Declares a namespace of process groups, for [`Node::groups_named`].
+    pub fn groups(self, name: &str) -> Self {
+        self.declare(Namespace::Groups, name)
+    }
+
+    fn declare(mut self, namespace: Namespace, name: &str) -> Self {
+        self.valid(format!("{namespace} name {name:?}"), Name::new(name));
+        self.config.namespaces.insert((namespace, name.to_owned()));
         self
     }
 
@@ -195,7 +179,7 @@ impl NodeBuilder {
     }
 
     /// Adds metadata to a registry once the node is [ready](Node::wait_ready), unless the registry
-    /// already has a value for `key`.
+    /// already has a value for `key`. This also [declares](Self::registry) the registry.
     ///
     /// If several nodes configure the same key, the first one to start sets the value. Values set
     /// by [`put_meta`](crate::Registry::put_meta) take precedence, even if the network was
@@ -208,8 +192,9 @@ impl NodeBuilder {
         value: impl Into<Blob>,
     ) -> Self {
         let key = self.valid(format!("metadata key for registry {registry:?}"), Name::new(key));
-        self.metadata.extend(key.map(|key| (registry.to_owned(), key, value.into())));
-        self
+        let scope = Scope::named(registry);
+        self.config.metadata.extend(key.map(|key| ((scope, key), value.into())));
+        if registry == DEFAULT { self } else { self.registry(registry) }
     }
 
     /// Restricts the cluster to `nodes`, which must include this node. Set the same list on all
@@ -433,11 +418,10 @@ impl NodeBuilder {
         let is_tcp = self.parts.messages.is_some();
         let sessions = Sessions::new(transport, own_runtime.clone(), Relay::new(&config, !seed));
         let links = Links::new(config.id.clone(), Arc::clone(&runtime), sessions, is_tcp);
-        self.domains.modes.clone_from(&config.modes);
         let setup = NodeSetup {
             cluster: self.tcp.cluster,
             address: address.into(),
-            domains: self.domains,
+            domains: Domains::new(&config),
             tcp: self.parts.transport.clone(),
             mailbox_capacity: self.mailbox_capacity,
             always_encodes: cfg!(debug_assertions) || runtime.is_simulated(),
@@ -477,11 +461,6 @@ impl NodeBuilder {
 
     /// Validates the settings and completes the configuration, before any socket is opened.
     fn check(&mut self) -> Result<(), StartNodeError> {
-        for (registry, key, value) in std::mem::take(&mut self.metadata) {
-            let scope = self.domains.registries.scope(&registry);
-            let scope = self.valid(format!("metadata for registry {registry:?}"), scope);
-            self.config.metadata.extend(scope.map(|scope| ((scope, key), value)));
-        }
         if let Some(error) = self.error.take() {
             return Err(error);
         }
@@ -499,26 +478,20 @@ impl NodeBuilder {
         Ok(())
     }
 
-    /// Declares a registry in addition to `default`.
-    ///
-    /// A node replicates undeclared registries for its peers, but rejects operations on them, to
-    /// detect misspelt names.
-    pub fn registry(mut self, name: &str) -> Self {
-        self.valid(format!("registry name {name:?}"), Name::new(name));
-        self.domains.registries.declare(name);
-        self
+    /// Declares a registry, for [`Node::registry_named`].
+    pub fn registry(self, name: &str) -> Self {
+        self.declare(Namespace::Registry, name)
     }
 
-    /// Sets what happens to the children of a supervisor when the network is partitioned. By
-    /// default, each side of the partition runs all children. A later configuration of the same
-    /// supervisor replaces the earlier one.
-    pub fn supervisor(mut self, supervisor: SupervisorConfig) -> Self {
-        let SupervisorConfig { name, mode, on_lease_expiry } = supervisor;
+    /// Declares a supervisor, for [`Node::supervisor_named`]. Pass a name for a supervisor that
+    /// runs all children on each side of a network partition, or a [`SupervisorConfig`] for another
+    /// mode. The name `"default"` configures [`Node::supervisor`]. A later configuration of the
+    /// same supervisor replaces the earlier one.
+    pub fn supervisor(mut self, supervisor: impl Into<SupervisorConfig>) -> Self {
+        let SupervisorConfig { name, mode, on_lease_expiry } = supervisor.into();
         let scope = Scope::named(&name);
-        self.domains.supervisors.declare(&name);
-        self.valid(format!("supervisor name {name:?}"), Name::new(name.as_str()));
+        self = self.declare(Namespace::Supervisor, &name);
         self.config.modes.insert(scope, mode);
-        self.config.supervisor_names.insert(scope, name.clone());
         if on_lease_expiry == OnLeaseExpiry::Stop {
             self.watched.remove(&scope);
         } else if mode.is_exclusive() {
@@ -556,9 +529,9 @@ impl NodeBuilder {
     /// Checks the settings of the state machine, which knows a supervisor only by a hash.
     fn check_config(&self) -> Result<(), StartNodeError> {
         let Err(source) = self.config.check() else { return Ok(()) };
-        let mut declared = self.domains.supervisors.iter();
+        let mut declared = self.config.namespaces.iter().map(|(_, name)| name);
         if let ConfigError::NoVoters { supervisor } = &source
-            && let Some((name, _)) = declared.find(|(_, scope)| scope == supervisor)
+            && let Some(name) = declared.find(|name| Scope::named(name) == *supervisor)
         {
             return Err(StartNodeError::NoVoters { supervisor: name.to_owned() });
         }

@@ -5,14 +5,23 @@ use ordu_core::quorum::Quorum;
 
 use crate::driver::watchdog::OnLeaseExpiry;
 
-/// The settings of a supervisor. Its children run only on the nodes that declare it, so a rolling
-/// deploy can add or remove one. Nodes that declare it with different modes reject each other.
+/// The settings of a supervisor. With a quorum or leases, its children run only on the nodes that
+/// declare it, so a rolling deploy can add or remove one. Nodes that declare it with different
+/// modes reject each other.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use = "it has no effect before it is given to `NodeBuilder::supervisor`"]
 pub struct SupervisorConfig {
     pub(super) name: String,
     pub(super) mode: Mode,
     pub(super) on_lease_expiry: OnLeaseExpiry,
+}
+
+/// Configures a supervisor in the default [mode](Mode::Eventual).
+impl From<&str> for SupervisorConfig {
+    fn from(name: &str) -> Self {
+        let on_lease_expiry = OnLeaseExpiry::default();
+        Self { name: name.to_owned(), mode: Mode::Eventual, on_lease_expiry }
+    }
 }
 
 impl SupervisorConfig {
@@ -28,10 +37,12 @@ impl SupervisorConfig {
     /// ```
     /// use ordu::{Node, SupervisorConfig};
     ///
+    /// # #[ordu::child]
+    /// # async fn ledger() {}
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// let node = Node::builder("a").voters(["a", "b", "c"]);
+    /// let node = Node::builder("a").child::<ledger>(()).voters(["a", "b", "c"]);
     /// let node = node.supervisor(SupervisorConfig::exclusive("payments")).start().await?;
-    /// node.supervisor("payments").ensure_fn("main", "ledger", ()).await?;
+    /// node.supervisor_named("payments")?.ensure::<ledger>("main", ()).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -53,11 +64,13 @@ impl SupervisorConfig {
     /// use ordu::config::Quorum;
     /// use ordu::{Node, StartChildError, SupervisorConfig};
     ///
+    /// # #[ordu::child]
+    /// # async fn cart() {}
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let carts = SupervisorConfig::with_quorum("carts", Quorum::Uniform);
-    /// let node = Node::builder("a").supervisor(carts).start().await?;
-    /// match node.supervisor("carts").start_fn("cart", ()).await {
-    ///     Ok(cart) => println!("{cart:?} runs"),
+    /// let node = Node::builder("a").child::<cart>(()).supervisor(carts).start().await?;
+    /// match node.supervisor_named("carts")?.start::<cart>(()).await {
+    ///     Ok(child) => println!("{child:?} runs"),
     ///     Err(StartChildError::NoQuorum { up, of, .. }) => println!("{up} of {of} are up"),
     ///     Err(other) => return Err(other.into()),
     /// }

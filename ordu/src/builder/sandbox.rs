@@ -27,7 +27,7 @@ use crate::node::local::LocalProcess;
 use crate::process::context::Context;
 use crate::process::method::{Later, MethodFuture};
 use crate::process::state::StateOwner;
-use crate::process::{Actor, Process, StartError, kind_of};
+use crate::process::{Actor, Child, StartError, kind_of};
 use crate::telemetry::observer::{Observer, TurnSeed};
 use crate::util::locks::lock;
 
@@ -67,7 +67,7 @@ pub trait Sandbox: Send {
 }
 
 /// Returns a sandbox for the child `name`, without a value. `node` comes from [`idle_node`].
-pub fn process_sandbox<P: Process>(
+pub fn process_sandbox<P: Child>(
     node: &Node,
     process: &ProcessId,
     name: Name,
@@ -79,14 +79,14 @@ pub fn process_sandbox<P: Process>(
     Box::new(ProcessSandbox::<P> { kind, name, value: None, cx: Context::new(local) })
 }
 
-struct ProcessSandbox<P: Process> {
+struct ProcessSandbox<P: Child> {
     kind: Arc<Kind>,
     name: Name,
     value: Option<P>,
     cx: Context<P>,
 }
 
-impl<P: Process> ProcessSandbox<P> {
+impl<P: Child> ProcessSandbox<P> {
     /// Fails if the code has asked its context to end the process with a failure.
     fn check_end(&mut self) -> Result<(), String> {
         let instance = self.cx.local().instance();
@@ -100,7 +100,7 @@ impl<P: Process> ProcessSandbox<P> {
     }
 }
 
-impl<P: Process> Sandbox for ProcessSandbox<P> {
+impl<P: Child> Sandbox for ProcessSandbox<P> {
     fn relocate(&mut self, node: &Node, process: &ProcessId) {
         let kind = Arc::clone(&self.kind);
         let name = self.name.clone();

@@ -308,7 +308,7 @@ mod tests {
     #[derive(Default)]
     struct Slow(u64);
 
-    #[ordu::process(kind = "slow", stateless)]
+    #[ordu::child(kind = "slow", stateless)]
     impl Slow {
         #[ordu(start)]
         fn start(&self, cx: &Context<Self>) {
@@ -324,7 +324,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn next_tick_waits_until_the_previous_one_is_handled() {
-        let slow = crate::builder::test::start::<Slow>((), ()).await;
+        let slow = crate::builder::test::child::<Slow>((), ()).await;
         sleep(19 * SECOND).await;
         assert_eq!(slow.tick(Duration::ZERO).await, Ok(3));
     }

@@ -229,17 +229,24 @@ mod tests {
 
     use super::*;
     use crate::builder::test;
-    use crate::process::context::Context;
 
     #[tokio::test(start_paused = true)]
     async fn panic_stops_the_node_and_its_processes() {
+        #[ordu::child(env = oneshot::Receiver<()>)]
+        async fn idle() {
+            std::future::pending().await
+        }
+
         let node = test::node().start().await.unwrap();
         let (open, ended) = oneshot::channel::<()>();
-        node.spawn_fn(async |_: Context| ended.await).await.unwrap();
+        node.spawn::<idle>(ended, ()).await.unwrap();
         let mut events = node.events();
         assert_eq!(node.requests().inspect(|_| -> u8 { panic!("planned") }).await, None);
         assert_eq!((node.lifecycle().stopped().await, events.next().await), (None, None));
-        assert_eq!(node.spawn_fn(async |_: Context| ()).await, Err(RequestError::NotReady));
+        assert_eq!(
+            node.spawn::<idle>(oneshot::channel().1, ()).await.map(drop),
+            Err(RequestError::NotReady)
+        );
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(open.is_closed(), "the process is dropped");
     }

@@ -73,7 +73,7 @@ fn is_first_member(node: &Node) -> bool {
 }
 
 async fn terminate_shards(node: &Node, kind: &str) {
-    let supervisor = Supervisor::new(node, SHARDS);
+    let supervisor = Supervisor::new(node, Scope::named(SHARDS));
     let mut shards = supervisor.children();
     shards.retain(|shard| shard.kind == kind && shard.process.is_none());
     let ends = shards.iter().map(|shard| supervisor.child(shard.id).terminate().into_future());

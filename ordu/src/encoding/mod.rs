@@ -55,7 +55,7 @@ const REASON_CHARS_MAX: usize = 400;
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot travel between nodes",
     label = "add `#[derive(Serialize, Deserialize)]` to this type",
-    note = "a process that keeps no state needs `stateless` in `#[ordu::process(..)]` instead"
+    note = "a process that keeps no state needs `stateless` in `#[ordu::child(..)]` instead"
 )]
 pub trait Data: Serialize + DeserializeOwned + Send + 'static {}
 

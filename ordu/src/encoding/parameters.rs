@@ -1,4 +1,4 @@
-//! Decodes the arguments of the methods that `#[ordu::process]` and `#[ordu::entity]` declare.
+//! Decodes the arguments of the methods that `#[ordu::child]` and `#[ordu::entity]` declare.
 //!
 //! A derived `Deserialize` has two visitors of its own, and the compiler generates the whole
 //! MessagePack decoder again for each visitor. That would be most of the compile time of a crate

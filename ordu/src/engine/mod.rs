@@ -15,7 +15,6 @@
 pub(crate) mod lifecycle;
 pub(crate) mod mail;
 pub(crate) mod requests;
-pub(crate) mod scopes;
 pub(crate) mod view;
 
 use std::any::Any;

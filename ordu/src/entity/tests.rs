@@ -43,10 +43,15 @@ async fn mixed_cluster() -> (Node, Node) {
 
 #[tokio::test(start_paused = true)]
 async fn node_without_entities_starts_no_entity_task() {
-    let builder = crate::test::node().kind_fn("idle", |_| std::future::pending::<()>());
+    #[ordu::child]
+    async fn idle() {
+        std::future::pending().await
+    }
+
+    let builder = crate::test::node().child::<idle>(());
     let node = builder.start().await.unwrap();
     node.wait_ready().await.unwrap();
-    node.supervisor("default").ensure_fn("child", "idle", ()).await.unwrap();
+    node.supervisor().ensure::<idle>("child", ()).await.unwrap();
     sleep(60 * SECOND).await;
     assert_eq!(node.health().await.problems, []);
     assert_eq!(node.stats().entities.shards, 0);

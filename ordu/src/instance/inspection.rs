@@ -25,7 +25,7 @@ const SHOWN_BYTES_MAX: usize = 64 << 10;
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum NoState {
-    /// [`Process::inspect`](crate::Process::inspect) has returned `None`, or the process is an
+    /// [`Child::inspect`](crate::Child::inspect) has returned `None`, or the process is an
     /// `async fn`.
     #[error("the process does not show its state; add an `#[ordu(inspect)]` hook")]
     Hidden,
@@ -38,8 +38,8 @@ pub enum NoState {
         /// The length of the text.
         bytes: usize,
     },
-    /// [`Process::inspect`](crate::Process::inspect) has panicked. The process continues.
-    #[error("`Process::inspect` has panicked; see the log of the node")]
+    /// [`Child::inspect`](crate::Child::inspect) has panicked. The process continues.
+    #[error("`Child::inspect` has panicked; see the log of the node")]
     Panicked,
 }
 

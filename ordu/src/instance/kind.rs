@@ -29,10 +29,6 @@ impl Kind {
         Arc::new(Self { name: name.to_owned(), methods, env: Contained::new(Box::new(env)) })
     }
 
-    pub(crate) fn function(name: &str) -> Arc<Self> {
-        Self::new(name, Vec::new(), ())
-    }
-
     pub(crate) fn subscriber() -> Arc<Self> {
         Self::new("subscriber", vec![""], Subscriber)
     }

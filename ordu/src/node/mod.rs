@@ -10,10 +10,12 @@ mod identity;
 pub(crate) mod layer;
 pub(crate) mod local;
 pub(crate) mod operation;
+pub(crate) mod scopes;
 pub(crate) mod shard_kind;
 pub(crate) mod store_error;
 mod surveys;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, Once, Weak};
@@ -22,20 +24,20 @@ use std::time::Duration;
 use futures_util::future::select;
 use ordu_core::internal::publications::Publications;
 use ordu_core::transport::Runtime;
-use ordu_core::{Address, Config, MemberView, NodeId, Time};
+use ordu_core::{Address, Config, MemberView, Namespace, NodeId, Scope, Time};
 use ordu_transport_tcp::{Tcp, TokioNet};
 
 use crate::engine::Engine;
 use crate::engine::lifecycle::{Lifecycle, Phase};
 use crate::engine::mail::Mail;
 use crate::engine::requests::Requests;
-use crate::engine::scopes::Domains;
 use crate::engine::view::View;
 use crate::instance::processes::Processes;
 use crate::links::Links;
 use crate::links::open_calls::OpenCalls;
 use crate::node::identity::LocalIdentity;
 use crate::node::layer::{Layer, LayerSlot};
+use crate::node::scopes::{Domains, UnknownName};
 use crate::node::surveys::Surveys;
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
@@ -247,6 +249,27 @@ impl Node {
     #[inline]
     pub(crate) fn runtime(&self) -> &Arc<dyn Runtime> {
         &self.parts.runtime
+    }
+
+    /// Returns the scope of `name`, if this node or its cluster knows that name.
+    pub(crate) fn scope_of(&self, namespace: Namespace, name: &str) -> Result<Scope, UnknownName> {
+        // Read this first, because a node that is ready has its members in the view.
+        let is_ready = self.is_ready();
+        let scope = self.domains().scope(&self.view().read(), namespace, name);
+        scope.ok_or_else(|| {
+            let known = self.known_names(namespace);
+            UnknownName { namespace, name: name.to_owned(), known, is_ready }
+        })
+    }
+
+    pub(crate) fn known_names(&self, namespace: Namespace) -> Vec<String> {
+        let tables = self.view().read();
+        let names: BTreeSet<&str> = self.domains().names(&tables, namespace).collect();
+        names.into_iter().map(str::to_owned).collect()
+    }
+
+    pub(crate) fn supervisor_name(&self, scope: Scope) -> String {
+        self.domains().supervisor_name(&self.view().read(), scope)
     }
 
     pub(crate) fn domains(&self) -> &Domains {

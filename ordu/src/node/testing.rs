@@ -15,11 +15,11 @@ use tokio::time::Instant;
 
 use crate::encoding::encode_onto;
 use crate::encoding::message::Message;
-use crate::engine::scopes::Domains;
 use crate::instance::Instance;
 use crate::instance::kind::Kind;
 use crate::links::Links;
 use crate::links::sessions::Sessions;
+use crate::node::scopes::Domains;
 use crate::node::{Node, NodeSetup};
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::log_limiter::LogLimiter;

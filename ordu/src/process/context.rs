@@ -15,15 +15,14 @@ use ordu_core::{
 
 use crate::call::Call;
 use crate::call::route::Route;
+use crate::encoding::Data;
 use crate::encoding::loss::Loss;
 use crate::encoding::preserved::Preserved;
-use crate::encoding::{Data, EncodingError};
 use crate::instance::current::current_call;
 use crate::node::Node;
-use crate::node::decoder::decode_on;
 use crate::node::layer::LayerSlot;
 use crate::node::local::LocalProcess;
-use crate::process::Process;
+use crate::process::Child;
 use crate::process::handle::Handle;
 use crate::process::state::StateOwner;
 use crate::telemetry::drops::Dropped;
@@ -37,8 +36,8 @@ const TIMER_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// Gives a process access to its environment, its identity, its clocks and its node.
 ///
-/// The methods of a type `P` receive a `Context<P>`. An `async fn` receives a `Context`. An
-/// entity receives a [`Turn`](crate::Turn) instead.
+/// A child receives a `Context<Self>`. An `async fn` without an environment can also take a plain
+/// `Context`. An entity receives a [`Turn`](crate::Turn) instead.
 pub struct Context<P = ()> {
     local: LocalProcess,
     /// The fields of the received state that `P` lacks.
@@ -46,8 +45,8 @@ pub struct Context<P = ()> {
     kind: PhantomData<fn() -> P>,
 }
 
-impl<P: Process> Context<P> {
-    /// Returns the environment that was passed to [`NodeBuilder::kind`](crate::NodeBuilder::kind)
+impl<P: Child> Context<P> {
+    /// Returns the environment that was passed to [`NodeBuilder::child`](crate::NodeBuilder::child)
     /// on this node.
     pub fn env(&self) -> &P::Env {
         self.local.instance().kind().env()
@@ -92,7 +91,7 @@ impl<P: Process> Context<P> {
     }
 }
 
-impl<P: Process> StateOwner<P> for Context<P> {
+impl<P: Child> StateOwner<P> for Context<P> {
     const PACKED_BYTES_MAX: usize = STATE_BYTES_MAX;
 
     fn preserved(&mut self) -> &mut Preserved {
@@ -214,7 +213,7 @@ impl<P> Context<P> {
     /// #[derive(Default)]
     /// struct Offer;
     ///
-    /// #[ordu::process(kind = "offer", stateless)]
+    /// #[ordu::child(kind = "offer", stateless)]
     /// impl Offer {
     ///     #[ordu(start)]
     ///     fn start(&mut self, cx: &mut Context<Self>) {
@@ -276,23 +275,31 @@ fn report_timer(local: &LocalProcess, outcome: Result<Result<(), CallError>, Abo
     }
 }
 
-impl Context {
-    /// Returns the arguments that the child was started with.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the arguments are of another type.
-    pub fn args<A: Data>(&self) -> Result<A, EncodingError> {
-        decode_on(self.node(), &self.local.instance().args())
-    }
+/// Marks the contexts of children that are an `async fn`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` has methods, so it cannot wait for its stop",
+    label = "clean up in a method with `#[ordu(stop)]` instead"
+)]
+pub trait IsFunction {}
 
-    /// Waits until the process is told to stop. The function should then clean up and return. It is
+impl IsFunction for () {}
+
+/// Returns the context for a function that takes a plain `Context`.
+pub fn untyped<P>(Context { local, preserved, .. }: Context<P>) -> Context {
+    Context { local, preserved, kind: PhantomData }
+}
+
+impl<P> Context<P> {
+    /// Waits until a function is told to stop. The function should then clean up and return. It is
     /// dropped at the end of its grace period, except that a planned move waits for a transient or
     /// temporary function.
     ///
     /// A transient function that returns after this signal counts as interrupted, and starts again
     /// on its next node. If it has finished its work anyway, call [`Context::stop`] first.
-    pub async fn stopped(&self) -> StopReason {
+    pub async fn stopped(&self) -> StopReason
+    where
+        P: IsFunction,
+    {
         self.local.instance().observe_stop().await
     }
 }

@@ -16,7 +16,7 @@ use crate::node::decoder::decoding_node;
 use crate::node::operation::{CHILD_TIMEOUT, Operation};
 
 /// A handle to a process of type `P` on any node. For a type `Cart`,
-/// [`process`](macro@crate::process) wraps it in a `CartHandle`, which has the methods of the
+/// [`child`](macro@crate::child) wraps it in a `CartHandle`, which has the methods of the
 /// cart. `cart.as_handle()` returns this type.
 ///
 /// A handle to a child stays valid through restarts, moves and failovers. It is cheap to clone, and
@@ -84,6 +84,15 @@ impl<P> Handle<P> {
     }
 
     /// Ends the child and discards its state, wherever it runs. Default timeout: 10 s.
+    ///
+    /// What `Ok` promises depends on the [`Mode`](crate::Mode) of the supervisor:
+    ///
+    /// * Eventual: a second member stores the end, unless no other member is up. Nodes on the other
+    ///   side of a partition run the child until they hear of it.
+    /// * With a quorum or exclusive: a majority of the members or voters that count stores the end.
+    ///   An exclusive child gets no new lease.
+    ///
+    /// After a timeout, the termination may still take effect. Repeat it to find out.
     ///
     /// Nested children end too, and stop before their parent. The operation can therefore take the
     /// sum of the grace periods of all levels.

@@ -13,7 +13,7 @@ use crate::encoding::message::{AnyData, Message, Value};
 use crate::encoding::{Data, EncodingError, encode};
 use crate::node::decoder::take_on;
 use crate::process::handle::Handle;
-use crate::process::{Actor, Process};
+use crate::process::{Actor, Child};
 
 /// How the encoding of an `Err` begins.
 const ERR: &[u8] = b"\x81\xa3Err";
@@ -52,7 +52,7 @@ pub trait Method<P: Actor>: Data {
     }
 }
 
-impl<P: Process> Handle<P> {
+impl<P: Child> Handle<P> {
     /// Calls a method that is [written by hand](crate::manual).
     pub fn call<M: Method<P>>(&self, arguments: M) -> Call<M::Reply> {
         let message = Message::Moved(const { &(P::KIND, M::NAME) }, Box::new(arguments));
@@ -115,7 +115,7 @@ impl<P: Actor> fmt::Debug for Handler<P> {
 /// #[derive(Default)]
 /// struct Fetcher;
 ///
-/// #[ordu::process(kind = "fetcher", stateless)]
+/// #[ordu::child(kind = "fetcher", stateless)]
 /// impl Fetcher {
 ///     fn fetch(&self, url: String) -> Later<String> {
 ///         Later::new(download(url))

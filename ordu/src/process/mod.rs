@@ -1,4 +1,4 @@
-//! The types that users write: [`Process`], and the [`Actor`] that it shares with entities.
+//! The types that users write: [`Child`], and the [`Actor`] that it shares with entities.
 //!
 //! This module also runs the code of processes, with a supervisor or without. The settings of a
 //! child are in `supervisor/start.rs`.
@@ -26,14 +26,15 @@ use crate::node::Node;
 use crate::process::context::Context;
 use crate::process::handle::Handle;
 use crate::process::method::Handler;
+use crate::process::runner::FunctionBody;
 use crate::process::state::State;
 use crate::util::panics::Contained;
 
-/// The part that a [`Process`] and an [`Entity`](crate::Entity) have in common: a kind, a state and
+/// The part that a [`Child`] and an [`Entity`](crate::Entity) have in common: a kind, a state and
 /// methods. The type of the context decides which of the two an actor can be.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is neither a process nor an entity",
-    label = "add `#[ordu::process(..)]` or `#[ordu::entity(..)]` to its `impl` block"
+    message = "`{Self}` is neither a child nor an entity",
+    label = "add `#[ordu::child]` or `#[ordu::entity(..)]` to its `impl` block"
 )]
 pub trait Actor: Sized + Send + 'static {
     /// The name of this type on all nodes and in all releases. An actor runs only on nodes that
@@ -63,11 +64,11 @@ pub trait Actor: Sized + Send + 'static {
     /// What all actors of this kind on one node share, such as a pool. It is never encoded.
     type Env: Send + Sync + 'static;
 
-    /// The arguments of [`Process::create`], which the cluster stores until the child ends. An
+    /// The arguments of [`Child::create`], which the cluster stores until the child ends. An
     /// entity has `()`.
     type Args: Data;
 
-    /// [`Context<Self>`] for a process, and [`Turn<Self>`](crate::Turn) for an entity.
+    /// [`Context<Self>`] for a child, and [`Turn<Self>`](crate::Turn) for an entity.
     type Context: AsRef<Node> + Send;
 
     /// The handle that callers get: a [`Handle<Self>`], an
@@ -75,9 +76,12 @@ pub trait Actor: Sized + Send + 'static {
     type Handle: Send + 'static;
 }
 
-/// A struct with methods, which runs as a task and handles one message at a time. The attribute
-/// [`process`](macro@crate::process) implements this trait, and [`manual`](crate::manual) shows how
-/// to do that by hand.
+/// The code of a child: an `async fn`, or a struct that handles one call of its methods at a time.
+/// The attribute [`child`](macro@crate::child) implements this trait, and
+/// [`manual`](crate::manual) shows how to do that by hand.
+///
+/// A *process* is one run of a child, as a task on one node. A restart or a move ends the process,
+/// and begins another one.
 ///
 /// An error, a panic or an endless wait in one process affects neither other processes nor the
 /// node. Panics of destructors are caught too, with one exception: if the destructor of a local
@@ -88,16 +92,19 @@ pub trait Actor: Sized + Send + 'static {
 /// do not take over its children. A process should use the clock and the tasks of its [`Context`],
 /// so that it can also run in a simulation.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a process",
-    label = "add `#[ordu::process(kind = \"..\")]` to its `impl` block",
+    message = "`{Self}` is not a child",
+    label = "add `#[ordu::child]` to its `impl` block",
     note = "an entity needs `NodeBuilder::entity` and `Node::entity` instead"
 )]
-pub trait Process: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
+pub trait Child: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
+    /// The body, if the child is an `async fn`. It then runs in place of the functions below.
+    const FUNCTION: Option<FunctionBody<Self>> = None;
+
     /// Creates the value of a process that receives no state.
     ///
     /// # Errors
     ///
-    /// An error fails the start, as in [`Process::start`].
+    /// An error fails the start, as in [`Child::start`].
     fn create(
         args: Self::Args,
         cx: &mut Context<Self>,
@@ -234,9 +241,13 @@ impl fmt::Debug for StartError {
     }
 }
 
-/// The result of a process that is an `async fn(Context)`: `()`, or a `Result` with an error that
-/// implements `Display`.
-pub trait Termination: Send + 'static {
+/// The result of a child that is an `async fn`: `()`, or a `Result` with an error that implements
+/// `Display`.
+#[diagnostic::on_unimplemented(
+    message = "a child cannot return `{Self}`",
+    label = "return `()`, or `Result<(), E>` with an error that implements `Display`"
+)]
+pub trait Termination {
     /// Returns `Ok` if the process ended normally.
     ///
     /// # Errors
@@ -251,7 +262,7 @@ impl Termination for () {
     }
 }
 
-impl<E: fmt::Display + Send + 'static> Termination for Result<(), E> {
+impl<E: fmt::Display> Termination for Result<(), E> {
     fn into_result(self) -> Result<(), String> {
         self.map_err(|error| Contained::new(error).to_string())
     }

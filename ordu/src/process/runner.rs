@@ -24,7 +24,7 @@ use crate::node::local::LocalProcess;
 use crate::process::context::Context;
 use crate::process::gaps::report_gaps;
 use crate::process::state::StateOwner;
-use crate::process::{Process, StartError, Termination};
+use crate::process::{Actor, Child, StartError, Termination};
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, TurnSeed, Watch, Work};
 use crate::telemetry::spans;
@@ -36,26 +36,42 @@ pub(crate) type ProcessFn = dyn Fn(LocalProcess) -> BoxFuture<ProcessEvent> + Se
 
 pub(crate) type Kinds = Map<String, (Arc<Kind>, Arc<ProcessFn>)>;
 
-pub(crate) fn process_code<P: Process>() -> Arc<ProcessFn> {
+/// The body of a child that is an `async fn`. It returns the text of its error.
+pub type FunctionBody<P> = fn(<P as Actor>::Args, Context<P>) -> BoxFuture<Result<(), String>>;
+
+pub(crate) fn process_code<P: Child>() -> Arc<ProcessFn> {
     Arc::new(|local| {
         let args = local.instance().args();
-        Box::pin(run_process::<P>(local, args))
+        run_child::<P>(local, args)
     })
 }
 
-pub(crate) fn function_code<F, Fut>(run: F) -> Arc<ProcessFn>
-where
-    F: Fn(Context) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output: Termination> + Send + 'static,
-{
-    let run = Arc::new(Contained::new(run));
-    Arc::new(move |local| {
-        let run = Arc::clone(&run);
-        Box::pin(run_function(local, move |context| run(context)))
+pub(crate) fn run_child<P: Child>(local: LocalProcess, args: Blob) -> BoxFuture<ProcessEvent> {
+    let Some(body) = P::FUNCTION else { return Box::pin(run_process::<P>(local, args)) };
+    Box::pin(async move {
+        match decode_args(&Context::<P>::new(local.clone()), &args) {
+            Ok(args) => run_function(local, |cx| body(args, cx)).await,
+            Err(error) => ProcessEvent::StartFailed { reason: error.to_string() },
+        }
     })
 }
 
-pub(crate) async fn run_process<P: Process>(local: LocalProcess, args: Blob) -> ProcessEvent {
+fn undecodable<P: Child>(cx: &Context<P>, what: &str, error: &EncodingError) -> StartError {
+    StartError::new(format!("cannot decode {}", cx.report_undecodable(what, error)))
+}
+
+fn decode_args<P: Child>(cx: &Context<P>, args: &Blob) -> Result<P::Args, StartError> {
+    let node = cx.node();
+    let decoded =
+        decode_on(node, args).map_err(|error| undecodable(cx, "the arguments", &error))?;
+    // Refusing would leave the child without any process after a rollback.
+    if let Err(error) = on_node(node, || Codec::of::<P::Args>().check_read(args)) {
+        node.record_misread(&format!("the arguments of {}: {error}", cx.describe()));
+    }
+    Ok(decoded)
+}
+
+async fn run_process<P: Child>(local: LocalProcess, args: Blob) -> ProcessEvent {
     let instance = local.instance();
     instance.set_code(UserCode::Start);
     let span = spans::start(instance.id(), P::KIND, instance.start());
@@ -92,32 +108,17 @@ struct Runner<'a, P> {
     open_replies: Option<watch::Sender<()>>,
 }
 
-impl<'a, P: Process> Runner<'a, P> {
+impl<'a, P: Child> Runner<'a, P> {
     async fn start(local: &'a LocalProcess, args: Blob) -> Result<Self, StartError> {
-        let undecodable = |cx: &Context<P>, what, error| {
-            StartError::new(format!("cannot decode {}", cx.report_undecodable(what, &error)))
-        };
         let mut cx = Context::new(local.clone());
         let instance = local.instance();
         let state = instance.take_initial_state();
         let watch = watch_child(local, &args, state.as_ref());
         let mut process = Contained::new(match state {
             Some(state) => {
-                cx.unpack(&state).map_err(|error| undecodable(&cx, "the state", error))?
+                cx.unpack(&state).map_err(|error| undecodable(&cx, "the state", &error))?
             }
-            None => {
-                let decoded = decode_on(local.node(), &args)
-                    .map_err(|error| undecodable(&cx, "the arguments", error))?;
-                // Refusing would leave the child without any process after a rollback.
-                if let Err(error) =
-                    on_node(local.node(), || Codec::of::<P::Args>().check_read(&args))
-                {
-                    local
-                        .node()
-                        .record_misread(&format!("the arguments of {}: {error}", cx.describe()));
-                }
-                P::create(decoded, &mut cx).await?
-            }
+            None => P::create(decode_args(&cx, &args)?, &mut cx).await?,
         });
         let span = turn_span(instance, "#start", None);
         spans::around(span.as_deref(), Box::pin(process.start(&mut cx))).await?;
@@ -339,9 +340,9 @@ fn watch_child(local: &LocalProcess, args: &Blob, state: Option<&Blob>) -> Watch
     })
 }
 
-pub(crate) async fn run_function<Fut>(
+pub(crate) async fn run_function<P, Fut>(
     local: LocalProcess,
-    run: impl FnOnce(Context) -> Fut,
+    run: impl FnOnce(Context<P>) -> Fut,
 ) -> ProcessEvent
 where
     Fut: Future<Output: Termination>,

@@ -20,8 +20,7 @@ pub(crate) struct ProcessFnOnce {
 }
 
 operation! {
-    /// Starts an unsupervised process with the handle `H`, from [`Node::spawn`] or
-    /// [`Node::spawn_fn`].
+    /// Starts an unsupervised process with the handle `H`, from [`Node::spawn`].
     pub struct Spawn<H> { settings: Blob } -> Result<H, RequestError>
 }
 

@@ -19,7 +19,7 @@ use crate::encoding::{Data, encode};
 use crate::node::Node;
 use crate::node::decoder::on_node;
 use crate::process::state::fields_of;
-use crate::process::{Actor, Process};
+use crate::process::{Actor, Child};
 
 const BLESS: &str = "ORDU_BLESS";
 
@@ -37,7 +37,7 @@ const BLESS: &str = "ORDU_BLESS";
 /// ```no_run
 /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
 /// # struct Cart { items: Vec<String> }
-/// # #[ordu::process(kind = "cart")]
+/// # #[ordu::child(kind = "cart")]
 /// # impl Cart { fn add(&mut self, item: String) -> usize { 1 } }
 /// ordu::test::Samples::<Cart>::new("samples/cart.txt")
 ///     .state(Cart { items: vec!["tea".into()] })
@@ -92,7 +92,7 @@ impl<P: Actor> Samples<P> {
     /// of its package.
     pub fn new(path: impl Into<PathBuf>) -> Self
     where
-        P: Process,
+        P: Child,
     {
         let flavor = Flavor {
             stores_calls: false,
@@ -119,7 +119,7 @@ impl<P: Actor> Samples<P> {
     /// Adds the arguments of a child, which the cluster keeps until the child ends.
     pub fn args(self, args: &P::Args) -> Self
     where
-        P: Process,
+        P: Child,
     {
         self.add(
             "args",
@@ -131,9 +131,9 @@ impl<P: Actor> Samples<P> {
     /// Adds a call to a process, and its reply. Old nodes send both.
     pub fn call<R: Data>(self, call: impl FnOnce(&P::Handle) -> Call<R>, reply: &R) -> Self
     where
-        P: Process,
+        P: Child,
     {
-        let handle = self.node.supervisor("default").get::<P>("sample");
+        let handle = self.node.supervisor().get::<P>("sample");
         self.add_call(&call(&handle).into_message(), reply)
     }
 

@@ -7,7 +7,7 @@ macro_rules! release {
         #[derive(Default, Serialize, Deserialize)]
         struct $name { count: u8, $($field)* }
 
-        #[ordu::process(kind = "cart")]
+        #[ordu::child(kind = "cart")]
         impl $name { $($method)* }
     };
 }

@@ -425,6 +425,8 @@ pub enum Problem {
         max: usize,
     },
     /// Some members have gone silent without a leave. If they still run, the cluster is split.
+    /// The problem ends after five minutes, unless a member is a voter, is on the list of members,
+    /// or counts towards a quorum.
     #[error(
         "members are down: {}; start them, repair the network, or evict them",
         .nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")

@@ -95,7 +95,7 @@ pub(crate) fn request(node: &NodeId, command: &Command) -> Span {
     debug_span!("request", %node, command = name_of(command))
 }
 
-/// Returns the span of [`Process::start`](crate::Process::start). `start` is `None` if the process
+/// Returns the span of [`Child::start`](crate::Child::start). `start` is `None` if the process
 /// is unsupervised.
 pub(crate) fn start(process: &ProcessId, kind: &str, start: Option<&Start>) -> Span {
     debug_span!(

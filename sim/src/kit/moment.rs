@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ordu::internal::unpack_state;
 use ordu::manual::Actor;
-use ordu::{Node, Process};
+use ordu::{Child, Node};
 use ordu_core::{ChildId, Scope, Time};
 
 use crate::base::host::Host;
@@ -61,7 +61,7 @@ impl Moment<'_> {
     /// # Errors
     ///
     /// Fails unless exactly one process with a state runs the child.
-    pub fn child<P: Process>(&self, name: &str) -> Result<P, String> {
+    pub fn child<P: Child>(&self, name: &str) -> Result<P, String> {
         match &self.live(|process| process.state.clone().filter(|_| is_named(process, name)))[..] {
             [state] => Ok(self.decode(state)),
             states => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ordu::internal::{Sandbox, process_sandbox};
-use ordu::{Name, Node, NodeBuilder, Process, ProcessId};
+use ordu::{Child, Name, Node, NodeBuilder, ProcessId};
 
 use crate::kit::client::Testbed;
 
@@ -24,13 +24,13 @@ pub(super) trait KindCode: Send + Sync {
 
 pub(super) type MakeEnv<Env> = Box<dyn Fn(&Testbed) -> Env + Send + Sync>;
 
-struct ProcessKind<P: Process> {
+struct ProcessKind<P: Child> {
     env: MakeEnv<P::Env>,
 }
 
-impl<P: Process> KindCode for ProcessKind<P> {
+impl<P: Child> KindCode for ProcessKind<P> {
     fn install(&self, builder: NodeBuilder, testbed: &Testbed) -> NodeBuilder {
-        builder.kind::<P>((self.env)(testbed))
+        builder.child::<P>((self.env)(testbed))
     }
 
     fn sandbox(&self, place: (&Node, &ProcessId), name: Name, on: &Testbed) -> Box<dyn Sandbox> {
@@ -39,7 +39,7 @@ impl<P: Process> KindCode for ProcessKind<P> {
 }
 
 impl Release {
-    pub(super) fn add_process<P: Process>(&mut self, env: MakeEnv<P::Env>) {
+    pub(super) fn add_process<P: Child>(&mut self, env: MakeEnv<P::Env>) {
         self.kinds.insert(P::KIND, Arc::new(ProcessKind::<P> { env }));
     }
 

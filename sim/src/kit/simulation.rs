@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::{NodeBuilder, Process};
+use ordu::{Child, NodeBuilder};
 use ordu_core::Time;
 use ordu_core::internal::{Random, Sort as _};
 
@@ -94,9 +94,9 @@ impl Simulation {
         }
     }
 
-    /// Adds a kind of child, like [`NodeBuilder::kind`]. Clients start its children. `env` creates
+    /// Adds a kind of child, like [`NodeBuilder::child`]. Clients start its children. `env` creates
     /// the environment, at each start of a node.
-    pub fn kind<P: Process>(
+    pub fn child<P: Child>(
         mut self,
         env: impl Fn(&Testbed) -> P::Env + Send + Sync + 'static,
     ) -> Self {
@@ -356,7 +356,8 @@ impl Simulation {
         let reason = format!(
             "two runs of this seed differ, first at:\n  first run:  {a}\n  second run: {b}\n\
              A process or a client depends on something outside the simulation, such as a static, \
-             a file or `rand` before 0.9. Or a `select!` lacks `biased;`. To accept runs that a \
+             a file or `rand` before 0.9. Or a `select!` lacks `biased;`: add that, or build \
+             the tests with `--cfg tokio_unstable`, which seeds it. To accept runs that a \
              seed cannot reproduce, add `.without(deterministic())`."
         );
         let violation =

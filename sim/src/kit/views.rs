@@ -37,9 +37,9 @@ pub(super) fn check(moment: &Moment<'_>) -> Result<(), String> {
 
 /// Fails unless all ways of reading agree.
 fn read(host: Host, node: &Node) -> Result<View, String> {
-    let registry = node.registry("default");
-    let supervisor = node.supervisor("default");
-    let mut events = registry.subscribe().expect("every node has the default registry");
+    let registry = node.registry();
+    let supervisor = node.supervisor();
+    let mut events = registry.subscribe();
     let Some(NameEvent::Snapshot { names, .. }) = events.next().now_or_never().flatten() else {
         return Err(format!("a subscription on {host} begins without a snapshot"));
     };

@@ -683,8 +683,7 @@ impl Machine {
 
         // There was no `await` since the start, so no event was missed.
         let mut events = node.events();
-        let names = node.registry("default").subscribe();
-        let mut names = names.expect("every node has the default registry");
+        let mut names = node.registry().subscribe();
         self.set_node(&node);
         let site = Arc::clone(&self.site);
         self.runtime.spawn(Box::pin(async move {

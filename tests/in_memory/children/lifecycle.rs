@@ -22,13 +22,13 @@ struct Guest {
 impl Guest {
     async fn register_and_join(&self, place: &str) -> Result<(), StartError> {
         let name = format!("{place}/{}", self.name);
-        self.node.registry("default").register(name, &self.process).await?;
-        self.node.groups("default").join(place, &self.process).await?;
+        self.node.registry().register(name, &self.process).await?;
+        self.node.groups().join(place, &self.process).await?;
         Ok(())
     }
 }
 
-#[ordu::process(kind = "guest", env = StopResults, stateless)]
+#[ordu::child(kind = "guest", env = StopResults, stateless)]
 impl Guest {
     async fn new(name: String, cx: &mut Context<Self>) -> Result<Self, StartError> {
         let guest = Self { name, node: cx.node().clone(), process: cx.process_id().clone() };
@@ -43,7 +43,7 @@ impl Guest {
 
     #[ordu(stop)]
     async fn stop(&mut self, _reason: StopReason, cx: &mut Context<Self>) {
-        let registry = self.node.registry("default");
+        let registry = self.node.registry();
         let name = format!("lobby/{}", self.name);
         let change = registry.update(name, &self.process, |_| "leaves").await;
         let is_done = change.is_ok() && self.register_and_join("door").await.is_ok();
@@ -56,10 +56,10 @@ impl Guest {
 #[tokio::test(start_paused = true)]
 async fn process_can_register_names_during_start_and_stop() {
     let results = StopResults::default();
-    let node = started(isolated_node().kind::<Guest>(Arc::clone(&results))).await;
-    let registry = node.registry("default");
-    let groups = node.groups("default");
-    let guest = |name: &str| node.supervisor("default").ensure::<Guest>(name, name.to_owned());
+    let node = started(isolated_node().child::<Guest>(Arc::clone(&results))).await;
+    let registry = node.registry();
+    let groups = node.groups();
+    let guest = |name: &str| node.supervisor().ensure::<Guest>(name, name.to_owned());
 
     let start = tokio::spawn(guest("a").into_future());
     tokio::time::sleep(Duration::from_millis(500)).await;
@@ -74,11 +74,11 @@ async fn process_can_register_names_during_start_and_stop() {
     assert_eq!((registry.lookup("lobby/fails"), groups.count("lobby")), (None, 1));
 
     let next = a.as_handle().restart().await.unwrap();
-    let members = groups.members("lobby").unwrap();
+    let members = groups.members("lobby");
     assert!(members.iter().map(|member| &member.process).eq([&next]), "{members:?}");
 
     a.as_handle().terminate().await.unwrap();
-    assert_eq!((registry.count(), groups.names().unwrap().len()), (0, 0));
+    assert_eq!((registry.count(), groups.names().len()), (0, 0));
     guest("b").await.unwrap();
     node.leave().await.unwrap();
     assert_eq!(*results.lock().unwrap(), ["a", "a", "b"].map(|name| (name.to_owned(), true)));

@@ -53,7 +53,7 @@ async fn placement_respects_labels_and_max_children() {
         _ => node.label("zone", "north"),
     };
     let [a, b, c] = Rig::new().nodes(configure).await;
-    let start = || a.supervisor("default").start::<Counter>(());
+    let start = || a.supervisor().start::<Counter>(());
     let south = || start().needs_label("zone", "south");
     let north =
         || start().needs(Requirement::NoLabel { key: "zone".into(), value: "south".into() });
@@ -65,7 +65,7 @@ async fn placement_respects_labels_and_max_children() {
     let StartChildError::NoEligibleMember { child, members } = error else { panic!("{error}") };
     assert!(members.contains(&(node_id("c"), Exclusion::Full)), "{members:?}");
     assert!(c.members().iter().any(|member| member.node == *c.id() && member.full));
-    let explained = b.supervisor("default").explain(child).await.unwrap();
+    let explained = b.supervisor().explain(child).await.unwrap();
     assert_eq!((explained.owner, explained.candidates.len()), (None, 3));
     assert_eq!(start().needs_node(node_id("b")).await.unwrap().host().await.unwrap(), "b");
 }
@@ -78,7 +78,7 @@ async fn built_in_and_custom_strategies_place_children() {
         _ => node.placement_strategy(Idlest),
     };
     let [a, b, c] = Rig::new().nodes(configure).await;
-    let start = |placement| c.supervisor("default").start::<Counter>(()).placement(placement);
+    let start = |placement| c.supervisor().start::<Counter>(()).placement(placement);
     let counts = children_per_node(&start_all(200, || start(Placement::Random)).await).await;
     assert!(counts.values().all(|count| 30 < *count) && counts.len() == 3, "{counts:?}");
     assert!(b.members().iter().any(|member| member.weight.points() == 512));
@@ -92,8 +92,7 @@ async fn built_in_and_custom_strategies_place_children() {
     let idlest = start(Placement::User("idlest/1".into())).await.unwrap();
     assert_ne!(idlest.host().await.unwrap(), "c");
     a.wait_converged().await.unwrap();
-    let explained =
-        a.supervisor("default").explain(idlest.as_handle().child_id().unwrap()).await.unwrap();
+    let explained = a.supervisor().explain(idlest.as_handle().child_id().unwrap()).await.unwrap();
     assert_eq!(explained.strategy, "idlest/1");
     let without = explained.candidates.iter().find(|by| by.exclusion.is_some()).unwrap();
     assert_eq!((without.node.as_str(), &without.exclusion), ("c", &Some(Exclusion::Strategy)));
@@ -105,19 +104,19 @@ async fn built_in_and_custom_strategies_place_children() {
 async fn children_move_to_a_new_node_as_planned() {
     let rig = Rig::new();
     let rebalance = Rebalance::Active { stable_for: Duration::from_millis(200) };
-    let node = |name| rig.node(name).kind::<Counter>(()).rebalance(rebalance);
+    let node = |name| rig.node(name).child::<Counter>(()).rebalance(rebalance);
     let a = started(node("a")).await;
-    let supervisor = a.supervisor("default");
+    let supervisor = a.supervisor();
     let staying = start_all(10, || supervisor.start::<Counter>(()).pinned()).await;
     let children = start_all(20, || supervisor.start::<Counter>(())).await;
     supervisor.pause_moves().await.unwrap();
     let b = started(node("b").seeds(["a"])).await;
-    let plan = b.supervisor("default").plan_moves().await.unwrap();
+    let plan = b.supervisor().plan_moves().await.unwrap();
     assert!(plan.paused && !plan.moves.is_empty(), "{plan:?}");
     pass(2).await;
     assert_eq!(children_per_node(&children).await["a"], 20);
 
-    b.supervisor("default").resume_moves().await.unwrap();
+    b.supervisor().resume_moves().await.unwrap();
     pass(2).await;
     assert_eq!(supervisor.plan_moves().await.unwrap(), MovePlan::default());
     assert_eq!(children_per_node(&staying).await["a"], 10);
@@ -154,7 +153,7 @@ async fn panic_of_a_strategy_fails_the_start_at_once_and_shows_in_health() {
     // Only `b` calls the strategy. The last request finds the child of the first one.
     for (node, name) in [(&a, "remote"), (&b, "local"), (&a, "remote")] {
         let began = Instant::now();
-        let start = node.supervisor("default").ensure::<Counter>(name, ()).needs_node(node_id("b"));
+        let start = node.supervisor().ensure::<Counter>(name, ()).needs_node(node_id("b"));
         let error = start.placement(Placement::User("fragile/1".into())).await.unwrap_err();
         let text = error.to_string();
         assert!(text.contains("fragile/1") && text.contains("no zone"), "{text}");
@@ -168,7 +167,7 @@ async fn panic_of_a_strategy_fails_the_start_at_once_and_shows_in_health() {
 
     panics.store(false, Ordering::Relaxed);
     pass(61).await;
-    assert_eq!(a.supervisor("default").get::<Counter>("remote").add(1).await, Ok(1));
+    assert_eq!(a.supervisor().get::<Counter>("remote").add(1).await, Ok(1));
     assert_eq!([problems(&a).await, problems(&b).await], [[], []]);
 }
 
@@ -202,7 +201,7 @@ impl ConflictRule for Undecided {
 #[tokio::test(start_paused = true)]
 async fn panic_of_a_strategy_moves_no_child_and_shows_in_health() {
     let [a, _b] = Rig::new().nodes(|_, node| node.placement_strategy(Undecided)).await;
-    let supervisor = a.supervisor("default");
+    let supervisor = a.supervisor();
     supervisor.start::<Counter>(()).placement(Placement::User("undecided/1".into())).await.unwrap();
     assert_eq!(supervisor.plan_moves().await.unwrap().moves, []);
     assert_eq!(codes(&a).await, ["panicked"]);
@@ -212,7 +211,7 @@ async fn panic_of_a_strategy_moves_no_child_and_shows_in_health() {
 async fn panic_of_a_conflict_rule_leaves_one_process_and_shows_in_health() {
     let [a, b] = Rig::new().nodes(|_, node| node.conflict_rule(Undecided)).await;
     let ensure = |node: &Node, precedence: &str| {
-        let start = node.supervisor("default").ensure::<Counter>("cart", ());
+        let start = node.supervisor().ensure::<Counter>("cart", ());
         start.needs_node(node.id().clone()).precedence(precedence).into_future()
     };
     let handles = try_join_all([ensure(&a, "a"), ensure(&b, "b")]).await.unwrap();

@@ -26,8 +26,19 @@ struct Outside {
 
 type Shared = Arc<Mutex<Outside>>;
 
-async fn task(cx: Context, outside: Shared) {
-    let (number, duration): (u64, Duration) = cx.args().unwrap();
+#[ordu::child]
+async fn endless() {
+    pending().await
+}
+
+#[ordu::child]
+async fn polite(cx: Context) {
+    cx.stopped().await;
+}
+
+#[ordu::child(env = Shared)]
+async fn task(number: u64, duration: Duration, cx: Context<Self>) {
+    let outside = cx.env();
     outside.lock().unwrap().tasks.entry(number).or_default().0 += 1;
     cx.sleep(duration).await;
     outside.lock().unwrap().tasks.entry(number).or_default().1 += 1;
@@ -40,7 +51,7 @@ struct Player {
     news: u64,
 }
 
-#[ordu::process(kind = "player", env = Shared)]
+#[ordu::child(kind = "player", env = Shared)]
 impl Player {
     #[ordu(start)]
     async fn start(&mut self, cx: &mut Context<Self>) -> Result<(), StartError> {
@@ -49,10 +60,10 @@ impl Player {
         }
         let name = format!("own/{}", cx.child_id().unwrap());
         if cx.child_id().unwrap().to_bytes()[15].is_multiple_of(2) {
-            cx.node().registry("default").unregister(name.as_str(), &cx.handle()).await.ok();
+            cx.node().registry().unregister(name.as_str(), &cx.handle()).await.ok();
         }
-        cx.node().registry("default").register(name, &cx.handle()).await?;
-        cx.node().groups("default").join("all", cx.process_id()).await?;
+        cx.node().registry().register(name, &cx.handle()).await?;
+        cx.node().groups().join("all", cx.process_id()).await?;
         Ok(())
     }
 
@@ -117,18 +128,18 @@ impl Game {
     async fn players(&self, count: usize, restart: Restart) -> Vec<PlayerHandle> {
         let mut players = Vec::new();
         for number in 0..count {
-            let start = self.first.supervisor("default").start::<Player>(());
+            let start = self.first.supervisor().start::<Player>(());
             let player = start.restart(restart).await.unwrap();
-            let register = self.first.registry("default").register(nick(number), &player);
+            let register = self.first.registry().register(nick(number), &player);
             register.value("value").await.unwrap();
-            self.first.groups("default").join("red", &player).metadata("metadata").await.unwrap();
+            self.first.groups().join("red", &player).metadata("metadata").await.unwrap();
             players.push(player);
         }
         players
     }
 
     async fn start_task(&self, number: u64, duration: Duration, restart: Restart) {
-        let start = self.first.supervisor("default").start_fn("task", (number, duration));
+        let start = self.first.supervisor().start::<task>((number, duration));
         start.restart(restart).movable().await.unwrap();
     }
 
@@ -137,8 +148,8 @@ impl Game {
     }
 
     async fn assert_intact(&self, players: &[PlayerHandle], score: u64) {
-        let registry = self.first.registry("default");
-        let team = self.first.groups("default").members("red").unwrap();
+        let registry = self.first.registry();
+        let team = self.first.groups().members("red");
         assert_eq!((registry.count(), team.len()), (2 * players.len(), players.len()));
         for (number, player) in players.iter().enumerate() {
             assert_eq!(player.score().await, Ok(score));
@@ -152,11 +163,10 @@ impl Game {
 }
 
 fn add_kinds(node: NodeBuilder, outside: &Shared) -> NodeBuilder {
-    let outside = Arc::clone(outside);
-    node.kind::<Player>(Arc::clone(&outside))
-        .kind_fn("task", move |cx| task(cx, Arc::clone(&outside)))
-        .kind_fn("endless", |_| pending::<()>())
-        .kind_fn("polite", async |cx: Context| drop(cx.stopped().await))
+    node.child::<Player>(Arc::clone(outside))
+        .child::<task>(Arc::clone(outside))
+        .child::<endless>(())
+        .child::<polite>(())
 }
 
 fn nick(number: usize) -> String {
@@ -164,7 +174,7 @@ fn nick(number: usize) -> String {
 }
 
 fn children_on(node: &Node) -> usize {
-    let children = node.supervisor("default").children().into_iter();
+    let children = node.supervisor().children().into_iter();
     children.filter_map(|child| child.process).filter(|process| process.node() == node.id()).count()
 }
 
@@ -204,17 +214,17 @@ async fn leave_waits_until_its_deadline_and_reports_what_it_cut_off() {
         assert!((27 * SECOND..30 * SECOND).contains(&began.elapsed()));
         sleep(5 * SECOND).await;
         assert_eq!(game.task_counts(), [(1 + next_runs, 0)]);
-        assert_eq!(b.supervisor("default").count(), next_runs as usize);
+        assert_eq!(b.supervisor().count(), next_runs as usize);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn functions_stay_for_balance_and_continue_elsewhere_after_a_leave() {
     let game = Game::new().await;
-    let supervisor = game.first.supervisor("default");
+    let supervisor = game.first.supervisor();
     for _ in 0..10 {
-        supervisor.start_fn("endless", ()).await.unwrap();
-        supervisor.start_fn("polite", ()).restart(Restart::Transient).await.unwrap();
+        supervisor.start::<endless>(()).await.unwrap();
+        supervisor.start::<polite>(()).restart(Restart::Transient).await.unwrap();
     }
     let b = game.join("b").await;
     sleep(30 * SECOND).await;
@@ -253,7 +263,7 @@ async fn child_that_stops_itself_during_a_move_has_ended() {
     }
     let b = game.join("b").await;
     sleep(25 * SECOND).await;
-    assert_eq!((b.supervisor("default").count(), b.registry("default").count()), (0, 0));
+    assert_eq!((b.supervisor().count(), b.registry().count()), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -307,7 +317,7 @@ async fn moving_child_is_told_of_the_publications_that_it_misses() {
     assert_eq!(children_on(&b), 0);
     for news in 1..=600 {
         game.outside.lock().unwrap().news = news;
-        game.first.groups("default").publish_at_most_once("all", &news).await.unwrap();
+        game.first.groups().publish_at_most_once("all", &news).await.unwrap();
         sleep(SECOND / 200).await;
     }
     assert!(0 < children_on(&b));
@@ -320,8 +330,8 @@ async fn moving_child_is_told_of_the_publications_that_it_misses() {
 async fn names_stay_usable_during_a_move() {
     let game = Game::new().await;
     let players = game.players(1, Restart::Permanent).await;
-    let registry = game.first.registry("default");
-    let thief = game.first.spawn_fn(|_| pending::<()>()).await.unwrap();
+    let registry = game.first.registry();
+    let thief = game.first.spawn::<endless>((), ()).await.unwrap().process_id().unwrap();
     let b = game.join("b").await;
     game.network.hub().delay(b.id(), game.first.id(), SECOND / 2);
     let use_names = async {
@@ -356,7 +366,7 @@ async fn children_return_from_a_node_on_which_they_cannot_start() {
     game.outside.lock().unwrap().bad_node = "";
     sleep(40 * SECOND).await;
     for number in 0..10 {
-        assert_eq!(b.registry("default").get::<Player>(nick(number)).score().await, Ok(1));
+        assert_eq!(b.registry().get::<Player>(nick(number)).score().await, Ok(1));
     }
 }
 
@@ -369,7 +379,7 @@ async fn temporary_child_survives_a_failed_start_from_its_state() {
     game.first.leave().await.unwrap();
     *game.outside.lock().unwrap() = Outside { news: 7, ..Outside::default() };
     sleep(10 * SECOND).await;
-    let player = b.registry("default").get::<Player>(nick(0));
+    let player = b.registry().get::<Player>(nick(0));
     assert_eq!((player.score().await, player.news().await), (Ok(1), Ok(7)));
 }
 
@@ -378,13 +388,13 @@ async fn busy_nested_child_does_not_cost_its_parent_the_state() {
     let game = Game::new().await;
     let players = game.players(1, Restart::Permanent).await;
     play_all(&players, Duration::ZERO).await;
-    let nested = game.first.supervisor("default").start_fn("endless", ());
+    let nested = game.first.supervisor().start::<endless>(());
     let parent = players[0].as_handle().child_id().unwrap();
     nested.restart(Restart::Transient).parent(parent).await.unwrap();
     let b = game.join("b").await;
     let result = game.first.leave().timeout(10 * SECOND).await;
     assert_eq!(result, Err(LeaveError::StateLost { children: 1 }));
-    assert_eq!(b.registry("default").get::<Player>(nick(0)).score().await, Ok(1));
+    assert_eq!(b.registry().get::<Player>(nick(0)).score().await, Ok(1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -25,11 +25,11 @@ enum Plan {
 
 struct Starter;
 
-#[ordu::process(kind = "starter", stateless)]
+#[ordu::child(kind = "starter", stateless)]
 impl Starter {
     fn new(plan: Plan, cx: &mut Context<Self>) -> Result<Self, StartError> {
         let own = cx.child_id().unwrap();
-        let supervisor = cx.node().supervisor("default");
+        let supervisor = cx.node().supervisor();
         match plan {
             Plan::Ignore => return Err(StartError::ignore()),
             Plan::Refuse => return Err(StartError::new("no room")),
@@ -46,17 +46,20 @@ impl Starter {
 }
 
 async fn nodes<const N: usize>() -> [Node; N] {
-    Rig::new().nodes(|_, node| node.kind::<Starter>(())).await
+    Rig::new().nodes(|_, node| node.child::<Starter>(()).supervisor("other")).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn refused_start_leaves_no_child() {
+    #[ordu::child]
+    async fn gost() {}
+
     let [a] = nodes().await;
-    let supervisor = a.supervisor("default");
+    let supervisor = a.supervisor();
     let began = Instant::now();
     let unknown = StartChildError::UnknownKind { kind: "gost".into() };
-    assert_eq!(supervisor.start_fn("gost", ()).await.unwrap_err(), unknown);
-    assert_eq!(supervisor.ensure_fn("g", "gost", ()).await.unwrap_err(), unknown);
+    assert_eq!(supervisor.start::<gost>(()).await.unwrap_err(), unknown);
+    assert_eq!(supervisor.ensure::<gost>("g", ()).await.unwrap_err(), unknown);
     assert!(began.elapsed() < Duration::from_secs(1));
     let error = async |plan| supervisor.start::<Starter>(plan).await.unwrap_err();
     assert_eq!(error(Plan::Ignore).await, StartChildError::Ignored);
@@ -67,10 +70,10 @@ async fn refused_start_leaves_no_child() {
 #[tokio::test(start_paused = true)]
 async fn ensure_returns_the_existing_child() {
     let [a, b, c] = nodes().await;
-    let cart = a.supervisor("default").ensure::<Counter>("cart", ()).await.unwrap();
+    let cart = a.supervisor().ensure::<Counter>("cart", ()).await.unwrap();
     assert_eq!(cart.as_handle().was_replicated(), Some(true), "this call started the child");
     for (total, node) in (1..).zip([&a, &b, &c]) {
-        let found = node.supervisor("default").ensure::<Counter>("cart", ()).await.unwrap();
+        let found = node.supervisor().ensure::<Counter>("cart", ()).await.unwrap();
         assert_eq!(
             (found.as_handle().child_id(), found.as_handle().process_id()),
             (cart.as_handle().child_id(), cart.as_handle().process_id())
@@ -78,13 +81,13 @@ async fn ensure_returns_the_existing_child() {
         assert_eq!((found.as_handle().was_replicated(), found.add(1).await), (None, Ok(total)));
     }
     // The name is free in another supervisor.
-    let other = c.supervisor("other").ensure::<Counter>("cart", ()).await.unwrap();
+    let other = c.supervisor_named("other").unwrap().ensure::<Counter>("cart", ()).await.unwrap();
     assert_eq!(other.add(0).await, Ok(0));
 
     let child = cart.as_handle().child_id().unwrap();
     let kind = "counter".into();
     let expected = "starter".into();
-    let found = b.supervisor("default").ensure::<Starter>("cart", Plan::Nest(0)).await;
+    let found = b.supervisor().ensure::<Starter>("cart", Plan::Nest(0)).await;
     assert_eq!(found.unwrap_err(), StartChildError::OtherKind { child, kind, expected });
 }
 
@@ -93,7 +96,7 @@ async fn ensure_returns_the_existing_child() {
 #[tokio::test(start_paused = true)]
 async fn panicked_child_restarts_but_finished_child_does_not() {
     let [a] = nodes().await;
-    let supervisor = a.supervisor("default");
+    let supervisor = a.supervisor();
     let mut events = a.events();
     let child = supervisor.start::<Counter>(()).restart(Restart::Transient).await.unwrap();
     let first = child.as_handle().process_id().unwrap();
@@ -114,7 +117,7 @@ async fn panicked_child_restarts_but_finished_child_does_not() {
 #[tokio::test(start_paused = true)]
 async fn handle_follows_its_child_until_it_ends() {
     let [a, b] = nodes().await;
-    let start = a.supervisor("default").start::<Counter>(());
+    let start = a.supervisor().start::<Counter>(());
     let child = start.grace(Duration::from_millis(200)).await.unwrap();
     for node in [&a, &b] {
         let before = child.as_handle().process_id().unwrap();
@@ -139,7 +142,7 @@ async fn handle_follows_its_child_until_it_ends() {
 #[tokio::test(start_paused = true)]
 async fn repeatedly_crashing_child_is_quarantined_and_released() {
     let [_a, b, _c] = nodes().await;
-    let supervisor = b.supervisor("default");
+    let supervisor = b.supervisor();
     let only_quarantined = async || {
         pass(10).await;
         <[Quarantined; 1]>::try_from(supervisor.quarantined().await.unwrap()).unwrap()
@@ -173,12 +176,12 @@ async fn repeatedly_crashing_child_is_quarantined_and_released() {
 #[tokio::test(start_paused = true)]
 async fn nested_children_end_with_their_parent() {
     let [a, b] = nodes().await;
-    let supervisor = a.supervisor("default");
+    let supervisor = a.supervisor();
     let team = supervisor.start::<Starter>(Plan::Nest(4)).await.unwrap();
     let id = team.as_handle().child_id().unwrap();
     let running = async || {
         pass(2).await;
-        let nested = b.supervisor("default").children_of(id).into_iter();
+        let nested = b.supervisor().children_of(id).into_iter();
         Vec::from_iter(nested.filter(|child| child.process.is_some()).map(|child| child.id))
     };
     let workers = running().await;
@@ -188,23 +191,31 @@ async fn nested_children_end_with_their_parent() {
     team.as_handle().restart().await.unwrap();
     assert_eq!(running().await, workers);
 
-    b.supervisor("default").child(id).terminate().await.unwrap();
+    b.supervisor().child(id).terminate().await.unwrap();
     assert_eq!(running().await, []);
     let late = supervisor.start::<Counter>(()).restart(Restart::Transient).parent(id).await;
     assert_eq!(late.unwrap_err(), StartChildError::NoParent { parent: id });
 }
 
-/// Starts two nodes with functions that end at once. `second-run` waits in its first run.
+#[ordu::child]
+async fn finishes() {}
+
+#[ordu::child]
+async fn fails() -> Result<(), &'static str> {
+    Err("no luck")
+}
+
+/// Waits in its first run, and ends at once in later ones.
+#[ordu::child]
+async fn second_run(cx: Context) {
+    if cx.start_reason() == StartReason::Fresh {
+        cx.stopped().await;
+    }
+}
+
 async fn nodes_with_short_tasks() -> [Node; 2] {
-    let second_run = async |cx: Context| {
-        if cx.start_reason() == StartReason::Fresh {
-            cx.stopped().await;
-        }
-    };
     let configure = |_: &str, node: NodeBuilder| {
-        node.kind_fn("finishes", async |_: Context| ())
-            .kind_fn("fails", async |_: Context| Err::<(), _>("no luck"))
-            .kind_fn("second-run", second_run)
+        node.child::<finishes>(()).child::<fails>(()).child::<second_run>(())
     };
     Rig::new().nodes(configure).await
 }
@@ -212,8 +223,8 @@ async fn nodes_with_short_tasks() -> [Node; 2] {
 #[tokio::test(start_paused = true)]
 async fn two_hundred_short_tasks_start() {
     let [a, _b] = nodes_with_short_tasks().await;
-    let supervisor = a.supervisor("default");
-    let start = |_| supervisor.start_fn("finishes", ()).restart(Restart::Transient).into_future();
+    let supervisor = a.supervisor();
+    let start = |_| supervisor.start::<finishes>(()).restart(Restart::Transient).into_future();
     let results = join_all((0..200).map(start)).await;
     assert_eq!(results.iter().filter(|result| result.is_err()).count(), 0);
     a.wait_converged().await.unwrap();
@@ -223,14 +234,14 @@ async fn two_hundred_short_tasks_start() {
 #[tokio::test(start_paused = true)]
 async fn start_succeeds_however_soon_the_process_ends() {
     let [a, b] = nodes_with_short_tasks().await;
-    let supervisor = a.supervisor("default");
+    let supervisor = a.supervisor();
     let mut errors = Vec::new();
     for restart in [Restart::Temporary, Restart::Transient, Restart::Permanent] {
         for kind in ["finishes", "fails"] {
             for host in [a.id(), b.id()] {
                 let case = format!("{restart:?}/{kind}/{host}");
-                let named = supervisor.ensure_fn(case.as_str(), kind, ());
-                for start in [named, supervisor.start_fn(kind, ())] {
+                for name in [Some(case.as_str()), None] {
+                    let start = ordu::internal::start_kind(&supervisor, name, kind).pinned();
                     if let Err(error) = start.restart(restart).needs_node(host.clone()).await {
                         errors.push(format!("{case}: {error}"));
                     }
@@ -246,7 +257,7 @@ async fn restart_succeeds_however_soon_the_new_process_ends() {
     let [a, b] = nodes_with_short_tasks().await;
     for restart in [Restart::Transient, Restart::Permanent] {
         for host in [a.id(), b.id()] {
-            let start = a.supervisor("default").start_fn("second-run", ());
+            let start = a.supervisor().start::<second_run>(());
             let child = start.restart(restart).needs_node(host.clone()).await.unwrap();
             let first = child.process_id().unwrap();
             assert_ne!(child.restart().await.unwrap(), first);
@@ -256,21 +267,19 @@ async fn restart_succeeds_however_soon_the_new_process_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn workers_return_when_an_outage_has_passed() {
+    #[ordu::child(env = tokio::sync::watch::Receiver<bool>)]
+    async fn worker(cx: Context<Self>) -> Result<(), &'static str> {
+        cx.env().clone().wait_for(|is_down| *is_down).await.ok();
+        Err("the database is down")
+    }
+
     let second = Duration::from_secs(1);
     let (set_outage, outage) = tokio::sync::watch::channel(false);
-    let worker = move |_: Context| {
-        let mut outage = outage.clone();
-        async move {
-            outage.wait_for(|is_down| *is_down).await.ok();
-            Err("the database is down")
-        }
-    };
     let network = ordu::test::Network::new();
-    let nodes =
-        network.cluster(["a", "b", "c"], |node| node.kind_fn("worker", worker.clone())).await;
-    let workers = nodes[0].supervisor("default");
+    let nodes = network.cluster(["a", "b", "c"], |node| node.child::<worker>(outage.clone())).await;
+    let workers = nodes[0].supervisor();
     for name in 0..30 {
-        workers.ensure_fn(name.to_string(), "worker", ()).await.unwrap();
+        workers.ensure::<worker>(name.to_string(), ()).await.unwrap();
     }
     for duration in [20 * second, 200 * second] {
         set_outage.send_replace(true);

@@ -16,7 +16,7 @@ struct LastWrite {
     text: String,
 }
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl LastWrite {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -38,7 +38,7 @@ impl LastWrite {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Playlist(Vec<u32>);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl Playlist {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -62,7 +62,7 @@ impl Playlist {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Settings(BTreeMap<String, u32>);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl Settings {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -82,7 +82,7 @@ impl Settings {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Estimate(Option<u64>);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl Estimate {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -105,7 +105,7 @@ impl Estimate {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Visits(u64);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl Visits {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -127,7 +127,7 @@ impl Visits {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct BestLap(u32);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl BestLap {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -148,7 +148,7 @@ impl BestLap {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Chat(Vec<(u64, String)>);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl Chat {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -178,7 +178,7 @@ impl Chat {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Lobby(BTreeSet<u32>);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl Lobby {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -206,7 +206,7 @@ struct Todos {
     deleted: BTreeSet<u32>,
 }
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl Todos {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -229,7 +229,7 @@ impl Todos {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Tags(Vec<u16>);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl Tags {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -254,7 +254,7 @@ struct LastWriteWithTieBreak {
     text: String,
 }
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl LastWriteWithTieBreak {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -276,7 +276,7 @@ impl LastWriteWithTieBreak {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct VisitsPerWriter(BTreeMap<u8, u64>);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl VisitsPerWriter {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -299,7 +299,7 @@ impl VisitsPerWriter {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct SortedTags(Vec<u16>);
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl SortedTags {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
@@ -325,7 +325,7 @@ struct Guests {
     merges: u32,
 }
 
-#[ordu::process(kind = "state")]
+#[ordu::child(kind = "state")]
 impl Guests {
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {

@@ -153,7 +153,7 @@ async fn process_reaches_an_entity_on_a_timer() {
     #[derive(Default)]
     struct Scribe;
 
-    #[ordu::process(kind = "scribe", stateless)]
+    #[ordu::child(kind = "scribe", stateless)]
     impl Scribe {
         #[ordu(start)]
         fn start(&self, cx: &Context<Self>) {

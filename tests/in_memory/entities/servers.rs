@@ -79,7 +79,7 @@ async fn late_message_needs_no_poll() {
 async fn frozen_server_holds_up_only_its_own_shards() {
     let (rig, [a, b]) = cluster().await;
     assert_eq!([&a, &b].map(|node| node.stats().entities.shards), [8, 8]);
-    let shards = a.supervisor("shards").children();
+    let shards = a.supervisor_named("shards").unwrap().children();
     rig.store.freeze_servers([1]);
     let call = async |number: u32| {
         sleep(number * Duration::from_millis(2)).await;
@@ -93,7 +93,7 @@ async fn frozen_server_holds_up_only_its_own_shards() {
     for number in 0..3 {
         a.entity::<Tray>(key_on(0)).forward(key_on(1), number).await.unwrap();
     }
-    assert_eq!(a.supervisor("shards").children(), shards);
+    assert_eq!(a.supervisor_named("shards").unwrap().children(), shards);
     for node in [&a, &b] {
         assert!(node.health().await.is_ready && codes(node).await.contains(&"store-degraded"));
     }

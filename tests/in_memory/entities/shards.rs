@@ -42,7 +42,7 @@ async fn shards_end_after_their_kind_and_return_with_it() {
             assert_eq!(plain.entity::<Meter>("7").count().await.unwrap(), expected);
             drop(host.leave().await);
             pass(75).await;
-            assert_eq!(plain.supervisor("shards").count(), 0);
+            assert_eq!(plain.supervisor_named("shards").unwrap().count(), 0);
             assert_eq!(codes(&plain).await, [""; 0]);
         }
     }
@@ -56,7 +56,7 @@ async fn shards_outlast_restarts_of_their_only_node() {
         pass(11).await;
         drop(host.leave().await);
         pass(45).await;
-        assert_eq!(plain.supervisor("shards").count(), 4);
+        assert_eq!(plain.supervisor_named("shards").unwrap().count(), 4);
     }
 }
 
@@ -65,7 +65,7 @@ async fn shards_outlast_a_cordon_a_split_and_a_crash() {
     let (rig, plain) = plain_node().await;
     let host = started(meter_node(&rig)).await;
     assert_eq!(plain.entity::<Meter>("7").count().await.unwrap(), 1);
-    let before = host.supervisor("shards").children();
+    let before = host.supervisor_named("shards").unwrap().children();
 
     host.admin().cordon(host.id()).await.unwrap();
     pass(90).await;
@@ -74,14 +74,14 @@ async fn shards_outlast_a_cordon_a_split_and_a_crash() {
     pass(90).await;
     rig.network.heal();
     pass(20).await;
-    assert_eq!(plain.supervisor("shards").children(), before);
+    assert_eq!(plain.supervisor_named("shards").unwrap().children(), before);
 
     host.abort().await;
     pass(90).await;
-    assert_eq!(plain.supervisor("shards").count(), 4);
+    assert_eq!(plain.supervisor_named("shards").unwrap().count(), 4);
     plain.admin().evict(host.id()).await.unwrap();
     pass(75).await;
-    assert_eq!(plain.supervisor("shards").count(), 0);
+    assert_eq!(plain.supervisor_named("shards").unwrap().count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,8 +102,11 @@ async fn node_becomes_ready_although_its_shards_cannot_start() {
 
 #[tokio::test(start_paused = true)]
 async fn kind_of_process_cannot_pose_as_the_shards_of_an_entity() {
+    #[ordu::child(kind = "meter/shard")]
+    async fn impostor() {}
+
     let rig = Rig::with_shards(4);
-    let builder = rig.network.node("a").kind_fn("meter/shard", |_| async {});
+    let builder = rig.network.node("a").child::<impostor>(());
     let error = builder.start().await.unwrap_err();
     assert_eq!(error.to_string(), "invalid kind \"meter/shard\"");
 }

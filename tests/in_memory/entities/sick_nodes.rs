@@ -218,7 +218,7 @@ async fn no_shard_moves_if_all_nodes_lose_the_store() {
         let app = MeterApp::new().await;
         let client = started(app.rig.network.node("z").role(Role::Client).seeds(["a"])).await;
         assert_counts(&client, 1).await;
-        let before = client.supervisor("shards").children();
+        let before = client.supervisor_named("shards").unwrap().children();
 
         app.set_faults([Some(fault); 3]);
         pass(30).await;
@@ -230,7 +230,7 @@ async fn no_shard_moves_if_all_nodes_lose_the_store() {
         assert_counts(&client, 2).await;
         pass(20).await;
         assert!(is_ready(&client).await);
-        assert_eq!(client.supervisor("shards").children(), before);
+        assert_eq!(client.supervisor_named("shards").unwrap().children(), before);
     }
 }
 
@@ -327,12 +327,12 @@ async fn start_after_a_leave_does_not_wait() {
 #[tokio::test(start_paused = true)]
 async fn node_with_another_store_is_never_ready_and_gets_no_shard() {
     let app = MeterApp::new().await;
-    let before = app.nodes[0].supervisor("shards").children();
+    let before = app.nodes[0].supervisor_named("shards").unwrap().children();
     let other = app.node("d").store(MemoryStore::new()).seeds(["a"]).start().await.unwrap();
     let error = other.wait_ready().timeout(PATIENCE).await.unwrap_err();
     assert!(error.to_string().contains("another store"), "{error}");
     assert_eq!(app.readiness().await, [true; 3]);
-    assert_eq!(app.nodes[0].supervisor("shards").children(), before);
+    assert_eq!(app.nodes[0].supervisor_named("shards").unwrap().children(), before);
 }
 
 #[tokio::test(start_paused = true)]

@@ -283,7 +283,7 @@ async fn each_dropped_turn_message_and_task_has_a_log_line_and_a_metric() {
     let error = customer(&node, 1).charge(HOUR).await.unwrap_err();
     let expected = RollbackCause::TimedOut { timeout: 2 * SECOND };
     assert!(matches!(error, EntityError::RolledBack { cause, .. } if cause == expected));
-    let clerk = node.supervisor("default").get::<Counter>("nobody");
+    let clerk = node.supervisor().get::<Counter>("nobody");
     customer(&node, 2).call_clerk(clerk).await.unwrap();
     customer(&node, 3).start_endless_work().await.unwrap_err();
     pass(10).await;

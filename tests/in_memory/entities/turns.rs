@@ -66,7 +66,7 @@ impl Tally {
     async fn tell(&mut self, to: TallyHandle, end: String, cx: &mut Turn<Self>) {
         self.sum += 1;
         cx.send(to.add(1));
-        cx.node().groups("default").publish_at_most_once("sums", &self.sum).await.unwrap();
+        cx.node().groups().publish_at_most_once("sums", &self.sum).await.unwrap();
         match &*end {
             "panicked" => panic!("on demand"),
             "refused" => cx.fail("refused"),
@@ -83,7 +83,7 @@ impl Tally {
     async fn tell_process(&mut self, to: MeterHandle, cx: &mut Turn<Self>) {
         self.sum += 1;
         to.add(1).send_at_most_once().await.unwrap();
-        cx.node().groups("default").publish_at_most_once("sums", &self.sum).await.unwrap();
+        cx.node().groups().publish_at_most_once("sums", &self.sum).await.unwrap();
     }
 
     async fn ask_process(&self, other: MeterHandle) -> Result<u64, CallError> {
@@ -130,7 +130,7 @@ impl Tally {
 #[derive(Default)]
 struct Meter(u64);
 
-#[ordu::process(kind = "meter", stateless)]
+#[ordu::child(kind = "meter", stateless)]
 impl Meter {
     fn add(&mut self, more: u64) -> u64 {
         self.0 += more;
@@ -241,7 +241,7 @@ async fn memory_store_conforms() {
 async fn failed_turn_leaves_no_trace() {
     let (app, node, tally) = TallyApp::with_tally().await;
     let other = node.entity::<Tally>("other");
-    let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
+    let mut sums = node.groups().subscribe::<u64>("sums").await.unwrap();
     app.rig.set_fault(Fault::Delay(SECOND / 100));
     let process = node.spawn::<Meter>((), ()).await.unwrap();
     tally.arm_leak(process.clone()).await.unwrap();
@@ -266,7 +266,7 @@ async fn nothing_leaves_while_the_store_fails_and_all_continues_afterwards() {
     for fault in [Fault::Refuse, Fault::LoseReply(SECOND), Fault::Delay(99 * SECOND)] {
         let (app, node, tally) = TallyApp::with_tally().await;
         let process = node.spawn::<Meter>((), ()).await.unwrap();
-        let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
+        let mut sums = node.groups().subscribe::<u64>("sums").await.unwrap();
         let client = started(app.rig.node("c").role(Role::Client).seeds(["a"])).await;
         app.rig.set_fault(fault);
         let tell =

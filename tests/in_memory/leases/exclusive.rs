@@ -37,12 +37,23 @@ impl VoterStorage for Disk {
     }
 }
 
+/// Each poll of a child, in order.
+type Polls = Arc<Mutex<Vec<(u32, Holder)>>>;
+
+#[ordu::child(env = Polls)]
+async fn ledger(child: u32, cx: Context<Self>) {
+    let holder = (cx.process_id().clone(), cx.fencing_token().unwrap().as_u64());
+    loop {
+        cx.env().lock().unwrap().push((child, holder.clone()));
+        cx.sleep(Duration::from_millis(50)).await;
+    }
+}
+
 struct Bank {
     rig: Rig,
     voters: &'static [&'static str],
     disks: TempDir,
-    /// Each poll of a child, in order.
-    polls: Arc<Mutex<Vec<(u32, Holder)>>>,
+    polls: Polls,
 }
 
 impl Bank {
@@ -51,18 +62,10 @@ impl Bank {
     }
 
     fn node(&self, name: &str) -> NodeBuilder {
-        let polls = Arc::clone(&self.polls);
-        let work = async |polls: Arc<Mutex<Vec<_>>>, cx: Context| {
-            let holder = (cx.process_id().clone(), cx.fencing_token().unwrap().as_u64());
-            while let Ok(child) = cx.args::<u32>() {
-                polls.lock().unwrap().push((child, holder.clone()));
-                cx.sleep(Duration::from_millis(50)).await;
-            }
-        };
         let voters = Voters::new(self.voters.iter().copied().map(node_id));
         self.rig
             .node(name)
-            .kind_fn("ledger", move |cx| work(Arc::clone(&polls), cx))
+            .child::<ledger>(Arc::clone(&self.polls))
             .voters(voters)
             .voter_storage(Disk(VoterFile::new(self.disks.path().join(name))))
             .supervisor(SupervisorConfig::exclusive("pay"))
@@ -73,7 +76,7 @@ impl Bank {
         let nodes: [Node; N] = cluster(|name| self.node(name)).await;
         pass(10).await;
         for child in 0..children {
-            nodes[0].supervisor("pay").start_fn("ledger", child).await.unwrap();
+            nodes[0].supervisor_named("pay").unwrap().start::<ledger>(child).await.unwrap();
         }
         nodes
     }
@@ -124,7 +127,13 @@ async fn partitioned_or_stopped_holder_is_replaced() {
 async fn leaving_holder_releases_its_lease() {
     let bank = Bank::new(&["a", "b", "c"]);
     let nodes: [Node; 3] = bank.start(0).await;
-    nodes[0].supervisor("pay").start_fn("ledger", 0).grace(Duration::from_secs(1)).await.unwrap();
+    nodes[0]
+        .supervisor_named("pay")
+        .unwrap()
+        .start::<ledger>(0)
+        .grace(Duration::from_secs(1))
+        .await
+        .unwrap();
     let holder = bank.holder_after(0, &nodes).await;
     let (left, next) = tokio::join!(holder.leave().into_future(), bank.holder_after(2, &nodes));
     assert!(left.is_ok() && next.id() != holder.id(), "{left:?}");
@@ -165,7 +174,7 @@ async fn lost_voter_can_be_replaced() {
     for node in [&a, &b] {
         assert_eq!(node.admin().remove_voter(c.id()).await.unwrap(), removed);
     }
-    assert_eq!(b.supervisor("pay").quorum().await.unwrap().voter_set, Some(removed));
+    assert_eq!(b.supervisor_named("pay").unwrap().quorum().await.unwrap().voter_set, Some(removed));
 }
 
 /// Both ends of the link still reach a majority.

@@ -17,7 +17,7 @@ const VOTERS: [&str; 3] = ["a", "b", "c"];
 #[derive(Default, Serialize, Deserialize)]
 struct Ledger(u64);
 
-#[ordu::process(kind = "ledger")]
+#[ordu::child(kind = "ledger")]
 impl Ledger {
     fn book(&mut self) -> u64 {
         self.0 += 1;
@@ -30,12 +30,12 @@ fn member(rig: &Rig, name: &str) -> NodeBuilder {
 }
 
 fn voter(rig: &Rig, name: &str) -> NodeBuilder {
-    member(rig, name).kind::<Ledger>(()).seeds(VOTERS.into_iter().filter(|seed| *seed != name))
+    member(rig, name).child::<Ledger>(()).seeds(VOTERS.into_iter().filter(|seed| *seed != name))
 }
 
 /// Starts each voter when the one before it is ready, as a StatefulSet does by default.
 async fn start_in_order(rig: &Rig) -> Vec<Node> {
-    let mut nodes = vec![started(member(rig, "a").kind::<Ledger>(())).await];
+    let mut nodes = vec![started(member(rig, "a").child::<Ledger>(())).await];
     for name in &VOTERS[1..] {
         nodes.push(started(voter(rig, name)).await);
     }
@@ -52,7 +52,8 @@ async fn rolling_restart_that_waits_for_readiness_stalls_no_exclusive_child() {
     pass(10).await;
     let mut ledgers = Vec::new();
     for number in 0..count {
-        let ledger = caller.supervisor("pay").ensure::<Ledger>(number.to_string(), ()).await;
+        let ledger =
+            caller.supervisor_named("pay").unwrap().ensure::<Ledger>(number.to_string(), ()).await;
         ledgers.push(ledger.unwrap());
     }
     let restarts = async {
@@ -91,7 +92,7 @@ async fn only_a_restarted_voter_waits_and_it_needs_no_majority() {
     let began = Instant::now();
     let node = voter(&rig, "b").start().await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(1));
-    node.supervisor("default").ensure::<Ledger>("early", ()).await.unwrap();
+    node.supervisor().ensure::<Ledger>("early", ()).await.unwrap();
     let health = node.health().await;
     assert_eq!((health.is_ready, health.problems), (false, vec![Problem::Abstaining]));
     nodes[0].abort().await;
@@ -105,9 +106,9 @@ async fn only_a_restarted_voter_waits_and_it_needs_no_majority() {
 async fn children_run_while_enough_nodes_are_up() {
     let rig = Rig::new();
     let mode = || SupervisorConfig::with_quorum("carts", Quorum::Voters);
-    let node = |name| rig.node(name).kind::<Counter>(()).voters(["a", "b"]).supervisor(mode());
+    let node = |name| rig.node(name).child::<Counter>(()).voters(["a", "b"]).supervisor(mode());
     let a = started(node("a")).await;
-    let carts = a.supervisor("carts");
+    let carts = a.supervisor_named("carts").unwrap();
     let ensure = async || carts.ensure::<Counter>("cart", ()).await;
     let refusal = StartChildError::NoQuorum { up: 1, of: 2, child: None };
     assert_eq!(ensure().await.unwrap_err(), refusal);
@@ -136,7 +137,7 @@ async fn children_run_while_enough_nodes_are_up() {
 async fn start_that_keeps_trying_waits_for_the_quorum() {
     let rig = Rig::new();
     let a = started(voter(&rig, "a")).await;
-    let start = a.supervisor("pay").ensure::<Ledger>("ledger", ()).keep_trying();
+    let start = a.supervisor_named("pay").unwrap().ensure::<Ledger>("ledger", ()).keep_trying();
     // Some attempts time out before the new voter grants a lease.
     let start = tokio::spawn(start.timeout(Duration::from_secs(1)).into_future());
     pass(30).await;
@@ -150,7 +151,7 @@ async fn start_that_keeps_trying_waits_for_the_quorum() {
 async fn start_that_keeps_trying_ends_with_its_node() {
     let rig = Rig::new();
     let a = started(voter(&rig, "a")).await;
-    let start = a.supervisor("pay").ensure::<Ledger>("ledger", ()).keep_trying();
+    let start = a.supervisor_named("pay").unwrap().ensure::<Ledger>("ledger", ()).keep_trying();
     let start = tokio::spawn(start.into_future());
     pass(1).await;
 
@@ -164,7 +165,7 @@ async fn start_that_keeps_trying_ends_with_its_node() {
 async fn start_that_keeps_trying_creates_one_unnamed_child() {
     let rig = Rig::new();
     let a = started(voter(&rig, "a")).await;
-    let supervisor = a.supervisor("default");
+    let supervisor = a.supervisor();
     let start = supervisor.start::<Ledger>(()).needs_label("gpu", "yes").keep_trying();
     let start = tokio::spawn(start.into_future());
     pass(30).await;

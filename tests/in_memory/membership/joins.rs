@@ -55,13 +55,13 @@ async fn node_brings_its_cluster_and_its_children() {
     let rig = Rig::new();
     let role = |name: &str| if name == "a" { Role::Worker } else { Role::Client };
     let [a, _] = rig.nodes(|name, node| node.role(role(name))).await;
-    let cart = a.supervisor("default").ensure::<Counter>("cart", ()).await.unwrap();
+    let cart = a.supervisor().ensure::<Counter>("cart", ()).await.unwrap();
     cart.add(2).await.unwrap();
     let c = started(rig.node("c")).await;
     c.admin().join([target("b")]).await.unwrap();
     c.wait_converged().await.unwrap();
     assert_eq!(alive(&c), ["a", "b", "c"]);
-    assert_eq!(c.supervisor("default").get::<Counter>("cart").add(1).await, Ok(3));
+    assert_eq!(c.supervisor().get::<Counter>("cart").add(1).await, Ok(3));
 }
 
 #[tokio::test(start_paused = true)]

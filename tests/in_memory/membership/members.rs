@@ -46,7 +46,7 @@ async fn client_can_start_and_call_children() {
     let rig = Rig::new();
     let role = |name: &str| if name == "a" { Role::Worker } else { Role::Client };
     let [a, client] = rig.nodes(|name, node| node.role(role(name)).label("of", name)).await;
-    let cart = client.supervisor("default").ensure::<Counter>("cart", ()).await.unwrap();
+    let cart = client.supervisor().ensure::<Counter>("cart", ()).await.unwrap();
     assert_eq!((cart.host().await, cart.add(2).await), (Ok("a".into()), Ok(2)));
     for node in [&a, &client] {
         let members = node.members();
@@ -54,7 +54,7 @@ async fn client_can_start_and_call_children() {
         assert!(seen.eq([(Role::Worker, Some("a"), 1), (Role::Client, Some("b"), 0)]));
     }
     client.leave().await.unwrap();
-    assert_eq!(a.supervisor("default").get::<Counter>("cart").add(0).await, Ok(2));
+    assert_eq!(a.supervisor().get::<Counter>("cart").add(0).await, Ok(2));
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use ordu::inspect::QueryError;
-use ordu::{ChildId, Context, RequestError, WaitError};
+use ordu::{ChildId, RequestError, WaitError};
 
-use crate::harness::{Counter, Rig, codes, isolated_node, node_id, some_process, started};
+use crate::harness::{Counter, Rig, codes, isolated_node, node_id, some_process, started, waiter};
 use crate::names::registration::assert_name_is_refused;
 
 /// The seed does not answer, so the node founds its own cluster after the failure timeout.
@@ -14,11 +14,11 @@ async fn operations_wait_until_the_node_is_ready() {
     let node = isolated_node().start().await.unwrap();
     let timeout = Duration::from_secs(1);
     assert_eq!(node.wait_ready().timeout(timeout).await, Err(WaitError::NotJoined { timeout }));
-    let spawned = node.spawn_fn(async |_: Context| ()).timeout(timeout).await;
+    let spawned = node.spawn::<waiter>((), ()).timeout(timeout).await.map(drop);
     assert_eq!(spawned, Err(RequestError::NotReady));
     assert!(!node.is_ready() && !node.is_alone());
 
-    assert!(node.spawn_fn(async |_: Context| ()).await.is_ok());
+    assert!(node.spawn::<waiter>((), ()).await.is_ok());
     assert!(node.is_ready() && node.is_alone());
 }
 
@@ -26,10 +26,10 @@ async fn operations_wait_until_the_node_is_ready() {
 #[tokio::test(start_paused = true)]
 async fn node_without_the_state_reports_its_progress() {
     let rig = Rig::new();
-    let a = started(rig.node("a").kind::<Counter>(())).await;
-    a.supervisor("default").start::<Counter>(()).await.unwrap();
+    let a = started(rig.node("a").child::<Counter>(())).await;
+    a.supervisor().start::<Counter>(()).await.unwrap();
     rig.hub().delay(&node_id("b"), a.id(), Duration::from_millis(200));
-    let b = rig.node("b").kind::<Counter>(()).seeds(["a"]).start().await.unwrap();
+    let b = rig.node("b").child::<Counter>(()).seeds(["a"]).start().await.unwrap();
     let mut events = b.events();
     while !matches!(events.next().await.unwrap(), Ok(ordu::Event::Joined { .. })) {}
     rig.hub().cut(a.id(), b.id());
@@ -41,13 +41,13 @@ async fn node_without_the_state_reports_its_progress() {
 
     rig.hub().heal();
     b.wait_ready().await.unwrap();
-    assert_eq!(b.supervisor("default").count(), 1);
+    assert_eq!(b.supervisor().count(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn operations_on_a_stopped_node_fail_immediately() {
-    let node = isolated_node().kind::<Counter>(()).start().await.unwrap();
-    let mut names = node.registry("default").subscribe().unwrap();
+    let node = isolated_node().child::<Counter>(()).start().await.unwrap();
+    let mut names = node.registry().subscribe();
     let mut events = node.events();
     let waiting = tokio::spawn(node.wait_ready().timeout(Duration::from_secs(3_600)).into_future());
     assert!(names.next().await.is_some(), "the first event is a snapshot");
@@ -63,11 +63,11 @@ async fn operations_on_a_stopped_node_fail_immediately() {
 
     let error = || RequestError::NotReady;
     let process = some_process();
-    assert_name_is_refused(&node, ["default", "x"], &process, &error()).await;
-    let freed = node.registry("default").unregister_matching(&process, |_, _| true).await;
+    assert_name_is_refused(&node, "x", &process, &error()).await;
+    let freed = node.registry().unregister_matching(&process, |_, _| true).await;
     assert_eq!(freed, Err(error().into()));
-    let supervisor = node.supervisor("default");
-    let groups = node.groups("default");
+    let supervisor = node.supervisor();
+    let groups = node.groups();
     assert_eq!(supervisor.start::<Counter>(()).await.map(drop), Err(error().into()));
     let child = supervisor.child(ChildId::from_bytes([1; 16]));
     assert_eq!(child.terminate().await, Err(error().into()));
@@ -76,7 +76,6 @@ async fn operations_on_a_stopped_node_fail_immediately() {
         node.handle::<Counter>(&process).add(1).send_at_most_once().await,
         Err(error().into())
     );
-    assert_eq!(node.spawn_fn(async |_: Context| ()).await, Err(error()));
     assert_eq!(node.spawn::<Counter>((), ()).await.map(drop), Err(error()));
     assert_eq!(node.wait_converged().await, Err(error().into()));
     assert_eq!(groups.join("x", &process).await, Err(error().into()));
@@ -91,12 +90,12 @@ async fn operations_on_a_stopped_node_fail_immediately() {
 /// B40. A monitor can read the view of a node before it has joined and after it has stopped.
 #[tokio::test(start_paused = true)]
 async fn reads_succeed_before_join_and_after_stop() {
-    let node = isolated_node().kind::<Counter>(()).start().await.unwrap();
-    let supervisor = node.supervisor("default");
+    let node = isolated_node().child::<Counter>(()).start().await.unwrap();
+    let supervisor = node.supervisor();
     let nothing = || {
         assert_eq!((supervisor.count(), supervisor.children()), (0, Vec::new()));
         assert_eq!((node.members(), node.admin().member_list()), (Vec::new(), None));
-        assert_eq!(node.registry("default").lookup("x"), None);
+        assert_eq!(node.registry().lookup("x"), None);
     };
     nothing();
     assert_eq!(supervisor.quarantined().await.unwrap(), Vec::new());

@@ -11,7 +11,7 @@ use crate::harness::{Counter, Rig, cluster, isolated_node, started, wait_until};
 #[derive(Default)]
 struct Changed;
 
-#[ordu::process(kind = "counter", stateless)]
+#[ordu::child(kind = "counter", stateless)]
 impl Changed {
     fn host(&self) -> bool {
         true
@@ -28,7 +28,7 @@ impl Changed {
 async fn two_nodes() -> [Node; 2] {
     let node = |name: &str| match name {
         "a" => Node::builder(name),
-        _ => Node::builder(name).kind::<Counter>(()).mailbox_capacity(4),
+        _ => Node::builder(name).child::<Counter>(()).mailbox_capacity(4),
     };
     cluster(node).await
 }
@@ -101,7 +101,7 @@ async fn monitors_on_all_nodes_report_why_a_process_ends() {
         }
     }
 
-    let child = a.supervisor("default").start::<Counter>(()).await.unwrap();
+    let child = a.supervisor().start::<Counter>(()).await.unwrap();
     let process = child.as_handle().process_id().unwrap();
     let end = async {
         // The replies prove that the monitors have arrived, because they left earlier.
@@ -122,7 +122,7 @@ async fn monitors_on_all_nodes_report_why_a_process_ends() {
 #[derive(Default)]
 struct Relay;
 
-#[ordu::process(kind = "relay", stateless)]
+#[ordu::child(kind = "relay", stateless)]
 impl Relay {
     /// Returns the process that would have waited for itself, if there was one.
     async fn pass(&self, next: Vec<ProcessId>, cx: &mut Context<Self>) -> Option<ProcessId> {
@@ -160,20 +160,18 @@ async fn calls_in_a_circle_fail_at_once() {
 /// A process without a hook for published values drops them.
 #[tokio::test(start_paused = true)]
 async fn process_refuses_messages_for_another_kind() {
-    let node = started(isolated_node().kind::<Relay>(())).await;
-    let child = node.supervisor("default").ensure::<Relay>("relay", ()).await.unwrap();
+    let node = started(isolated_node().child::<Relay>(())).await;
+    let child = node.supervisor().ensure::<Relay>("relay", ()).await.unwrap();
     let kind = "relay".to_owned();
     let expected = "counter".to_owned();
     let error =
         CallFailure::OtherKind { kind, expected }.at(child.as_handle().process_id().unwrap());
-    for mistaken in
-        [node.handle::<Counter>(&child), node.supervisor("default").get::<Counter>("relay")]
-    {
+    for mistaken in [node.handle::<Counter>(&child), node.supervisor().get::<Counter>("relay")] {
         assert_eq!(mistaken.add(1).await, Err(error.clone()));
         assert_eq!(mistaken.add(1).send_at_most_once().await, Err(error.clone()));
     }
-    node.groups("default").join("all", &child).await.unwrap();
-    node.groups("default").publish_at_most_once("all", &250).await.unwrap();
+    node.groups().join("all", &child).await.unwrap();
+    node.groups().publish_at_most_once("all", &250).await.unwrap();
     assert_eq!((child.pass(vec![]).await, node.stats().dropped_messages), (Ok(None), 1));
 }
 

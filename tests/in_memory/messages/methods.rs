@@ -13,7 +13,7 @@ struct Room {
     seats: Vec<u64>,
 }
 
-#[ordu::process(kind = "room", env = u64)]
+#[ordu::child(kind = "room", env = u64)]
 impl Room {
     fn new(seats: Vec<u64>) -> Self {
         Self { seats }
@@ -43,7 +43,7 @@ impl Room {
 
 #[tokio::test(start_paused = true)]
 async fn unit_test_has_an_environment_and_a_virtual_wall_clock() {
-    let room = ordu::test::start::<Room>(7, Vec::new()).await;
+    let room = ordu::test::child::<Room>(7, Vec::new()).await;
     assert_eq!(room.about().await, Ok(("test".into(), 7)));
     let before = room.date().await.unwrap();
     pass(60).await;
@@ -52,14 +52,14 @@ async fn unit_test_has_an_environment_and_a_virtual_wall_clock() {
 
 #[tokio::test(start_paused = true)]
 async fn many_small_integers_travel() {
-    let room = ordu::test::start::<Room>(0, vec![1; 140_000]).await;
+    let room = ordu::test::child::<Room>(0, vec![1; 140_000]).await;
     assert_eq!(room.swap(vec![2; 140_000]).await, Ok(vec![1; 140_000]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn handle_travels_to_another_node() {
-    let [a, b] = Rig::new().pair(|node| node.kind::<Room>(0)).await;
-    let ensure = |name: &str| a.supervisor("default").ensure::<Room>(name, vec![300]);
+    let [a, b] = Rig::new().pair(|node| node.child::<Room>(0)).await;
+    let ensure = |name: &str| a.supervisor().ensure::<Room>(name, vec![300]);
     let near = ensure("near").needs_node(a.id().clone()).await.unwrap();
     let far = ensure("far").needs_node(b.id().clone()).await.unwrap();
     assert_eq!(far.ask(near).await.unwrap(), "near");
@@ -67,8 +67,8 @@ async fn handle_travels_to_another_node() {
 
 #[tokio::test(start_paused = true)]
 async fn call_after_ensure_reaches_a_child_that_has_ended_in_between() {
-    for node in Rig::new().pair(|node| node.kind::<Room>(0)).await {
-        let supervisor = node.supervisor("default");
+    for node in Rig::new().pair(|node| node.child::<Room>(0)).await {
+        let supervisor = node.supervisor();
         let room = supervisor.ensure::<Room>("room", vec![1]).restart(Restart::Transient);
         let room = room.await.unwrap();
         for pause in 0..30 {
@@ -86,7 +86,7 @@ async fn call_after_ensure_reaches_a_child_that_has_ended_in_between() {
 #[derive(Default)]
 struct Brief;
 
-#[ordu::process(kind = "brief", env = AtomicBool, stateless)]
+#[ordu::child(kind = "brief", env = AtomicBool, stateless)]
 impl Brief {
     #[ordu(start)]
     fn start(&mut self, cx: &mut Context<Self>) {
@@ -101,10 +101,10 @@ impl Brief {
 #[tokio::test(start_paused = true)]
 async fn ensure_succeeds_if_the_child_ends_at_once() {
     let rig = Rig::new();
-    let [a, b] = rig.pair(|node| node.kind::<Brief>(true.into())).await;
+    let [a, b] = rig.pair(|node| node.child::<Brief>(true.into())).await;
     rig.hub().delay(b.id(), a.id(), Duration::from_millis(10));
     for host in [a.id(), b.id()] {
-        let brief = a.supervisor("default").ensure::<Brief>(host.as_str(), ());
+        let brief = a.supervisor().ensure::<Brief>(host.as_str(), ());
         let brief = brief.restart(Restart::Transient).needs_node(host.clone()).await.unwrap();
         assert_eq!(brief.ping().await, Ok(()));
     }

@@ -15,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Remembers the tickets whose method has begun.
 struct Desk(BTreeSet<u64>);
 
-#[ordu::process(kind = "desk", stateless)]
+#[ordu::child(kind = "desk", stateless)]
 impl Desk {
     async fn new(millis: u64, cx: &mut Context<Self>) -> Self {
         cx.sleep(Duration::from_millis(millis)).await;
@@ -35,11 +35,11 @@ impl Desk {
 /// Starts a desk on the node `a`. Returns that node, and the handle of the node `caller`.
 async fn desk_for(caller: &str) -> (Node, DeskHandle) {
     let network = Network::new();
-    let [a, b] = network.cluster(["a", "b"], |node| node.kind::<Desk>(())).await;
+    let [a, b] = network.cluster(["a", "b"], |node| node.child::<Desk>(())).await;
     network.hub().delay(a.id(), b.id(), SECOND / 100);
     network.hub().delay(b.id(), a.id(), SECOND / 100);
     let caller = if caller == "a" { &a } else { &b };
-    let start = caller.supervisor("default").ensure::<Desk>("desk", 0);
+    let start = caller.supervisor().ensure::<Desk>("desk", 0);
     let desk = start.needs_node(a.id().clone()).await.unwrap();
     (a, desk)
 }
@@ -151,8 +151,8 @@ async fn slow_method_runs_on_an_idle_child_and_does_not_count_against_others() {
 
 #[tokio::test(start_paused = true)]
 async fn wait_for_the_start_of_a_child_is_no_overload() {
-    let [node] = Network::new().cluster(["a"], |node| node.kind::<Desk>(())).await;
-    let supervisor = node.supervisor("default");
+    let [node] = Network::new().cluster(["a"], |node| node.child::<Desk>(())).await;
+    let supervisor = node.supervisor();
     supervisor.ensure::<Desk>("desk", 4_600).timeout(SECOND / 10).await.unwrap_err();
 
     let desk = supervisor.get::<Desk>("desk");

@@ -70,7 +70,7 @@ impl Transport for Slow {
 #[derive(Default, Serialize, Deserialize)]
 struct Tally(u32);
 
-#[ordu::process(kind = "tally")]
+#[ordu::child(kind = "tally")]
 impl Tally {
     fn add(&mut self, _padding: String) {
         self.0 += 1;
@@ -100,11 +100,11 @@ async fn pair() -> (Node, Node, Arc<Slow>) {
                 drop(inner.send(&peer, Lane::Bulk, frame));
             }
         });
-        (builder.transport(slow.clone()).kind::<Tally>(()).rebalance(Rebalance::Passive), slow)
+        (builder.transport(slow.clone()).child::<Tally>(()).rebalance(Rebalance::Passive), slow)
     };
     let (a, slow) = node("a");
     let a = started(a).await;
-    a.supervisor("default").ensure::<Tally>("tally", ()).await.unwrap();
+    a.supervisor().ensure::<Tally>("tally", ()).await.unwrap();
     let b = started(node("b").0.seeds(["a"])).await;
     b.wait_converged().await.unwrap();
     (a, b, slow)
@@ -132,7 +132,7 @@ async fn send_into_full_queue(slow: &Arc<Slow>, to: &TallyHandle, seconds: u64) 
 #[tokio::test(start_paused = true)]
 async fn leave_fails_no_call_to_a_child() {
     let (a, b, _) = pair().await;
-    let tally = b.supervisor("default").get::<Tally>("tally");
+    let tally = b.supervisor().get::<Tally>("tally");
     let calls = join_all((0..100).map(async |number| {
         sleep(DELAY / 10 * number).await;
         tally.add(String::new()).await.unwrap();
@@ -172,7 +172,7 @@ async fn leave_reports_a_call_that_outlasts_it() {
 #[tokio::test(start_paused = true)]
 async fn leaving_nodes_do_not_wait_for_each_other() {
     let (a, b, _) = pair().await;
-    a.supervisor("default").get::<Tally>("tally").as_handle().terminate().await.unwrap();
+    a.supervisor().get::<Tally>("tally").as_handle().terminate().await.unwrap();
     let began = Instant::now();
     assert_eq!(tokio::join!(a.leave().into_future(), b.leave().into_future()), (Ok(()), Ok(())));
     assert!(began.elapsed() < 10 * DELAY);

@@ -107,8 +107,8 @@ async fn stranger_has_one_entry_for_each_code() {
 /// B136. A node that has left closes its port.
 #[tokio::test]
 async fn invalid_connections_are_closed_without_effect() {
-    let node = started(with_secret("a", 1).kind::<Counter>(())).await;
-    let counter = node.supervisor("default").start::<Counter>(()).await.unwrap();
+    let node = started(with_secret("a", 1).child::<Counter>(())).await;
+    let counter = node.supervisor().start::<Counter>(()).await.unwrap();
     let address = node.local_addr().to_string();
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 4_096], &[0; 64], b"\x00\x01x"] {
         let mut stranger = TcpStream::connect(&address).unwrap();
@@ -252,12 +252,12 @@ async fn split_lacks_quorums() {
 async fn children_are_reported_while_they_cannot_run() {
     let rig = Rig::new();
     let a = started(rig.node("a")).await;
-    let b = started(rig.node("b").kind::<Puppet>(()).seeds(["a"])).await;
-    let start = a.supervisor("toys").start::<Puppet>(());
+    let b = started(rig.node("b").child::<Puppet>(()).seeds(["a"])).await;
+    let start = a.supervisor().start::<Puppet>(());
     let child = start.budget(Budget { failures: 0, nodes: 1, ..Budget::default() }).await.unwrap();
     child.fail().send_at_most_once().await.unwrap();
     pass(2).await;
-    let supervisor = "toys".to_owned();
+    let supervisor = "default".to_owned();
     let children = vec![child.as_handle().child_id().unwrap()];
     let quarantined = Problem::Quarantined {
         supervisor: supervisor.clone(),
@@ -269,7 +269,7 @@ async fn children_are_reported_while_they_cannot_run() {
     let machine = a.fresh_stats().await.machine;
     let totals = b.stats().totals;
     assert_eq!((machine.quarantined, totals.quarantines, totals.failures), (1, 1, 1));
-    a.supervisor("toys").release(child.as_handle().child_id().unwrap()).await.unwrap();
+    a.supervisor().release(child.as_handle().child_id().unwrap()).await.unwrap();
     pass(2).await;
     assert_eq!(codes(&a).await, HEALTHY);
 
@@ -283,7 +283,7 @@ async fn children_are_reported_while_they_cannot_run() {
     assert_eq!(problems(&b).await, [Problem::Stopped { reason: Some(ExitReason::Left) }]);
     assert!(!b.health().await.is_alive);
 
-    started(rig.node("c").kind::<Puppet>(()).seeds(["a"])).await;
+    started(rig.node("c").child::<Puppet>(()).seeds(["a"])).await;
     pass(1).await;
     assert_eq!(codes(&a).await, HEALTHY);
 }
@@ -291,9 +291,9 @@ async fn children_are_reported_while_they_cannot_run() {
 #[tokio::test(start_paused = true)]
 async fn children_wait_and_are_reported_while_too_few_members_are_up() {
     let rig = Rig::new();
-    let node = |name| rig.node(name).kind::<Puppet>(()).configure(|config| config.min_members = 2);
+    let node = |name| rig.node(name).child::<Puppet>(()).configure(|config| config.min_members = 2);
     let a = started(node("a")).await;
-    let start = a.supervisor("default").ensure::<Puppet>("early", ());
+    let start = a.supervisor().ensure::<Puppet>("early", ());
     let early = start.timeout(Duration::from_secs(1)).await;
     assert!(matches!(early, Err(ordu::StartChildError::TimedOut { .. })), "{early:?}");
     let found = problems(&a).await;
@@ -303,7 +303,7 @@ async fn children_wait_and_are_reported_while_too_few_members_are_up() {
 
     started(node("b").seeds(["a"])).await;
     pass(2).await;
-    a.supervisor("default").get::<Puppet>("early").sleep(0).fail_fast().await.unwrap();
+    a.supervisor().get::<Puppet>("early").sleep(0).fail_fast().await.unwrap();
     assert_eq!(codes(&a).await, HEALTHY);
 }
 
@@ -311,7 +311,7 @@ async fn children_wait_and_are_reported_while_too_few_members_are_up() {
 async fn full_journal_is_reported_until_it_has_room() {
     let a =
         started(Rig::new().node("a").configure(|config| config.max_journal_bytes = 1 << 20)).await;
-    let registry = a.registry("default");
+    let registry = a.registry();
     let mut count = 0;
     while registry.put_meta(format!("key/{count}"), vec![7; 60_000]).await.is_ok() {
         count += 1;
@@ -326,15 +326,15 @@ async fn full_journal_is_reported_until_it_has_room() {
 /// A child that starts between its crashes is reported, until it has run for 30 s.
 #[tokio::test(start_paused = true)]
 async fn crashing_child_is_reported_until_it_recovers() {
-    let a = started(Rig::new().node("a").kind::<Puppet>(())).await;
-    let child = a.supervisor("toys").start::<Puppet>(()).await.unwrap();
+    let a = started(Rig::new().node("a").child::<Puppet>(())).await;
+    let child = a.supervisor().start::<Puppet>(()).await.unwrap();
     for _ in 0..3 {
         assert_eq!(codes(&a).await, HEALTHY);
         child.fail().send_at_most_once().await.unwrap();
         pass(20).await;
     }
     let failing = Problem::Failing {
-        supervisor: "toys".into(),
+        supervisor: "default".into(),
         kind: "puppet".into(),
         count: 1,
         children: vec![child.as_handle().child_id().unwrap()],

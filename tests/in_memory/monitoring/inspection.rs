@@ -60,8 +60,11 @@ async fn stuck_process_shows_its_mailbox() {
 
 #[tokio::test(start_paused = true)]
 async fn every_supervisor_with_children_can_be_addressed() {
-    let configure = |node: NodeBuilder| node.cluster("shop").registry("tills");
-    let [a, b] = Rig::new().pair(configure).await;
+    let configure = |name: &str, node: NodeBuilder| {
+        let node = node.cluster("shop").child::<Puppet>(());
+        if name == "a" { node.registry("tills").supervisor("toys") } else { node }
+    };
+    let [a, b] = Rig::new().nodes(configure).await;
     let eventual = |name: &str| (name.to_owned(), Mode::Eventual);
     assert_eq!(b.cluster(), "shop");
     assert_eq!(b.admin().registries(), ["default", "tills"]);
@@ -70,12 +73,15 @@ async fn every_supervisor_with_children_can_be_addressed() {
     let version = ordu::internal::view_version(&b.admin());
     pass(5).await;
     assert_eq!(ordu::internal::view_version(&b.admin()), version, "heartbeats change nothing");
-    a.supervisor("toys").start::<Puppet>(()).await.unwrap();
+    a.supervisor_named("toys").unwrap().start::<Puppet>(()).await.unwrap();
     b.wait_converged().await.unwrap();
     assert!(version < ordu::internal::view_version(&b.admin()));
 
-    assert_eq!(a.admin().supervisors(), [eventual("default"), eventual("toys")]);
+    assert_eq!(b.admin().supervisors(), [eventual("default"), eventual("toys")]);
+    // No member declares the supervisor after this.
+    a.leave().await.unwrap();
+    b.wait_converged().await.unwrap();
     let (hash, _) = b.admin().supervisors().remove(0);
     assert!(hash.starts_with('#'), "{hash}");
-    assert_eq!(b.supervisor(&hash).count(), 1);
+    assert_eq!(b.supervisor_named(&hash).unwrap().count(), 1);
 }

@@ -47,7 +47,7 @@ impl Log {
 
 async fn fail_children(node: &Node, count: usize) {
     for number in 0..count {
-        let child = node.supervisor("default").ensure::<Puppet>(format!("child/{number}"), ());
+        let child = node.supervisor().ensure::<Puppet>(format!("child/{number}"), ());
         child.await.unwrap().fail().await.unwrap();
     }
     pass(1).await;
@@ -57,9 +57,9 @@ async fn fail_children(node: &Node, count: usize) {
 async fn conflicts_are_counted_in_the_log_and_all_reach_subscribers() {
     let log = Log::capture();
     let network = Network::new();
-    let [a, b] = network.cluster(["a", "b"], |node| node.kind::<Puppet>(())).await;
+    let [a, b] = network.cluster(["a", "b"], |node| node.child::<Puppet>(())).await;
     for number in 0..100 {
-        a.supervisor("default").ensure::<Puppet>(format!("child/{number}"), ()).await.unwrap();
+        a.supervisor().ensure::<Puppet>(format!("child/{number}"), ()).await.unwrap();
     }
     network.partition(&[&a], &[&b]);
     pass(20).await;
@@ -82,7 +82,7 @@ async fn conflicts_are_counted_in_the_log_and_all_reach_subscribers() {
 #[tokio::test(start_paused = true)]
 async fn each_period_has_ten_full_lines_and_a_count() {
     let log = Log::capture();
-    let [node] = Network::new().cluster(["a"], |node| node.kind::<Puppet>(())).await;
+    let [node] = Network::new().cluster(["a"], |node| node.child::<Puppet>(())).await;
     let mut expected = Vec::new();
     for (failures, omitted) in [(10, None), (11, Some(1)), (25, Some(15))] {
         fail_children(&node, failures).await;
@@ -100,7 +100,7 @@ fn count_survives_each_end_of_a_node() {
         let log = Log::capture();
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let _node = runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
-            let [node] = Network::new().cluster(["a"], |node| node.kind::<Puppet>(())).await;
+            let [node] = Network::new().cluster(["a"], |node| node.child::<Puppet>(())).await;
             fail_children(&node, 25).await;
             match end {
                 "leave" => drop(node.leave().await),
@@ -134,7 +134,7 @@ async fn log_accounts_for_each_dropped_message() {
 #[derive(Default)]
 struct Idler;
 
-#[ordu::process(kind = "idler", stateless)]
+#[ordu::child(kind = "idler", stateless)]
 impl Idler {
     fn begin(&self, cx: &mut Context<Self>) -> Later<()> {
         cx.spawn(pending());
@@ -153,8 +153,8 @@ impl Idler {
 #[tokio::test(start_paused = true)]
 async fn dropped_work_has_kind_key_and_cause() {
     let log = Log::capture();
-    let [node] = Network::new().cluster(["a"], |node| node.kind::<Idler>(())).await;
-    let idler = node.supervisor("default").ensure::<Idler>("ida", ()).await.unwrap();
+    let [node] = Network::new().cluster(["a"], |node| node.child::<Idler>(())).await;
+    let idler = node.supervisor().ensure::<Idler>("ida", ()).await.unwrap();
     idler.begin().send_at_most_once().await.unwrap();
     idler.sleep(60_000).send_at_most_once().await.unwrap();
     idler.sleep(0).send_at_most_once().await.unwrap();

@@ -57,7 +57,7 @@ async fn calls_and_frames_are_counted() {
     let before = value(&a, "peer_bytes_total b sent").await;
     a.handle::<Puppet>(&puppet).show("x".repeat(50_000)).await.unwrap();
     a.handle::<Puppet>(&puppet).sleep(9).await.unwrap_err();
-    a.registry("default").get::<Puppet>("none").fail().await.unwrap_err();
+    a.registry().get::<Puppet>("none").fail().await.unwrap_err();
     check(&a, &[("calls_total", 4), ("call_errors_total ended", 0)]).await;
     check(&a, &[("call_errors_total timed_out", 1), ("call_errors_total not_found", 1)]).await;
     check(&a, &[("call_duration_seconds_bucket 1", 0), ("call_duration_seconds_bucket 2.5", 1)])
@@ -78,11 +78,11 @@ async fn generation_of_a_child_is_counted() {
     let [a, b] = rig.pair(|node| node).await;
     a.admin().cordon(a.id()).await.unwrap();
     pass(1).await;
-    let start = a.supervisor("default").ensure::<Puppet>("p", ());
+    let start = a.supervisor().ensure::<Puppet>("p", ());
     let child = start.pinned().await.unwrap();
     child.fail().await.unwrap();
     pass(2).await;
-    a.registry("default").register("alias", &child).await.unwrap();
+    a.registry().register("alias", &child).await.unwrap();
     pass(1).await;
     check(&b, &[("starts_total first", 1), ("failures_total", 1), ("starts_total restart", 1)])
         .await;
@@ -114,7 +114,7 @@ async fn leases_are_counted() {
         |node: NodeBuilder| node.voters(["a", "b"]).supervisor(SupervisorConfig::exclusive("pay"));
     let [a, b] = rig.pair(configure).await;
     pass(10).await;
-    let child = a.supervisor("pay").start::<Puppet>(()).await.unwrap();
+    let child = a.supervisor_named("pay").unwrap().start::<Puppet>(()).await.unwrap();
     let holder = if child.as_handle().process_id().unwrap().node() == a.id() { &a } else { &b };
     check(holder, &[("leases held", 1), ("expired_leases_total", 0)]).await;
     rig.hub().cut(a.id(), b.id());
@@ -133,8 +133,8 @@ async fn snapshot_leaves_the_state_machine_to_the_driver_task() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_queue_appears_with_kind_and_key() {
-    let node = started(Rig::new().node("a").kind::<Puppet>(()).mailbox_capacity(3)).await;
-    let puppet = node.supervisor("default").ensure::<Puppet>("p", ()).await.unwrap();
+    let node = started(Rig::new().node("a").child::<Puppet>(()).mailbox_capacity(3)).await;
+    let puppet = node.supervisor().ensure::<Puppet>("p", ()).await.unwrap();
     for _ in 0..4 {
         puppet.sleep(5).send_at_most_once().await.unwrap();
     }
@@ -177,9 +177,9 @@ async fn blocked_state_machine_is_reported_and_measured() {
     let gate = Arc::<tokio::sync::Mutex<()>>::default();
     let entered = Arc::new(Notify::new());
     let strategy = Blocking { gate: Arc::clone(&gate), entered: Arc::clone(&entered) };
-    let node = started(Node::builder("a").kind::<Puppet>(()).placement_strategy(strategy)).await;
+    let node = started(Node::builder("a").child::<Puppet>(()).placement_strategy(strategy)).await;
     let closed = gate.lock().await;
-    let start = node.supervisor("default").start::<Puppet>(());
+    let start = node.supervisor().start::<Puppet>(());
     let start = start.placement(Placement::User("blocking".into()));
     let runtime = Handle::current();
     let start = tokio::task::spawn_blocking(move || runtime.block_on(start.into_future()));
@@ -234,9 +234,9 @@ async fn facade_follows_the_node() {
     let cells = Cells::default();
     let _recorder = metrics::set_default_local_recorder(&cells);
     let gauge = |series| f64::from_bits(cells.get(series));
-    let node = started(Rig::new().node("a").kind::<Puppet>(())).await;
+    let node = started(Rig::new().node("a").child::<Puppet>(())).await;
     node.record_metrics(Duration::from_secs(1));
-    let child = node.supervisor("default").start::<Puppet>(()).await.unwrap();
+    let child = node.supervisor().start::<Puppet>(()).await.unwrap();
     pass(3).await;
     assert_eq!(gauge("ordu_children a puppet running"), 1.0);
     assert_eq!(cells.get("ordu_starts_total a first"), 1);
@@ -249,9 +249,9 @@ async fn facade_follows_the_node() {
     assert_eq!(gauge("ordu_ready a"), 0.0);
 
     // A counter continues if its source starts again at zero.
-    let node = started(Rig::new().node("a").kind::<Puppet>(())).await;
+    let node = started(Rig::new().node("a").child::<Puppet>(())).await;
     node.record_metrics(Duration::from_secs(1));
-    node.supervisor("default").start::<Puppet>(()).await.unwrap();
+    node.supervisor().start::<Puppet>(()).await.unwrap();
     pass(3).await;
     assert_eq!(cells.get("ordu_starts_total a first"), 2);
 }
@@ -296,9 +296,9 @@ async fn requests_starts_and_moves_have_spans() {
     let spans = Spans::default();
     let _subscriber = tracing::subscriber::set_default(spans.clone());
     let rig = Rig::new();
-    let a = started(rig.node("a").kind::<Puppet>(())).await;
-    a.supervisor("default").start::<Puppet>(()).pinned().await.unwrap();
-    started(rig.node("b").kind::<Puppet>(()).seeds(["a"])).await;
+    let a = started(rig.node("a").child::<Puppet>(())).await;
+    a.supervisor().start::<Puppet>(()).pinned().await.unwrap();
+    started(rig.node("b").child::<Puppet>(()).seeds(["a"])).await;
     pass(1).await;
     a.admin().drain(a.id()).await.unwrap();
     pass(1).await;

@@ -48,7 +48,7 @@ impl Order {
         if job.attempt() == 1 {
             return Err(JobError::Retry("busy".into()));
         }
-        Ok(job.node().supervisor("default").get::<Till>("front").forward().await?)
+        Ok(job.node().supervisor().get::<Till>("front").forward().await?)
     }
 
     #[ordu(reply)]
@@ -71,10 +71,10 @@ impl Order {
 #[derive(Default)]
 struct Till;
 
-#[ordu::process(kind = "till", stateless)]
+#[ordu::child(kind = "till", stateless)]
 impl Till {
     async fn forward(&self, cx: &mut ordu::Context<Self>) {
-        cx.node().supervisor("default").get::<Self>("back").ring().await.unwrap();
+        cx.node().supervisor().get::<Self>("back").ring().await.unwrap();
     }
 
     fn ring(&self) {
@@ -112,9 +112,9 @@ async fn place_order(from: usize, sampler: Sampler) -> (Vec<SpanData>, String) {
     );
 
     let rig = Rig::new();
-    let nodes = rig.store_pair(|builder| builder.entity::<Order>(()).kind::<Till>(())).await;
+    let nodes = rig.store_pair(|builder| builder.entity::<Order>(()).child::<Till>(())).await;
     for name in ["front", "back"] {
-        nodes[0].supervisor("default").ensure::<Till>(name, ()).await.unwrap();
+        nodes[0].supervisor().ensure::<Till>(name, ()).await.unwrap();
     }
     let order = nodes[from].entity::<Order>("7");
     let checkout = async {

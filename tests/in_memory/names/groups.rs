@@ -11,7 +11,7 @@ fn member(process: &ProcessId, metadata: &str) -> (ProcessId, Blob) {
 
 /// Returns the members of the group `lobby`, with their metadata.
 fn lobby(rooms: &Groups) -> Vec<(ProcessId, Blob)> {
-    let members = rooms.members("lobby").unwrap().into_iter();
+    let members = rooms.members("lobby").into_iter();
     members.map(|member| (member.process, member.metadata)).collect()
 }
 
@@ -23,7 +23,7 @@ fn name(text: &str) -> Name {
 #[derive(Default)]
 struct Listener;
 
-#[ordu::process(kind = "listener", env = mpsc::UnboundedSender<u64>, stateless)]
+#[ordu::child(kind = "listener", env = mpsc::UnboundedSender<u64>, stateless)]
 impl Listener {
     fn tell(&self, number: u64, cx: &mut Context<Self>) {
         cx.env().send(number).unwrap();
@@ -45,18 +45,18 @@ async fn listener(node: &Node, tell: mpsc::UnboundedSender<u64>) -> ProcessId {
 #[tokio::test(start_paused = true)]
 async fn processes_join_and_leave_groups() {
     let node = lone_node().await;
-    let rooms = node.groups("rooms");
+    let rooms = node.groups_named("rooms").unwrap();
     let a = idle(&node).await;
     let b = idle(&node).await;
-    assert_eq!(rooms.members("lobby"), Ok(vec![]));
+    assert_eq!(rooms.members("lobby"), vec![]);
     rooms.join("lobby", &a).metadata("one").await.unwrap();
     rooms.join("lobby", &b).await.unwrap();
     rooms.join("bar", &a).await.unwrap();
-    node.groups("default").join("lobby", &b).await.unwrap();
+    node.groups().join("lobby", &b).await.unwrap();
     assert_eq!(lobby(&rooms), [member(&a, "one"), member(&b, "")]);
     assert_eq!((rooms.count("lobby"), rooms.count("bar"), rooms.count("attic")), (2, 1, 0));
-    assert_eq!(rooms.groups_of(&a), Ok(vec![name("bar"), name("lobby")]));
-    assert_eq!(rooms.names(), Ok(vec![name("bar"), name("lobby")]));
+    assert_eq!(rooms.groups_of(&a), vec![name("bar"), name("lobby")]);
+    assert_eq!(rooms.names(), vec![name("bar"), name("lobby")]);
 
     // Joining again replaces the metadata. A process that has left cannot leave again.
     rooms.join("lobby", &a).metadata("two").await.unwrap();
@@ -73,7 +73,7 @@ async fn processes_join_and_leave_groups() {
     let refused = RequestError::TooLarge { what: "metadata".into(), bytes, max };
     assert_eq!(rooms.join("lobby", &b).metadata(vec![0; bytes]).await, Err(refused.into()));
     assert_eq!(lobby(&rooms), [member(&a, "two")]);
-    assert_eq!(node.registry("default").count(), 0, "groups do not count as names");
+    assert_eq!(node.registry().count(), 0, "groups do not count as names");
 }
 
 /// Each member receives a published message once. Messages from one sender arrive in order. A
@@ -81,7 +81,7 @@ async fn processes_join_and_leave_groups() {
 #[tokio::test(start_paused = true)]
 async fn published_message_reaches_all_group_members() {
     let node = lone_node().await;
-    let rooms = node.groups("rooms");
+    let rooms = node.groups_named("rooms").unwrap();
     let (tell, mut told) = mpsc::unbounded_channel();
     let here = listener(&node, tell.clone()).await;
     let there = listener(&node, tell).await;
@@ -113,30 +113,30 @@ async fn published_message_reaches_all_group_members() {
 
     pass(1).await;
     assert_eq!(lobby(&rooms), [member(&here, "")]);
-    assert_eq!(rooms.groups_of(&there), Ok(vec![]));
+    assert_eq!(rooms.groups_of(&there), vec![]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn groups_are_equal_on_every_node() {
     let nodes: [Node; 3] = Rig::new().nodes(|_, node| node.groups("rooms")).await;
     let [a, b, c] = &nodes;
-    let child = a.supervisor("default").start::<Counter>(()).await.unwrap();
+    let child = a.supervisor().start::<Counter>(()).await.unwrap();
     b.wait_converged().await.unwrap();
-    b.groups("rooms").join("lobby", &child).metadata("a child").await.unwrap();
+    b.groups_named("rooms").unwrap().join("lobby", &child).metadata("a child").await.unwrap();
     let mut counters = vec![child.clone()];
     for node in &nodes {
         let counter = node.spawn::<Counter>((), ()).await.unwrap();
-        node.groups("rooms").join("lobby", &counter).await.unwrap();
+        node.groups_named("rooms").unwrap().join("lobby", &counter).await.unwrap();
         counters.push(counter);
     }
     pass(1).await;
-    assert!(nodes.iter().all(|node| node.groups("rooms").count("lobby") == 4));
+    assert!(nodes.iter().all(|node| node.groups_named("rooms").unwrap().count("lobby") == 4));
     assert!(
-        lobby(&c.groups("rooms"))
+        lobby(&c.groups_named("rooms").unwrap())
             .contains(&member(&child.as_handle().process_id().unwrap(), "a child"))
     );
 
-    let sent = c.groups("rooms").publish_at_most_once("lobby", &7).await.unwrap();
+    let sent = c.groups_named("rooms").unwrap().publish_at_most_once("lobby", &7).await.unwrap();
     assert_eq!((sent.nodes, sent.members, sent.unreachable), (3, 4, 0));
     pass(1).await;
     for counter in counters {

@@ -10,7 +10,7 @@ use crate::harness::lone_node;
 #[tokio::test(start_paused = true)]
 async fn invalid_write_does_not_change_metadata() {
     let node = lone_node().await;
-    let carts = node.registry("carts");
+    let carts = node.registry_named("carts").unwrap();
     let bytes = (64 << 10) + 1;
     let max = 64 << 10;
     carts.put_meta("big", vec![7; max]).await.unwrap();
@@ -30,8 +30,8 @@ async fn invalid_write_does_not_change_metadata() {
 #[tokio::test(start_paused = true)]
 async fn full_registry_refuses_new_metadata() {
     let node = lone_node().await;
-    let carts = node.registry("carts");
-    let other = node.registry("default");
+    let carts = node.registry_named("carts").unwrap();
+    let other = node.registry();
     let max = 1_024;
     for number in 0..max {
         carts.put_meta(format!("key {number}"), "1").await.unwrap();
@@ -42,9 +42,9 @@ async fn full_registry_refuses_new_metadata() {
     other.put_meta("one more", "1").await.unwrap();
     carts.delete_meta("key 8").await.unwrap();
     assert_eq!(carts.put_meta("one more", "1").await, refused);
-    assert_eq!(carts.metadata().unwrap().len(), max - 1);
+    assert_eq!(carts.metadata().len(), max - 1);
 
     tokio::time::sleep(Duration::from_secs(11 * 60)).await;
     carts.put_meta("one more", "1").await.unwrap();
-    assert_eq!(carts.metadata().unwrap().len(), max);
+    assert_eq!(carts.metadata().len(), max);
 }

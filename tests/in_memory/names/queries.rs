@@ -8,25 +8,25 @@ use crate::harness::{idle, lone_node};
 #[tokio::test(start_paused = true)]
 async fn pages_contain_all_names() {
     let node = lone_node().await;
-    let registry = node.registry("carts");
+    let registry = node.registry_named("carts").unwrap();
     let process = idle(&node).await;
     for number in 0..25 {
         registry.register(format!("cart/{number}"), &process).await.unwrap();
     }
     let select = || registry.select().prefix("cart/").limit(10);
-    let mut pages = vec![select().names().unwrap()];
+    let mut pages = vec![select().names()];
     while let Some(last) = pages.last().unwrap().last() {
-        pages.push(select().after(last).names().unwrap());
+        pages.push(select().after(last).names());
     }
     assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [10, 10, 5, 0]);
-    assert_eq!(Ok(pages.concat()), registry.select().names());
+    assert_eq!(pages.concat(), registry.select().names());
 }
 
 /// The writer changes names in a fixed order. Every snapshot must match one moment of it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_is_consistent_during_updates() {
     let node = lone_node().await;
-    let registry = node.registry("carts");
+    let registry = node.registry_named("carts").unwrap();
     let process = idle(&node).await;
     for name in ["left", "right"] {
         registry.register(name, &process).value("0").await.unwrap();
@@ -39,7 +39,7 @@ async fn snapshot_is_consistent_during_updates() {
             let mut asked = 0;
             let mut seen = 0_u64;
             while !stop.load(Ordering::Relaxed) {
-                let names = registry.snapshot().unwrap();
+                let names = registry.snapshot();
                 let number =
                     |name: &str| names[name.as_bytes()].value.to_string().parse::<u64>().unwrap();
                 let left = number("left");

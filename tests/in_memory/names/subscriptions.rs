@@ -11,11 +11,11 @@ use crate::harness::{Rig, pass, started};
 #[derive(Default, Serialize, Deserialize)]
 struct Ticker(u64);
 
-#[ordu::process(kind = "ticker")]
+#[ordu::child(kind = "ticker")]
 impl Ticker {
     async fn tick(&mut self, cx: &Context<Self>) {
         self.0 += 1;
-        cx.node().groups("default").publish_at_most_once("ticks", &self.0).await.unwrap();
+        cx.node().groups().publish_at_most_once("ticks", &self.0).await.unwrap();
     }
 }
 
@@ -29,36 +29,36 @@ async fn read<T: ordu::manual::Data>(ticks: &mut Subscription<T>) -> Vec<Result<
 
 #[tokio::test(start_paused = true)]
 async fn stream_continues_when_the_publisher_moves() {
-    let [a, b] = Rig::new().pair(|node| node.kind::<Ticker>(())).await;
-    let ticker = a.supervisor("default").ensure::<Ticker>("ticker", ()).await.unwrap();
+    let [a, b] = Rig::new().pair(|node| node.child::<Ticker>(())).await;
+    let ticker = a.supervisor().ensure::<Ticker>("ticker", ()).await.unwrap();
     let (host, reader) =
         if ticker.as_handle().process_id().unwrap().node() == a.id() { (a, b) } else { (b, a) };
     let ticker = reader.handle::<Ticker>(&ticker);
-    let mut ticks = reader.groups("default").subscribe::<u64>("ticks").await.unwrap();
+    let mut ticks = reader.groups().subscribe::<u64>("ticks").await.unwrap();
     ticker.tick().await.unwrap();
     host.leave().await.unwrap();
     ticker.tick().await.unwrap();
     assert_eq!(read(&mut ticks).await, [Ok(1), Ok(2)]);
     drop(ticks);
     pass(1).await;
-    assert_eq!(reader.groups("default").count("ticks"), 0);
+    assert_eq!(reader.groups().count("ticks"), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_reader_wrong_type_and_crash_are_gaps() {
     let [a, b] = Rig::new().pair(|node| node.mailbox_capacity(2)).await;
-    let mut ticks = a.groups("default").subscribe::<u64>("ticks").await.unwrap();
+    let mut ticks = a.groups().subscribe::<u64>("ticks").await.unwrap();
     for tick in 1..=5 {
-        b.groups("default").publish_at_most_once("ticks", &tick).await.unwrap();
+        b.groups().publish_at_most_once("ticks", &tick).await.unwrap();
     }
     pass(1).await;
     assert_eq!(read(&mut ticks).await, [Err(Gap), Ok(4), Ok(5)]);
-    b.groups("default").publish_at_most_once("ticks", "six").await.unwrap();
+    b.groups().publish_at_most_once("ticks", "six").await.unwrap();
     assert_eq!(read(&mut ticks).await, [Err(Gap)]);
     b.abort().await;
     assert_eq!(read(&mut ticks).await, [Err(Gap)]);
 
-    let mut later = a.groups("default").subscribe::<u64>("ticks").await.unwrap();
+    let mut later = a.groups().subscribe::<u64>("ticks").await.unwrap();
     a.abort().await;
     assert_eq!(later.next().await, None);
 }
@@ -66,12 +66,12 @@ async fn slow_reader_wrong_type_and_crash_are_gaps() {
 #[tokio::test(start_paused = true)]
 async fn value_that_is_overtaken_in_a_move_follows_a_gap() {
     let rig = Rig::new();
-    let [a, b] = rig.pair(|node| node.kind::<Ticker>(())).await;
+    let [a, b] = rig.pair(|node| node.child::<Ticker>(())).await;
     let reader = started(rig.node("c").seeds(["a"])).await;
     reader.wait_converged().await.unwrap();
-    let ticker = a.supervisor("default").ensure::<Ticker>("ticker", ()).await.unwrap();
+    let ticker = a.supervisor().ensure::<Ticker>("ticker", ()).await.unwrap();
     let host = if ticker.as_handle().process_id().unwrap().node() == a.id() { &a } else { &b };
-    let mut ticks = reader.groups("default").subscribe::<u64>("ticks").await.unwrap();
+    let mut ticks = reader.groups().subscribe::<u64>("ticks").await.unwrap();
     rig.hub().delay(host.id(), reader.id(), Duration::from_secs(1));
     ticker.tick().await.unwrap();
     let (drained, second) = tokio::join!(host.admin().drain(host.id()), async {
@@ -87,9 +87,9 @@ async fn value_that_is_overtaken_in_a_move_follows_a_gap() {
 async fn full_send_queue_is_a_gap() {
     let rig = Rig::new();
     let [a, b] = rig.pair(|node| node).await;
-    let mut texts = a.groups("default").subscribe::<String>("texts").await.unwrap();
+    let mut texts = a.groups().subscribe::<String>("texts").await.unwrap();
     rig.hub().delay(b.id(), a.id(), Duration::from_millis(100));
-    let groups = b.groups("default");
+    let groups = b.groups();
     let mut sent = 0;
     while groups.publish_at_most_once("texts", &"x".repeat(100_000)).await.unwrap().unreachable == 0
     {

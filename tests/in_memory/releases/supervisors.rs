@@ -13,7 +13,7 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 
 struct Poller(String);
 
-#[ordu::process(kind = "poller", stateless)]
+#[ordu::child(kind = "poller", stateless)]
 impl Poller {
     fn new(host: String) -> Result<Self, StartError> {
         if host.is_empty() { Err(StartError::new("no host")) } else { Ok(Self(host)) }
@@ -28,8 +28,13 @@ impl Poller {
     }
 }
 
+#[ordu::child]
+async fn idle(_map: HashMap<u8, u8>, _list: Vec<u8>) {
+    std::future::pending().await
+}
+
 fn plain(node: NodeBuilder) -> NodeBuilder {
-    node.kind::<Poller>(()).kind_fn("idle", |_| std::future::pending::<()>())
+    node.child::<Poller>(()).child::<idle>(())
 }
 
 fn with_billing(node: NodeBuilder) -> NodeBuilder {
@@ -62,14 +67,19 @@ async fn rolling_deploy_adds_and_removes_a_supervisor_of_each_mode() {
         deploy(&network, &mut nodes[2], release).await;
         // Old nodes can create such children and vote on their leases, but do not run them.
         for node in nodes.iter().cycle().take(9) {
-            let child = node.supervisor("reports").start::<Poller>("host".into()).await.unwrap();
+            let child = node
+                .supervisor_named("reports")
+                .unwrap()
+                .start::<Poller>("host".into())
+                .await
+                .unwrap();
             assert_eq!(child.has_lease().await, Ok(needs_lease));
             assert_eq!(child.as_handle().process_id().unwrap().node().as_str(), "c");
         }
         for node in &mut nodes {
             deploy(&network, node, release).await;
         }
-        let supervisor = nodes[0].supervisor("reports");
+        let supervisor = nodes[0].supervisor_named("reports").unwrap();
         assert_eq!(supervisor.children().iter().filter(|child| child.process.is_some()).count(), 9);
 
         for child in supervisor.children() {
@@ -87,7 +97,7 @@ async fn rolling_deploy_adds_and_removes_the_voters_with_the_only_exclusive_supe
     let network = Network::new();
     let mut nodes = network.cluster(NAMES, plain).await;
     deploy(&network, &mut nodes[0], with_billing).await;
-    let billing = nodes[0].supervisor("billing");
+    let billing = nodes[0].supervisor_named("billing").unwrap();
     let ensure = || billing.ensure::<Poller>("main", "host".into());
     assert!(ensure().await.is_err(), "one voter of three grants no lease");
     deploy(&network, &mut nodes[1], with_billing).await;
@@ -101,11 +111,30 @@ async fn rolling_deploy_adds_and_removes_the_voters_with_the_only_exclusive_supe
 }
 
 #[tokio::test(start_paused = true)]
+async fn misspelt_supervisor_is_refused_but_that_of_another_member_is_not() {
+    let network = Network::new();
+    let [a, _b, _c] = network.cluster(NAMES, with_billing).await;
+    let error = a.supervisor_named("biling").unwrap_err();
+    let advice = "correct the name, or declare it when you build the node";
+    let expected =
+        format!(r#"there is no supervisor "biling", only ["billing", "default"]; {advice}"#);
+    assert_eq!(error.to_string(), expected);
+
+    let client = network.node("d").seeds(NAMES).start().await.unwrap();
+    let early = client.supervisor_named("billing").unwrap_err();
+    assert!(early.to_string().contains("wait until the node is ready"), "{early}");
+    client.wait_ready().await.unwrap();
+    a.wait_ready().await.unwrap();
+    let start = client.supervisor_named("billing").unwrap().ensure::<Poller>("main", "host".into());
+    assert_eq!(start.keep_trying().await.unwrap().has_lease().await, Ok(true));
+}
+
+#[tokio::test(start_paused = true)]
 async fn real_disagreement_is_refused_by_name() {
     let network = Network::new();
-    let mut nodes = network.cluster(NAMES, plain).await;
+    let mut nodes = network.cluster(NAMES, |node| plain(node).supervisor("carts")).await;
     deploy(&network, &mut nodes[2], with_billing).await;
-    nodes[0].supervisor("carts").start_fn("idle", ()).await.unwrap();
+    nodes[0].supervisor_named("carts").unwrap().start::<idle>(Default::default()).await.unwrap();
     let quorum = |name| SupervisorConfig::with_quorum(name, Quorum::Uniform);
     // The seed `a` declares nothing, so it has no reason of its own to refuse a node.
     for (builder, seed, expected) in [
@@ -125,9 +154,8 @@ async fn real_disagreement_is_refused_by_name() {
 async fn ensure_shows_other_arguments_and_replaces_them_on_request() {
     let network = Network::new();
     let mut nodes = network.cluster(NAMES, plain).await;
-    let ensure = |node: &Node, host: &str| {
-        node.supervisor("default").ensure::<Poller>("poller", host.into())
-    };
+    let ensure =
+        |node: &Node, host: &str| node.supervisor().ensure::<Poller>("poller", host.into());
     ensure(&nodes[0], "old").await.unwrap();
     sleep(SECOND).await;
     assert!(!ensure(&nodes[1], "old").await.unwrap().as_handle().has_other_args());
@@ -144,7 +172,7 @@ async fn ensure_shows_other_arguments_and_replaces_them_on_request() {
     for node in nodes.iter_mut().rev() {
         deploy(&network, node, plain).await;
         sleep(20 * SECOND).await;
-        let poller = node.supervisor("default").get::<Poller>("poller");
+        let poller = node.supervisor().get::<Poller>("poller");
         poller.as_handle().restart().await.unwrap();
         assert_eq!(poller.host().await.unwrap(), "new");
     }
@@ -153,14 +181,15 @@ async fn ensure_shows_other_arguments_and_replaces_them_on_request() {
 #[tokio::test(start_paused = true)]
 async fn new_arguments_repair_a_child_that_cannot_start() {
     let [node] = Network::new().cluster(["a"], plain).await;
-    let ensure = |host: &str| node.supervisor("default").ensure::<Poller>("poller", host.into());
+    let ensure = |host: &str| node.supervisor().ensure::<Poller>("poller", host.into());
     ensure("good").replace_args().await.unwrap();
     let poller = ensure("").replace_args().await.unwrap();
     poller.as_handle().restart().await.unwrap_err();
     ensure("better").replace_args().keep_trying().await.unwrap();
     assert_eq!(poller.host().await.unwrap(), "better");
 
-    node.supervisor("default").ensure_fn("poller", "idle", 7).replace_args().await.unwrap_err();
+    let other_kind = node.supervisor().ensure::<idle>("poller", Default::default());
+    other_kind.replace_args().await.unwrap_err();
     poller.as_handle().restart().await.unwrap();
     assert_eq!(poller.host().await.unwrap(), "better", "another kind replaces nothing");
 }
@@ -170,7 +199,7 @@ async fn order_of_a_list_is_a_difference_but_that_of_a_hash_map_is_not() {
     let [node] = Network::new().cluster(["a"], plain).await;
     for (list, differs) in [([1, 2], false), ([1, 2], false), ([2, 1], true)] {
         let map: HashMap<u8, u8> = (0..50).zip(0..50).collect();
-        let child = node.supervisor("default").ensure_fn("idle", "idle", (map, list)).await;
+        let child = node.supervisor().ensure::<idle>("idle", (map, list.into())).await;
         assert_eq!(child.unwrap().has_other_args(), differs);
     }
 }

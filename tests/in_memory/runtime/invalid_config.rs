@@ -8,9 +8,9 @@ use std::time::Duration;
 use ordu::config::{
     ConfigError, IdError, LabelError, OnLeaseExpiry, Quorum, Role, Voters, VotersError,
 };
-use ordu::{Context, Node, NodeBuilder, StartNodeError, SupervisorConfig};
+use ordu::{Node, NodeBuilder, StartNodeError, SupervisorConfig};
 
-use crate::harness::{isolated_node, node_id};
+use crate::harness::{isolated_node, node_id, waiter};
 
 /// Returns the texts of the error and of its causes.
 async fn refusal(node: NodeBuilder) -> Vec<String> {
@@ -29,7 +29,7 @@ async fn config_error(node: NodeBuilder) -> ConfigError {
 async fn error_names_the_invalid_setting() {
     let node = isolated_node;
     let exclusive = SupervisorConfig::exclusive;
-    let kind = |node: NodeBuilder| node.kind_fn("x", async |_: Context| ());
+    let kind = |node: NodeBuilder| node.child::<waiter>(());
     for (node, text) in [
         (Node::builder(""), "node id is empty"),
         (Node::builder("a\n").cluster("x".repeat(64)), "invalid node name"),
@@ -37,7 +37,7 @@ async fn error_names_the_invalid_setting() {
         (Node::builder("a").cluster("x".repeat(65)), "cluster name has 65 bytes, expected 1 to 64"),
         (node().mailbox_capacity(0), "mailbox_capacity must not be zero"),
         (node().seeds(["b:1", ""]), r#"invalid seed address """#),
-        (kind(kind(node())), r#"duplicate process kind "x""#),
+        (kind(kind(node())), r#"duplicate process kind "waiter""#),
         (node().label("", "eu"), "invalid label"),
         (node().members(["b", "c"]), "a is not on the list of members; add it"),
         (node().members(["a", ""]), r#"invalid member name """#),
@@ -49,7 +49,9 @@ async fn error_names_the_invalid_setting() {
         assert!(refusal.contains(&text.to_owned()), "{refusal:?} lacks {text:?}");
     }
     for name in ["", "a\tb", &"x".repeat(513)] {
-        for (node, what) in [(node().registry(name), "registry"), (node().groups(name), "group")] {
+        for (node, what) in
+            [(node().registry(name), "registry"), (node().groups(name), "group namespace")]
+        {
             assert_eq!(refusal(node).await[0], format!("invalid {what} name {name:?}"));
         }
     }

@@ -15,9 +15,9 @@ async fn name_is_free_once_its_node_has_stopped() {
     }
 
     b.abort().await;
-    started(network.node("b").seeds(["a"]).kind::<Counter>(())).await;
+    started(network.node("b").seeds(["a"]).child::<Counter>(())).await;
     a.wait_converged().await.unwrap();
-    let counter = a.supervisor("default").ensure::<Counter>("counter", ()).await.unwrap();
+    let counter = a.supervisor().ensure::<Counter>("counter", ()).await.unwrap();
     assert_eq!(counter.host().await.unwrap(), "b");
 }
 

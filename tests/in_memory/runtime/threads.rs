@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use ordu::store::MemoryStore;
-use ordu::{CallError, Context, Node, NodeBuilder, Replicas, Turn};
+use ordu::{CallError, Clock, Context, Node, NodeBuilder, Replicas, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::harness::{Counter, started, wait_until};
 
@@ -19,7 +19,7 @@ const WORKERS: usize = 2;
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn node_builder(node: &str) -> NodeBuilder {
-    let node = Node::builder(node).kind::<Counter>(()).failure_timeout(FAILURE_TIMEOUT);
+    let node = Node::builder(node).child::<Counter>(()).failure_timeout(FAILURE_TIMEOUT);
     node.configure(|config| config.heartbeat_interval = FAILURE_TIMEOUT / 10)
 }
 
@@ -33,6 +33,20 @@ async fn node_with_runtime() -> (Node, Runtime) {
     tokio::task::spawn_blocking(start).await.unwrap()
 }
 
+/// Counts itself, and blocks its thread until the test sets the counter to zero.
+#[ordu::child(env = Arc<AtomicUsize>)]
+async fn blocker(cx: Context<Self>) {
+    cx.env().fetch_add(1, Ordering::SeqCst);
+    while cx.env().load(Ordering::SeqCst) != 0 {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+#[ordu::child(env = mpsc::Sender<Clock>)]
+async fn sends_its_clock(cx: Context<Self>) {
+    cx.env().send(cx.clock()).await.unwrap();
+}
+
 /// The other node still considers `a` up, so no child moves. Writes need no process, so they work.
 #[tokio::test]
 async fn blocked_threads_delay_only_calls_to_processes() {
@@ -42,7 +56,7 @@ async fn blocked_threads_delay_only_calls_to_processes() {
     let b = started(node_builder("b").seeds([a.local_addr()])).await;
     let mut children = Vec::new();
     for number in 0..20 {
-        let child = b.supervisor("default").ensure::<Counter>(format!("n/{number}"), ());
+        let child = b.supervisor().ensure::<Counter>(format!("n/{number}"), ());
         children.push(child.await.unwrap());
     }
     let before: Vec<_> =
@@ -50,26 +64,18 @@ async fn blocked_threads_delay_only_calls_to_processes() {
     let on_a = before.iter().find(|process| process.node() == a.id()).expect("a runs a child");
     assert_eq!(b.handle::<Counter>(on_a).add(0).await, Ok(0));
 
-    // Each process blocks a thread until the test sets the counter to zero.
     let blocked = Arc::new(AtomicUsize::new(0));
     for _ in 0..WORKERS {
-        let blocked = Arc::clone(&blocked);
-        let block = async move |_: Context| {
-            blocked.fetch_add(1, Ordering::SeqCst);
-            while blocked.load(Ordering::SeqCst) != 0 {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        };
-        a.spawn_fn(block).await.unwrap();
+        a.spawn::<blocker>(Arc::clone(&blocked), ()).await.unwrap();
     }
     wait_until("blocked threads", async || blocked.load(Ordering::SeqCst) == WORKERS).await;
 
     let timeout = 3 * FAILURE_TIMEOUT;
     let call = b.handle::<Counter>(on_a).add(0).timeout(timeout).await;
     assert_eq!(call, Err(CallError::TimedOut { timeout }));
-    let register = a.registry("default").register("alias", on_a);
+    let register = a.registry().register("alias", on_a);
     register.replicated(Replicas::All).await.unwrap();
-    assert!(b.registry("default").lookup("alias").is_some());
+    assert!(b.registry().lookup("alias").is_some());
     let after: Vec<_> =
         children.iter().map(|child| child.as_handle().process_id().unwrap()).collect();
     assert_eq!(after, before);
@@ -90,10 +96,9 @@ async fn node_ends_with_the_runtime_of_its_processes() {
 #[tokio::test]
 async fn callers_can_wait_after_the_end_of_the_runtime() {
     let (a, runtime) = node_with_runtime().await;
-    let (sender, clock) = oneshot::channel();
-    let process = move |context: Context| async move { drop(sender.send(context.clock())) };
-    a.spawn_fn(process).await.unwrap();
-    let clock = clock.await.unwrap();
+    let (sender, mut clocks) = mpsc::channel(1);
+    a.spawn::<sends_its_clock>(sender, ()).await.unwrap();
+    let clock = clocks.recv().await.unwrap();
     let stopped = tokio::spawn(async move { a.wait_stopped().await });
     // The runtime has ended when `drop` returns, and a task must not wait for that.
     tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
@@ -113,7 +118,7 @@ async fn destructor_can_call_while_the_runtime_shuts_down() {
     }
 
     let (a, runtime) = node_with_runtime().await;
-    let child = a.supervisor("default").start::<Counter>(()).await.unwrap();
+    let child = a.supervisor().start::<Counter>(()).await.unwrap();
     let (sender, polled) = oneshot::channel();
     let handle = child.clone();
     let guard = OnDrop(Some(move || drop(sender.send(handle.add(0).into_future().now_or_never()))));
@@ -131,7 +136,7 @@ async fn destructor_can_call_while_the_runtime_shuts_down() {
 #[derive(Default)]
 struct Grinder;
 
-#[ordu::process(kind = "grinder", stateless, env = Arc<AtomicUsize>)]
+#[ordu::child(kind = "grinder", stateless, env = Arc<AtomicUsize>)]
 impl Grinder {
     /// Takes longer than a time slice on any machine.
     fn grind(&mut self, cx: &mut Context<Self>) {

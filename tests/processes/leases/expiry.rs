@@ -40,7 +40,8 @@ fn describe(node: &str) -> NodeBuilder {
         .configure(|config| config.heartbeat_interval = LEASE / 6)
 }
 
-async fn work(context: Context, blocks: bool) {
+#[ordu::child]
+async fn work(blocks: bool, context: Context) {
     report(&());
     if blocks {
         std::thread::sleep(BLOCKED);
@@ -64,14 +65,14 @@ fn run_second_process() {
     let input = runtime.spawn_blocking(|| requests::<()>("").count());
     runtime.block_on(async {
         let blocks = behaviour != Behaviour::Yields;
-        let node = describe("a").kind_fn("ledger", move |context| work(context, blocks));
+        let node = describe("a").child::<work>(());
         let aborting =
             SupervisorConfig::exclusive(SUPERVISOR).on_lease_expiry(OnLeaseExpiry::Abort);
         let node = node.supervisor(aborting).seeds([seed]);
         let node = node.start().await.unwrap();
         node.wait_ready().timeout(TIMEOUT).await.unwrap();
-        let supervisor = node.supervisor(SUPERVISOR);
-        while supervisor.start_fn("ledger", ()).await.is_err() {
+        let supervisor = node.supervisor_named(SUPERVISOR).unwrap();
+        while supervisor.start::<work>(blocks).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         input.await.unwrap();

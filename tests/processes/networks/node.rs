@@ -59,7 +59,7 @@ struct Cart {
     running: Option<Running>,
 }
 
-#[ordu::process(kind = "cart")]
+#[ordu::child(kind = "cart")]
 impl Cart {
     #[ordu(start)]
     fn start(&mut self) {
@@ -92,6 +92,7 @@ impl Drop for Running {
     }
 }
 
+#[ordu::child]
 async fn write_ledger(context: Context) {
     let host = NAMES.iter().position(|name| *name == context.node().id().as_str()).unwrap();
     let token = context.fencing_token().unwrap().as_u64();
@@ -102,7 +103,7 @@ async fn write_ledger(context: Context) {
 }
 
 fn cart(node: &Node) -> CartHandle {
-    node.supervisor("default").get::<Cart>("cart")
+    node.supervisor().get::<Cart>("cart")
 }
 
 async fn status(node: &Node) -> Status {
@@ -121,8 +122,8 @@ async fn status(node: &Node) -> Status {
 async fn answer(node: &Node, request: Request) -> Result<Value, Box<dyn Error>> {
     Ok(match request {
         Request::Start => {
-            node.supervisor("payments").ensure_fn("ledger", "ledger", ()).await?;
-            node.supervisor("default").ensure::<Cart>("cart", ()).await?;
+            node.supervisor_named("payments")?.ensure::<write_ledger>("ledger", ()).await?;
+            node.supervisor().ensure::<Cart>("cart", ()).await?;
             Value::Null
         }
         Request::Add(item) => json!(cart(node).add(item).timeout(CALL_TIMEOUT).await?),
@@ -143,8 +144,8 @@ fn run_node() {
         .voters(NAMES)
         .supervisor(SupervisorConfig::exclusive("payments"))
         .rebalance(Rebalance::Passive)
-        .kind::<Cart>(())
-        .kind_fn("ledger", write_ledger);
+        .child::<Cart>(())
+        .child::<write_ledger>(());
     if is_patient {
         builder = builder.failure_timeout(LONG_FAILURE_TIMEOUT);
         builder = builder.configure(|config| config.voters.as_mut().unwrap().lease = LONG_LEASE);

@@ -58,7 +58,7 @@ struct Cart {
     status: Status,
 }
 
-#[ordu::process(kind = "cart")]
+#[ordu::child(kind = "cart")]
 impl Cart {
     fn add(&mut self, id: u64) -> bool {
         self.items.push(Item { id });
@@ -90,7 +90,7 @@ struct Extended {
     status: ExtendedStatus,
 }
 
-#[ordu::process(kind = "cart")]
+#[ordu::child(kind = "cart")]
 impl Extended {
     fn add(&mut self, id: u64) -> bool {
         self.items.push(ExtendedItem { id, code: Some(id) });
@@ -109,7 +109,7 @@ impl Extended {
 #[derive(Default, Deserialize, Serialize)]
 struct Breaking(Vec<u64>);
 
-#[ordu::process(kind = "cart", version = 2)]
+#[ordu::child(kind = "cart", version = 2)]
 impl Breaking {
     fn add(&mut self, id: u64) -> bool {
         self.0.push(id);
@@ -172,15 +172,14 @@ async fn run_node() {
     let Some((name, release, first, seeds)) = setup else { return };
     let builder = builder(&name, &seeds).listen((Ipv4Addr::LOCALHOST, 0));
     let builder = match release {
-        Release::Previous | Release::First => builder.kind::<Cart>(()),
-        Release::Extended => builder.kind::<Extended>(()),
-        Release::Breaking => builder.kind::<Breaking>(()),
+        Release::Previous | Release::First => builder.child::<Cart>(()),
+        Release::Extended => builder.child::<Extended>(()),
+        Release::Breaking => builder.child::<Breaking>(()),
     };
     let node = builder.start().await.unwrap();
     node.wait_ready().await.unwrap();
-    let ensure = async |cart| {
-        node.supervisor("default").ensure::<Cart>(format!("{cart}"), ()).await.unwrap()
-    };
+    let ensure =
+        async |cart| node.supervisor().ensure::<Cart>(format!("{cart}"), ()).await.unwrap();
     let carts = join_all((0..CARTS).map(ensure)).await;
 
     // Each request asks for the items.

@@ -19,7 +19,7 @@ pub(crate) async fn keep_calling(node: Node, number: usize, is_done: Arc<AtomicB
     let mut calls = 0;
     while !is_done.load(Ordering::Relaxed) {
         calls += 1;
-        let total = node.supervisor("default").get::<Counter>(counter_name(number)).add(1).await;
+        let total = node.supervisor().get::<Counter>(counter_name(number)).add(1).await;
         assert_eq!(total, Ok(calls), "{}", counter_name(number));
         madsim::time::sleep(Duration::from_millis(5)).await;
     }
@@ -55,7 +55,7 @@ fn call_waits_for_a_failover_unless_it_fails_fast() {
         let children = start_children(&cluster, N1).await;
         let number = children.iter().position(|&child| running(child) == [N3]);
         let number = number.expect("a child runs on n3");
-        let supervisor = cluster.node(N1).supervisor("default");
+        let supervisor = cluster.node(N1).supervisor();
         cluster.kill(N3);
         // A call that is sent before the session has ended may have been delivered.
         let call = || supervisor.get::<Counter>(counter_name(number)).add(1);

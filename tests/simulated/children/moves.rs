@@ -18,7 +18,7 @@ const MEBIBYTE: usize = 1 << 20;
 #[derive(Default, Serialize, Deserialize)]
 struct Document(String);
 
-#[ordu::process(kind = "document")]
+#[ordu::child(kind = "document")]
 impl Document {
     fn grow(&mut self, bytes: usize) -> usize {
         self.0.push_str(&"x".repeat(bytes));
@@ -38,7 +38,7 @@ struct Table {
     stops: u64,
 }
 
-#[ordu::process(kind = "table", env = Arc<Semaphore>)]
+#[ordu::child(kind = "table", env = Arc<Semaphore>)]
 impl Table {
     fn stops(&self) -> u64 {
         self.stops
@@ -56,7 +56,7 @@ impl Table {
 async fn boot(log: &Log) -> Cluster {
     let threads = Arc::new(Semaphore::new(2));
     let describe = move |node: NodeBuilder| {
-        node.kind::<Document>(()).kind::<Table>(Arc::clone(&threads)).rebalance(Rebalance::ACTIVE)
+        node.child::<Document>(()).child::<Table>(Arc::clone(&threads)).rebalance(Rebalance::ACTIVE)
     };
     let cluster = converged(log, Medium::Mem, 2, describe).await;
     cluster.node(N1).admin().cordon(&N2.id()).await.expect("n2 is a member");
@@ -70,7 +70,7 @@ async fn uncordon(cluster: &Cluster) {
 }
 
 async fn grow(node: &Node, name: &str, bytes: usize) -> usize {
-    let document = node.supervisor("default").ensure::<Document>(name, ()).await;
+    let document = node.supervisor().ensure::<Document>(name, ()).await;
     document.expect("the child starts").grow(bytes).await.expect("the child answers")
 }
 
@@ -81,7 +81,7 @@ fn leave_with_many_states() {
         let cluster = boot(&log).await;
         let a = cluster.node(N1);
         let b = cluster.node(N2);
-        let start = |_| a.supervisor("default").start::<Table>(()).pinned().into_future();
+        let start = |_| a.supervisor().start::<Table>(()).pinned().into_future();
         let mut tables = Vec::new();
         for started in Vec::from_iter((0..300).map(start).map(spawn)) {
             tables.push(b.handle::<Table>(&started.await.unwrap().unwrap()));
@@ -91,7 +91,7 @@ fn leave_with_many_states() {
 
         let leave = spawn(a.leave().timeout(Duration::from_secs(4)).into_future());
         cluster.pass(Duration::from_secs(1)).await;
-        let last = b.supervisor("default").lookup("last").and_then(|found| found.process);
+        let last = b.supervisor().lookup("last").and_then(|found| found.process);
         assert_eq!(grow(&b, "last", 2).await, 4);
         let left = leave.await.unwrap();
         cluster.pass(Duration::from_secs(1)).await;
@@ -108,7 +108,7 @@ fn leave_with_many_states() {
 /// Boots two nodes. A child on `n1` never finishes its message.
 async fn boot_with_busy_child(log: &Log) -> Cluster {
     let cluster = boot(log).await;
-    let start = cluster.node(N1).supervisor("default").ensure::<Document>("busy", ());
+    let start = cluster.node(N1).supervisor().ensure::<Document>("busy", ());
     start
         .pinned()
         .await

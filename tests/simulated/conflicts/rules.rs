@@ -9,6 +9,7 @@ use ordu::{Node, NodeBuilder, ProcessId};
 use ordu_sim::{N1, N2, N3};
 
 use crate::harness::{CONVERGENCE_TIMEOUT, converged, on_transports};
+use crate::transports::waiter;
 
 struct HighestPrecedence;
 
@@ -24,10 +25,10 @@ impl ConflictRule for HighestPrecedence {
 
 /// Starts a process with `precedence`, and registers it under `names`.
 async fn spawn_with_names(node: Node, precedence: &str, names: [&str; 2]) -> ProcessId {
-    let process = node.spawn_fn(async |cx| drop(cx.stopped().await)).precedence(precedence);
-    let process = process.await.expect("the process starts");
+    let process = node.spawn::<waiter>((), ()).precedence(precedence);
+    let process = process.await.expect("the process starts").process_id().unwrap();
     for name in names {
-        node.registry("default").register(name, &process).await.expect("the name is free here");
+        node.registry().register(name, &process).await.expect("the name is free here");
     }
     process
 }
@@ -48,7 +49,7 @@ fn user_rule_selects_the_winner() {
 
         // The other process is older, so the default rule would select it.
         for host in cluster.up() {
-            let registry = cluster.node(host).registry("default");
+            let registry = cluster.node(host).registry();
             for name in ["left", "right"] {
                 let found = registry.lookup(name).expect("the winner has the name");
                 assert_eq!(found.process, highest, "{host} on {name}");

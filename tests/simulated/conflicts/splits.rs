@@ -12,6 +12,11 @@ use ordu_sim::{N1, N2};
 
 use crate::transports::{Clerk, TIMEOUT, on_machines, spawn_idle};
 
+#[ordu::child]
+async fn never_stops() {
+    pending().await
+}
+
 /// Longer than the failure timeout.
 const PARTITION_DURATION: Duration = Duration::from_secs(10);
 
@@ -21,7 +26,7 @@ type RecordedReason = Arc<Mutex<Option<StopReason>>>;
 #[derive(Default)]
 struct Recorder;
 
-#[ordu::process(kind = "recorder", env = RecordedReason, stateless)]
+#[ordu::child(kind = "recorder", env = RecordedReason, stateless)]
 impl Recorder {
     #[ordu(stop)]
     fn stop(&mut self, reason: StopReason, cx: &mut Context<Self>) {
@@ -49,8 +54,8 @@ async fn register_on_both_sides(cluster: &mut Cluster) -> [(ProcessId, RecordedR
     cluster.pass(Duration::from_secs(2)).await;
     let second = spawn_recorder(&b).await;
     for (node, (process, _), own) in [(&a, &first, "own/1"), (&b, &second, "own/2")] {
-        node.registry("carts").register("throne", process).value(own).await.unwrap();
-        node.registry("carts").register(own, process).await.unwrap();
+        node.registry_named("carts").unwrap().register("throne", process).value(own).await.unwrap();
+        node.registry_named("carts").unwrap().register(own, process).await.unwrap();
     }
     [first, second]
 }
@@ -62,13 +67,13 @@ async fn register_on_both_sides(cluster: &mut Cluster) -> [(ProcessId, RecordedR
 fn older_holder_wins_name_conflict() {
     on_machines(async |mut cluster, [a, b]| {
         let [(winner, spared), (loser, beaten)] = register_on_both_sides(&mut cluster).await;
-        let mut names = b.registry("carts").subscribe().unwrap();
+        let mut names = b.registry_named("carts").unwrap().subscribe();
         let _ = names.next().await;
 
         cluster.heal();
         cluster.wait_converged(TIMEOUT).await;
         for node in [&a, &b] {
-            let registry = node.registry("carts");
+            let registry = node.registry_named("carts").unwrap();
             assert_eq!(registry.lookup("throne").unwrap().process, winner);
             assert_eq!(registry.lookup("own/1").unwrap().process, winner);
             assert_eq!(registry.lookup("own/2"), None);
@@ -101,14 +106,14 @@ fn unresponsive_loser_is_killed_after_grace_period() {
         cluster.pass(PARTITION_DURATION).await;
         let first = spawn_idle(&a).await;
         cluster.pass(Duration::from_secs(2)).await;
-        let second = b.spawn_fn(async |_: Context| pending::<()>().await).await.unwrap();
-        a.registry("carts").register("throne", &first).await.unwrap();
-        b.registry("carts").register("throne", &second).await.unwrap();
-        b.registry("carts").register("own", &second).await.unwrap();
+        let second = b.spawn::<never_stops>((), ()).await.unwrap().process_id().unwrap();
+        a.registry_named("carts").unwrap().register("throne", &first).await.unwrap();
+        b.registry_named("carts").unwrap().register("throne", &second).await.unwrap();
+        b.registry_named("carts").unwrap().register("own", &second).await.unwrap();
         cluster.heal();
         cluster.wait_converged(TIMEOUT).await;
-        assert_eq!(b.registry("carts").lookup("throne").unwrap().process, first);
-        assert_eq!(a.registry("carts").lookup("own"), None);
+        assert_eq!(b.registry_named("carts").unwrap().lookup("throne").unwrap().process, first);
+        assert_eq!(a.registry_named("carts").unwrap().lookup("own"), None);
         let sent = b.handle::<Clerk>(&second).add(1).send_at_most_once().await;
         assert_eq!(sent, Err(CallFailure::NoProcess.at(second)), "the loser must have stopped");
     });
@@ -122,10 +127,17 @@ fn winner_keeps_name_when_loser_ends() {
         cluster.heal();
         // The loser stops at about the same time.
         let _ = b.handle::<Recorder>(&loser).finish().send_at_most_once().await;
-        b.registry("carts").unregister_matching(&loser, |_, _| true).await.unwrap_or_default();
+        b.registry_named("carts")
+            .unwrap()
+            .unregister_matching(&loser, |_, _| true)
+            .await
+            .unwrap_or_default();
         cluster.wait_converged(TIMEOUT).await;
         for node in [&a, &b] {
-            assert_eq!(node.registry("carts").lookup("throne").unwrap().process, winner);
+            assert_eq!(
+                node.registry_named("carts").unwrap().lookup("throne").unwrap().process,
+                winner
+            );
         }
     });
 }

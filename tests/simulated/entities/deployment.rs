@@ -171,7 +171,7 @@ where
         }
         builder = load.add_entities(builder).shards(self.shards());
         if self.setup.has_probes {
-            builder = builder.entity::<Tally>(()).kind::<Echo>(());
+            builder = builder.entity::<Tally>(()).child::<Echo>(());
         }
         match &self.disks {
             Some(disks) => builder.store(disks.connect(host)),

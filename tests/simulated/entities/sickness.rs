@@ -64,7 +64,7 @@ where
     }
     nodes[0].wait_converged().await.expect("no fault has begun");
     for number in 0..PROBES {
-        let start = nodes[0].supervisor("default").ensure::<Echo>(number.to_string(), ());
+        let start = nodes[0].supervisor().ensure::<Echo>(number.to_string(), ());
         start.await.expect("no fault has begun");
     }
     // The other nodes learn of a new child a moment after its start.
@@ -136,7 +136,7 @@ async fn check_calls(nodes: &[Node], sick: Option<usize>, duration: Duration) {
 async fn call_all(node: &Node) -> Result<(), EntityError> {
     let call = async |number: u64| {
         node.entity::<Tally>(number.to_string()).add().timeout(CALL_TIMEOUT).await?;
-        let child = node.supervisor("default").get::<Echo>(number.to_string());
+        let child = node.supervisor().get::<Echo>(number.to_string());
         Ok(child.ping().timeout(CALL_TIMEOUT).await?)
     };
     try_join_all((0..PROBES).map(call)).await.map(drop)

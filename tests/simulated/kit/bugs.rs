@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ordu::{Process, Turn};
+use ordu::{Child, Turn};
 use ordu_sim::kit::{Simulation, eventually};
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +30,7 @@ fn merge_that_counts_twice() {
     #[derive(Default, Serialize, Deserialize)]
     struct Likes(u64);
 
-    #[ordu::process(kind = "likes")]
+    #[ordu::child(kind = "likes")]
     impl Likes {
         fn like(&mut self, _user: u64) {
             self.0 += 1;
@@ -45,7 +45,7 @@ fn merge_that_counts_twice() {
     #[derive(Default, Serialize, Deserialize)]
     struct Fans(BTreeSet<u64>);
 
-    #[ordu::process(kind = "likes")]
+    #[ordu::child(kind = "likes")]
     impl Fans {
         fn like(&mut self, user: u64) {
             self.0.insert(user);
@@ -57,9 +57,9 @@ fn merge_that_counts_twice() {
         }
     }
 
-    fn simulation<P: Process<Env = ()>>() -> Simulation {
-        Simulation::new(3).kind::<P>(|_| ()).client(SECOND, async |client| {
-            let post = client.node().supervisor("default").ensure::<Likes>("post/7", ()).await?;
+    fn simulation<P: Child<Env = ()>>() -> Simulation {
+        Simulation::new(3).child::<P>(|_| ()).client(SECOND, async |client| {
+            let post = client.node().supervisor().ensure::<Likes>("post/7", ()).await?;
             Ok(post.like(client.below(1_000)).await?)
         })
     }

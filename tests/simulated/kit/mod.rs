@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu::config::Rule;
-use ordu::{Process, SupervisorConfig, Turn};
+use ordu::{Child, SupervisorConfig, Turn};
 use ordu_sim::kit::{
     RandomFault, Simulation, always, at_most_one, at_most_one_per_side, consistent_views,
     deterministic, equal, eventually, lossless_merges,
@@ -28,7 +28,7 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Default, Serialize, Deserialize)]
 struct Cart(BTreeSet<u64>);
 
-#[ordu::process(kind = "cart")]
+#[ordu::child(kind = "cart")]
 impl Cart {
     fn add(&mut self, item: u64) {
         self.0.insert(item);
@@ -43,7 +43,7 @@ impl Cart {
 #[derive(Default, Serialize, Deserialize)]
 struct Unmerged(BTreeSet<u64>);
 
-#[ordu::process(kind = "cart")]
+#[ordu::child(kind = "cart")]
 impl Unmerged {
     fn add(&mut self, item: u64) {
         self.0.insert(item);
@@ -64,9 +64,9 @@ impl DurableCart {
 type Answered = Mutex<BTreeSet<u64>>;
 
 /// A simulation in which all machines are alone for 15 s.
-fn carts<P: Process<Env = ()>>() -> Simulation {
-    let simulation = Simulation::new(3).kind::<P>(|_| ()).client(SECOND / 2, async |client| {
-        let cart = client.node().supervisor("default").ensure::<Cart>("cart/7", ()).await?;
+fn carts<P: Child<Env = ()>>() -> Simulation {
+    let simulation = Simulation::new(3).child::<P>(|_| ()).client(SECOND / 2, async |client| {
+        let cart = client.node().supervisor().ensure::<Cart>("cart/7", ()).await?;
         let item = client.below(1_000_000);
         cart.add(item).await?;
         client.shared::<Answered>().lock().expect("no client panics").insert(item);
@@ -136,7 +136,7 @@ fn summary_counts_the_merges_with_turns_that_cannot_be_repeated() {
     #[derive(Default, Serialize, Deserialize)]
     struct Waiting(BTreeSet<u64>);
 
-    #[ordu::process(kind = "cart")]
+    #[ordu::child(kind = "cart")]
     impl Waiting {
         async fn add(&mut self, item: u64) {
             self.0.insert(ordu_sim::shell::spawn(async move { item }).await.unwrap());
@@ -156,7 +156,7 @@ fn set_with_removals_passes_only_if_it_keeps_them() {
             #[derive(Default, Serialize, Deserialize)]
             struct $name(BTreeSet<u64>, BTreeSet<u64>);
 
-            #[ordu::process(kind = "cart")]
+            #[ordu::child(kind = "cart")]
             impl $name {
                 fn add(&mut self, item: u64) {
                     let ($set, $item) = (self, item);
@@ -213,12 +213,15 @@ fn duplicates_break_the_expectations_that_forbid_them() {
 
 #[test]
 fn function_that_runs_twice_is_a_duplicate() {
-    let simulation = Simulation::new(3)
-        .configure(|node| node.kind_fn("worker", |_| std::future::pending::<()>()))
-        .client(SECOND, async |client| {
-            client.node().supervisor("default").ensure_fn("worker", "worker", ()).await?;
-            Ok(())
-        });
+    #[ordu::child]
+    async fn worker() {
+        std::future::pending().await
+    }
+
+    let simulation = Simulation::new(3).child::<worker>(|_| ()).client(SECOND, async |client| {
+        client.node().supervisor().ensure::<worker>("worker", ()).await?;
+        Ok(())
+    });
     let simulation = simulation.duration(20 * SECOND).faults([]).seeds(1);
     let simulation = simulation.at(5 * SECOND, Fault::Cut(Topology::Isolated));
     assert_fails(simulation.expect(at_most_one()), Class::Safety, "both run child worker");
@@ -423,7 +426,7 @@ fn process_that_no_node_shows_breaks_consistent_views() {
     #[derive(Default, Serialize, Deserialize)]
     struct Hanging;
 
-    #[ordu::process(kind = "hanging")]
+    #[ordu::child(kind = "hanging")]
     impl Hanging {
         #[ordu(stop)]
         async fn stop(&mut self) {
@@ -432,10 +435,10 @@ fn process_that_no_node_shows_breaks_consistent_views() {
     }
 
     let simulation =
-        Simulation::new(2).kind::<Hanging>(|_| ()).client(SECOND / 2, async |client| {
-            let supervisor = client.node().supervisor("default");
-            let child = supervisor.start_fn("hanging", ()).grace(60 * SECOND).await?;
-            child.terminate().await?;
+        Simulation::new(2).child::<Hanging>(|_| ()).client(SECOND / 2, async |client| {
+            let supervisor = client.node().supervisor();
+            let child = supervisor.start::<Hanging>(()).grace(60 * SECOND).await?;
+            child.as_handle().terminate().await?;
             Ok(())
         });
     let simulation = simulation.duration(2 * SECOND).faults([]);

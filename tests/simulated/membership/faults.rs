@@ -103,7 +103,7 @@ fn frozen_node_handles_no_request() {
     replay_on_all_transports(async |log, medium| {
         let cluster = boot_three_nodes(&log, medium).await;
         cluster.pause(N3);
-        let registry = cluster.node(N3).registry("default");
+        let registry = cluster.node(N3).registry();
         let mut write = registry.put_meta("key", "value").into_future();
         for _ in 0..10 {
             let look = poll_fn(|context| Poll::Ready(write.as_mut().poll(context))).await;

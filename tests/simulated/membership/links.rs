@@ -38,7 +38,7 @@ impl Tally {
 #[derive(Default, Serialize, Deserialize)]
 struct Tape(Vec<u32>);
 
-#[ordu::process(kind = "tape")]
+#[ordu::child(kind = "tape")]
 impl Tape {
     fn push(&mut self, number: u32, _padding: String) {
         self.0.push(number);
@@ -102,7 +102,7 @@ fn children_and_entities_answer_across_a_broken_link() {
         on_transports(8, move |log, medium| async move {
             let store = MemoryStore::new();
             let mut cluster = converged(&log, medium, 3, move |node| {
-                node.kind::<Counter>(()).entity::<Tally>(()).store(store.clone()).shards(12)
+                node.child::<Counter>(()).entity::<Tally>(()).store(store.clone()).shards(12)
             })
             .await;
             start_children(&cluster, N1).await;
@@ -220,7 +220,7 @@ fn node_restarts_behind_a_broken_link_and_children_move_across_it() {
 #[test]
 fn node_joins_behind_a_broken_link_and_outlasts_its_carrier() {
     on_transports(8, async |log, medium| {
-        let mut cluster = Cluster::boot(&log, medium, 4, |_, node| node.kind::<Counter>(()));
+        let mut cluster = Cluster::boot(&log, medium, 4, |_, node| node.child::<Counter>(()));
         cluster.partition(&[N1], &[N2]);
         cluster.wait_converged(6 * SECOND).await;
         start_children(&cluster, N1).await;
@@ -236,18 +236,18 @@ fn node_joins_behind_a_broken_link_and_outlasts_its_carrier() {
 #[test]
 fn messages_publications_and_monitors_cross_a_broken_link() {
     on_seeds(8, async |log| {
-        let mut cluster = converged(&log, Medium::Mem, 3, |node| node.kind::<Tape>(())).await;
+        let mut cluster = converged(&log, Medium::Mem, 3, |node| node.child::<Tape>(())).await;
         break_link(&mut cluster).await;
         let node = cluster.node(N1);
         for host in [N1, N3] {
             node.admin().cordon(&host.id()).await.unwrap();
         }
-        let mut news = cluster.node(N2).groups("default").subscribe::<u8>("news").await.unwrap();
+        let mut news = cluster.node(N2).groups().subscribe::<u8>("news").await.unwrap();
         cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-        node.groups("default").publish_at_most_once("news", &7_u8).await.unwrap();
+        node.groups().publish_at_most_once("news", &7_u8).await.unwrap();
         assert_eq!(news.next().await, Some(Ok(7)));
 
-        let tape = node.supervisor("default").ensure::<Tape>("tape", ()).await.unwrap();
+        let tape = node.supervisor().ensure::<Tape>("tape", ()).await.unwrap();
         let process = tape.as_handle().process_id().unwrap();
         assert_eq!(*process.node(), N2.id());
         let ended = spawn(async move { node.monitor(&process).await });

@@ -21,7 +21,7 @@ fn discovered_nodes_list_all_members() {
         for node in [&a, &b] {
             harness.until("the member to disappear", async || members(node) == ["n1", "n2"]).await;
         }
-        assert!(c.supervisor("default").start::<Clerk>(0).await.is_err());
+        assert!(c.supervisor().start::<Clerk>(0).await.is_err());
     });
 }
 
@@ -33,7 +33,12 @@ fn member_list_determines_membership() {
     on_all_transports(async |harness, [a, b, c]| {
         assert_eq!(a.admin().member_list(), None);
         let process = spawn_idle(&c).await;
-        c.registry("carts").register("clerk", &process).replicated(Replicas::All).await.unwrap();
+        c.registry_named("carts")
+            .unwrap()
+            .register("clerk", &process)
+            .replicated(Replicas::All)
+            .await
+            .unwrap();
         for node in [&a, &a, &b] {
             let all = ["n1", "n2", "n3", "unknown"].map(id);
             let set = node
@@ -54,10 +59,10 @@ fn member_list_determines_membership() {
         assert_eq!(c.wait_stopped().await, Some(ExitReason::NotListed));
         for node in [&a, &b] {
             harness.until("the member to disappear", async || members(node) == ["n1", "n2"]).await;
-            assert_eq!(node.registry("carts").lookup("clerk"), None);
+            assert_eq!(node.registry_named("carts").unwrap().lookup("clerk"), None);
         }
         b.admin().set_members([id("n2")]).await.unwrap();
-        let child = b.supervisor("default").ensure::<Clerk>("alone", 7).await.unwrap();
+        let child = b.supervisor().ensure::<Clerk>("alone", 7).await.unwrap();
         assert_eq!(a.wait_stopped().await, Some(ExitReason::NotListed));
         harness.until("the member to disappear", async || members(&b) == ["n2"]).await;
         // This call does not create a lost child again.
@@ -103,14 +108,19 @@ fn removed_node_can_join_again() {
 fn restarted_node_is_a_new_incarnation() {
     on_machines(async |mut cluster, [a, b, c]| {
         let process = spawn_idle(&c).await;
-        c.registry("carts").register("clerk", &process).replicated(Replicas::All).await.unwrap();
+        c.registry_named("carts")
+            .unwrap()
+            .register("clerk", &process)
+            .replicated(Replicas::All)
+            .await
+            .unwrap();
         let before = a.members()[2].incarnation;
         cluster.restart(N3);
         cluster.wait_converged(TIMEOUT).await;
         assert_eq!(members(&b), ["n1", "n2", "n3"]);
         assert!(before < a.members()[2].incarnation);
         for node in [&a, &b, &cluster.node(N3)] {
-            assert_eq!(node.registry("carts").lookup("clerk"), None);
+            assert_eq!(node.registry_named("carts").unwrap().lookup("clerk"), None);
         }
     });
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::manual::{Actor, Handler, Method, State};
-use ordu::{CallError, CallFailure, Context, Handle, Later, Process, StartError, Timer};
+use ordu::{CallError, CallFailure, Child, Context, Handle, Later, StartError, Timer};
 use tokio::sync::{Barrier, oneshot};
 
 use crate::transports::{Clerk, on_all_transports};
@@ -22,7 +22,7 @@ impl Actor for AnyKind {
     type Handle = Handle<Self>;
 }
 
-impl Process for AnyKind {
+impl Child for AnyKind {
     async fn create((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
         Ok(Self)
     }
@@ -58,7 +58,7 @@ fn process_can_be_called_without_its_type() {
 #[derive(Default)]
 struct Counter(u64);
 
-#[ordu::process(kind = "counter", env = Arc<Barrier>, stateless)]
+#[ordu::child(kind = "counter", env = Arc<Barrier>, stateless)]
 impl Counter {
     /// Handles no other message between two meetings at the barrier.
     async fn pause(&self, cx: &mut Context<Self>) {
@@ -108,7 +108,7 @@ fn sender_can_wait_for_room_in_a_full_mailbox() {
 #[derive(Default)]
 struct Relay;
 
-#[ordu::process(kind = "relay", stateless)]
+#[ordu::child(kind = "relay", stateless)]
 impl Relay {
     #[ordu(start)]
     fn start(&mut self, cx: &mut Context<Self>) {
@@ -146,7 +146,7 @@ fn inner_call_inherits_deadline() {
 #[derive(Default)]
 struct Gate(Vec<oneshot::Sender<usize>>);
 
-#[ordu::process(kind = "gate", stateless)]
+#[ordu::child(kind = "gate", stateless)]
 impl Gate {
     fn enter(&mut self) -> Later<usize> {
         let (open, opened) = oneshot::channel();
@@ -196,7 +196,7 @@ struct Ticker {
 
 const PERIOD: Duration = Duration::from_millis(50);
 
-#[ordu::process(kind = "ticker", stateless)]
+#[ordu::child(kind = "ticker", stateless)]
 impl Ticker {
     fn new((): (), cx: &mut Context<Self>) -> Self {
         Self { ticks: 0, timer: cx.send_every(PERIOD, cx.handle().tick()) }

@@ -29,7 +29,7 @@ thread_local! {
 #[derive(Default)]
 struct Clerk;
 
-#[ordu::process(kind = "clerk", stateless)]
+#[ordu::child(kind = "clerk", stateless)]
 impl Clerk {
     async fn record(&self, call: u64, context: &mut Context<Self>) {
         let is_first = HISTORY.with_borrow_mut(|history| history.handled.insert(call));
@@ -40,7 +40,7 @@ impl Clerk {
 
 /// Calls the clerk `number` until `node` refuses a call.
 async fn keep_calling(node: Node, number: u64) {
-    let clerk = node.supervisor("default").get::<Clerk>(format!("clerk/{number}"));
+    let clerk = node.supervisor().get::<Clerk>(format!("clerk/{number}"));
     loop {
         let call = HISTORY.with_borrow_mut(|history| {
             history.last_call += 1;
@@ -63,10 +63,10 @@ fn add_load(cluster: &Cluster, host: Host) {
 }
 
 async fn boot_under_load(log: &Log, medium: Medium) -> Cluster {
-    let cluster = converged(log, medium, 3, |builder| builder.kind::<Clerk>(())).await;
+    let cluster = converged(log, medium, 3, |builder| builder.child::<Clerk>(())).await;
     for number in 0..CHILDREN {
         let name = format!("clerk/{number}");
-        cluster.node(N1).supervisor("default").ensure::<Clerk>(name, ()).await.expect("it starts");
+        cluster.node(N1).supervisor().ensure::<Clerk>(name, ()).await.expect("it starts");
     }
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     [N1, N2, N3].into_iter().for_each(|host| add_load(&cluster, host));

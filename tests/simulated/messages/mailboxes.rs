@@ -15,7 +15,7 @@ const MESSAGE_TIME: Duration = Duration::from_millis(10);
 #[derive(Default, Serialize, Deserialize)]
 struct Slow(Vec<u32>);
 
-#[ordu::process(kind = "slow")]
+#[ordu::child(kind = "slow")]
 impl Slow {
     async fn add(&mut self, number: u32, _padding: String, cx: &mut Context<Self>) {
         cx.sleep(MESSAGE_TIME).await;
@@ -48,13 +48,13 @@ impl Slow {
 }
 
 fn slow_from(node: &Node) -> SlowHandle {
-    node.supervisor("default").get::<Slow>("slow")
+    node.supervisor().get::<Slow>("slow")
 }
 
 /// Starts the child `slow` on one of two nodes. Also returns this node and the other one.
 async fn boot(log: &Log, medium: Medium) -> (Cluster, Host, Host) {
-    let cluster = converged(log, medium, 2, |builder| builder.kind::<Slow>(())).await;
-    let start = cluster.node(N1).supervisor("default").ensure::<Slow>("slow", ());
+    let cluster = converged(log, medium, 2, |builder| builder.child::<Slow>(())).await;
+    let start = cluster.node(N1).supervisor().ensure::<Slow>("slow", ());
     let child = start.restart(Restart::Transient).await.expect("the child starts");
     cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
     let is_on_n1 = child.as_handle().process_id().is_some_and(|of| *of.node() == N1.id());
@@ -135,7 +135,7 @@ fn stuck_process_refuses_only_its_own_senders() {
         };
         assert!(matches!(refusal, CallError::Failed { failure: CallFailure::Overloaded, .. }));
 
-        let free = node.supervisor("default").ensure::<Slow>("free", ());
+        let free = node.supervisor().ensure::<Slow>("free", ());
         let free = free.needs_node(host.id()).await.unwrap();
         free.add(7, String::new()).send_at_most_once().await.unwrap();
         assert_eq!(free.list().await, Ok(vec![7]));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ordu::inspect::DeletionReason;
-use ordu::registry::{NameEvent, UnknownRegistry, ValueChange};
+use ordu::registry::{NameEvent, ValueChange};
 use ordu::{Blob, CallError, Name, Recipient, Replicas, RequestError, WriteError};
 
 use crate::transports::{Clerk, on_all_transports, spawn_idle};
@@ -17,15 +17,15 @@ fn registered_name_has_one_holder_on_all_nodes() {
     on_all_transports(async |_, [a, b, c]| {
         let mine = spawn_idle(&a).await;
         let other = spawn_idle(&b).await;
-        let carts = a.registry("carts");
+        let carts = a.registry_named("carts").unwrap();
         carts.register("cart/1", &mine).value("red").replicated(Replicas::All).await.unwrap();
         carts.register("cart/2", &mine).replicated(Replicas::All).await.unwrap();
 
         for node in [&a, &b, &c] {
-            let registry = node.registry("carts");
+            let registry = node.registry_named("carts").unwrap();
             let found = registry.lookup("cart/1").unwrap();
             assert_eq!((found.process, &*found.value), (mine.clone(), b"red".as_slice()));
-            assert_eq!((registry.count(), node.registry("default").count()), (2, 0));
+            assert_eq!((registry.count(), node.registry().count()), (2, 0));
             for process in [&mine, &other] {
                 let taken = registry.register("cart/1", process).await;
                 let holder = mine.clone();
@@ -48,36 +48,55 @@ fn only_holder_can_unregister_its_names() {
         let mine = spawn_idle(&a).await;
         let other = spawn_idle(&c).await;
         for (node, name) in [(&a, "cart/1"), (&b, "cart/2"), (&c, "keep")] {
-            node.registry("carts").register(name, &mine).replicated(Replicas::All).await.unwrap();
+            node.registry_named("carts")
+                .unwrap()
+                .register(name, &mine)
+                .replicated(Replicas::All)
+                .await
+                .unwrap();
         }
-        b.registry("carts").register("cart/3", &other).replicated(Replicas::All).await.unwrap();
-        assert_eq!(a.registry("carts").names_of(&mine).len(), 3);
-        assert_eq!(a.registry("default").names_of(&mine), []);
+        b.registry_named("carts")
+            .unwrap()
+            .register("cart/3", &other)
+            .replicated(Replicas::All)
+            .await
+            .unwrap();
+        assert_eq!(a.registry_named("carts").unwrap().names_of(&mine).len(), 3);
+        assert_eq!(a.registry().names_of(&mine), []);
 
-        let refused = b.registry("carts").unregister("cart/1", &other).await;
+        let refused = b.registry_named("carts").unwrap().unregister("cart/1", &other).await;
         let name = Name::new("cart/1").unwrap();
         let not_holder = WriteError::NotHolder { name, process: other.clone() };
         assert_eq!(refused, Err(not_holder));
-        assert_eq!(c.registry("carts").lookup("cart/1").unwrap().process, mine);
+        assert_eq!(c.registry_named("carts").unwrap().lookup("cart/1").unwrap().process, mine);
 
-        let mut events = c.registry("carts").subscribe().unwrap();
+        let mut events = c.registry_named("carts").unwrap().subscribe();
         let _snapshot = events.next().await;
-        c.registry("carts").unregister("cart/2", &mine).await.unwrap();
-        assert_eq!(c.registry("carts").lookup("cart/2"), None);
+        c.registry_named("carts").unwrap().unregister("cart/2", &mine).await.unwrap();
+        assert_eq!(c.registry_named("carts").unwrap().lookup("cart/2"), None);
         let Some(NameEvent::Freed { reason, .. }) = events.next().await else {
             panic!("not freed")
         };
         assert_eq!(reason, DeletionReason::Unregistered);
         let fits = |name: &Name, _: &ordu::registry::Holder| name.as_bytes().starts_with(b"cart/");
-        let freed = a.registry("carts").unregister_matching(&mine, fits).await.unwrap();
+        let freed =
+            a.registry_named("carts").unwrap().unregister_matching(&mine, fits).await.unwrap();
         assert!(freed.contains(&Name::new("cart/1").unwrap()), "{freed:?}");
         for node in [&a, &b, &c] {
-            let names = async || format!("{:?}", node.registry("carts").select().names().unwrap());
+            let names =
+                async || format!("{:?}", node.registry_named("carts").unwrap().select().names());
             harness.until("the rest", async || names().await == r#"["cart/3", "keep"]"#).await;
         }
         let has_value = |_: &Name, found: &ordu::registry::Holder| !found.value.is_empty();
-        assert_eq!(a.registry("carts").unregister_matching(&mine, has_value).await, Ok(vec![]));
-        c.registry("carts").register("cart/2", &other).await.expect("the name is free again");
+        assert_eq!(
+            a.registry_named("carts").unwrap().unregister_matching(&mine, has_value).await,
+            Ok(vec![])
+        );
+        c.registry_named("carts")
+            .unwrap()
+            .register("cart/2", &other)
+            .await
+            .expect("the name is free again");
     });
 }
 
@@ -89,11 +108,11 @@ fn only_holder_can_update_values() {
     on_all_transports(async |_, [a, b, c]| {
         let mine = spawn_idle(&a).await;
         let other = spawn_idle(&b).await;
-        let register = a.registry("carts").register("sum", &mine).value("0");
+        let register = a.registry_named("carts").unwrap().register("sum", &mine).value("0");
         register.replicated(Replicas::All).await.unwrap();
         let add = |old: &Blob| (old.to_string().parse::<u64>().unwrap() + 1).to_string();
         for node in [&a, &b, &c] {
-            let registry = node.registry("carts");
+            let registry = node.registry_named("carts").unwrap();
             let ValueChange { new, old, .. } = registry.update("sum", &mine, add).await.unwrap();
             assert_eq!(add(&old), new.to_string());
             assert_eq!(registry.lookup("sum").unwrap().value, new);
@@ -101,7 +120,7 @@ fn only_holder_can_update_values() {
             let refused = WriteError::NotHolder { name, process: other.clone() };
             assert_eq!(registry.update("sum", &other, add).await, Err(refused));
         }
-        let carts = a.registry("carts");
+        let carts = a.registry_named("carts").unwrap();
         let updates = (0..50).map(|_| carts.update("sum", &mine, add).into_future());
         assert!(futures_util::future::join_all(updates).await.iter().all(Result::is_ok));
 
@@ -124,8 +143,8 @@ fn only_holder_can_update_values() {
 #[test]
 fn children_are_reachable_by_address() {
     on_all_transports(async |harness, [a, b, c]| {
-        let carts = c.registry("carts");
-        let by_name = c.supervisor("default").get::<Clerk>("cart/7");
+        let carts = c.registry_named("carts").unwrap();
+        let by_name = c.supervisor().get::<Clerk>("cart/7");
         let by_alias = carts.get::<Clerk>("alias");
         for unused in [&by_name, &by_alias] {
             assert_eq!(unused.add(1).await, Err(CallError::NotFound));
@@ -134,10 +153,10 @@ fn children_are_reachable_by_address() {
             assert_eq!(carts.register("other", unused).await, Err(WriteError::NotFound));
         }
 
-        let cart = a.supervisor("default").ensure::<Clerk>("cart/7", 40).await.unwrap();
+        let cart = a.supervisor().ensure::<Clerk>("cart/7", 40).await.unwrap();
         harness.wait_converged().await;
         let process = cart.as_handle().process_id().unwrap();
-        let again = b.supervisor("default").ensure::<Clerk>("cart/7", 0).await.unwrap();
+        let again = b.supervisor().ensure::<Clerk>("cart/7", 0).await.unwrap();
         assert_eq!(
             (again.as_handle().process_id(), again.as_handle().was_replicated()),
             (Some(process.clone()), None)
@@ -149,7 +168,7 @@ fn children_are_reachable_by_address() {
             assert_eq!(carts.lookup(alias).unwrap().process, process);
         }
 
-        let by_id = a.supervisor("default").child(cart.as_handle().child_id().unwrap());
+        let by_id = a.supervisor().child(cart.as_handle().child_id().unwrap());
         let mut total = 40;
         for to in
             [Recipient::from(&by_name), (&by_alias).into(), (&by_id).into(), (&process).into()]
@@ -175,15 +194,9 @@ fn children_are_reachable_by_address() {
         let freed = carts.unregister_matching(&cart, |_, _| true).await.unwrap();
         assert_eq!(format!("{freed:?}"), r#"["alias"]"#);
         for node in [&a, &b, &c] {
-            let found = node.supervisor("default").lookup("cart/7").unwrap();
+            let found = node.supervisor().lookup("cart/7").unwrap();
             assert_eq!(Some(found.id), cart.as_handle().child_id());
         }
-
-        let unknown = b.registry("crats").get::<Clerk>("cart/7");
-        let declared = ["carts", "default", "rules"].map(str::to_owned).to_vec();
-        let unknown_registry = UnknownRegistry { name: "crats".into(), declared };
-        let refused = RequestError::UnknownRegistry(unknown_registry);
-        assert_eq!(unknown.add(1).send_at_most_once().await, Err(refused.into()));
     });
 }
 
@@ -192,13 +205,18 @@ fn children_are_reachable_by_address() {
 #[test]
 fn names_are_freed_when_their_process_ends() {
     on_all_transports(async |harness, [a, b, c]| {
-        let listeners = [&a, &b].map(|node| node.registry("carts").subscribe().unwrap());
+        let listeners = [&a, &b].map(|node| node.registry_named("carts").unwrap().subscribe());
         let clerk = a.spawn::<Clerk>((), 0).await.unwrap();
         let process = clerk.as_handle().process_id().unwrap();
-        c.registry("carts").register("clerk", &process).replicated(Replicas::All).await.unwrap();
+        c.registry_named("carts")
+            .unwrap()
+            .register("clerk", &process)
+            .replicated(Replicas::All)
+            .await
+            .unwrap();
         assert_eq!(clerk.finish().await, Ok(0), "the reply before it ends");
         for node in [&a, &b, &c] {
-            let registry = node.registry("carts");
+            let registry = node.registry_named("carts").unwrap();
             harness.until("the name to be free", async || registry.lookup("clerk").is_none()).await;
             assert_eq!((registry.count(), registry.names_of(&process)), (0, vec![]));
         }
@@ -229,22 +247,22 @@ fn one_concurrent_registration_succeeds() {
             processes.push(spawn_idle(if number % 2 == 0 { &a } else { &b }).await);
         }
         let asked = processes.iter().map(|process| {
-            let register = a.registry("carts").register("throne", process);
+            let register = a.registry_named("carts").unwrap().register("throne", process);
             register.timeout(Duration::from_secs(20)).into_future()
         });
         let answers = futures_util::future::join_all(asked).await;
         let kings = answers.iter().filter(|answer| answer.is_ok()).count();
         assert_eq!(kings, 1, "{answers:?}");
-        let king = a.registry("carts").lookup("throne").unwrap().process;
+        let king = a.registry_named("carts").unwrap().lookup("throne").unwrap().process;
         for answer in answers.iter().filter_map(|answer| answer.as_ref().err()) {
             let name = Name::new("throne").unwrap();
             let holder = king.clone();
             assert_eq!(*answer, WriteError::NameTaken { name, holder });
         }
         harness.wait_converged().await;
-        assert_eq!(b.registry("carts").lookup("throne").unwrap().process, king);
+        assert_eq!(b.registry_named("carts").unwrap().lookup("throne").unwrap().process, king);
         for (number, process) in processes.iter().enumerate() {
-            let register = a.registry("carts").register(number.to_string(), process);
+            let register = a.registry_named("carts").unwrap().register(number.to_string(), process);
             register.await.expect("a refusal stops no process");
         }
     });

@@ -22,7 +22,7 @@ struct Bad {
     unit: String,
 }
 
-#[ordu::process(kind = "counter")]
+#[ordu::child(kind = "counter")]
 impl Bad {
     fn add(&mut self, more: u64) -> u64 {
         self.total += more;
@@ -42,12 +42,12 @@ impl Deployment {
         let is_bad = Arc::new(AtomicBool::new(false));
         let release = Arc::clone(&is_bad);
         let describe = move |node: NodeBuilder| match release.load(Ordering::Relaxed) {
-            true => node.kind::<Bad>(()),
-            false => node.kind::<Counter>(()),
+            true => node.child::<Bad>(()),
+            false => node.child::<Counter>(()),
         };
         let cluster = converged(log, Medium::Mem, 3, describe).await;
         for number in 0..CHILDREN {
-            let supervisor = cluster.node(N1).supervisor("default");
+            let supervisor = cluster.node(N1).supervisor();
             let child = supervisor.ensure::<Counter>(counter_name(number), ());
             let child = match budget {
                 Some(budget) => child.budget(budget).await,
@@ -79,7 +79,7 @@ impl Deployment {
     }
 
     async fn assert_totals_are_kept(&self) {
-        let supervisor = self.cluster.node(N1).supervisor("default");
+        let supervisor = self.cluster.node(N1).supervisor();
         for name in (0..CHILDREN).map(counter_name) {
             assert_eq!(supervisor.get::<Counter>(name.as_str()).add(0).await, Ok(1_000), "{name}");
         }
@@ -92,7 +92,7 @@ fn rollback_brings_quarantined_children_back_with_their_states() {
         let mut deployment = Deployment::boot(&log, Some(Budget::default())).await;
         deployment.roll_out(true).await;
         deployment.cluster.pass(Duration::from_secs(20)).await;
-        let supervisor = deployment.cluster.node(N1).supervisor("default");
+        let supervisor = deployment.cluster.node(N1).supervisor();
         assert_eq!(supervisor.quarantined().await.unwrap().len(), CHILDREN);
 
         deployment.roll_out(false).await;

@@ -28,7 +28,7 @@ struct Adapter {
     process: Option<TestProcess>,
 }
 
-#[ordu::process(kind = "test", env = TestApp)]
+#[ordu::child(kind = "test", env = TestApp)]
 impl Adapter {
     fn new(args: String) -> Self {
         Self { args, state: None, process: None }
@@ -90,7 +90,7 @@ async fn start_node(config: Config, app: &TestApp) -> Node {
     let transport = Tcp::bind(Arc::clone(&runtime), tcp).await.unwrap();
     let builder = Node::builder(config.id.as_str())
         .configure(|default| *default = config)
-        .kind::<Adapter>(app.clone())
+        .child::<Adapter>(app.clone())
         .voter_storage(Disk(app.clone()));
     builder.transport(Arc::new(transport)).runtime(runtime).start().await.unwrap()
 }
@@ -98,7 +98,7 @@ async fn start_node(config: Config, app: &TestApp) -> Node {
 fn handle_of(node: &Node, target: Target) -> AdapterHandle {
     let Target::Child(scope, child) = target else { panic!("the suite calls only children") };
     let name = TestApp::SUPERVISORS.into_iter().find(|name| Scope::named(name) == scope).unwrap();
-    let supervisor = node.supervisor(name);
+    let supervisor = node.supervisor_named(name).unwrap();
     let view = supervisor.children().into_iter().find(|view| view.id == child).unwrap();
     supervisor.get::<Adapter>(view.name.unwrap())
 }
@@ -123,7 +123,7 @@ async fn execute(node: Node, request: Request, caller: Sender<Response>) {
             Response::Sent(sent.map(|()| Published::default()))
         }
         Request::Publish { group, payload, .. } => {
-            let published = node.groups("default").publish_at_most_once(group, &payload).await;
+            let published = node.groups().publish_at_most_once(group, &payload).await;
             Response::Sent(published.map_err(Into::into))
         }
         Request::Monitor(_) => panic!("the suite sends no {request:?}"),

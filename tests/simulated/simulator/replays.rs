@@ -5,6 +5,7 @@ use ordu_sim::{N1, N2, N3};
 
 use crate::counter::{CHILD_COUNT, add, boot_three_nodes, start_children};
 use crate::harness::CONVERGENCE_TIMEOUT;
+use crate::transports::spawn_idle;
 
 /// Runs a short scenario with calls, a restart, a partition and a conflict over a name.
 async fn run_scenario(log: Log, medium: Medium) {
@@ -19,8 +20,8 @@ async fn run_scenario(log: Log, medium: Medium) {
     cluster.partition(&[N1], &[N2, N3]);
     cluster.pass(CONVERGENCE_TIMEOUT / 10).await;
     for node in [N2, N1].map(|host| cluster.node(host)) {
-        let holder = node.spawn_fn(async |cx| drop(cx.stopped().await)).await.expect("it starts");
-        node.registry("default").register("leader", holder).await.expect("the name is free here");
+        let holder = spawn_idle(&node).await;
+        node.registry().register("leader", holder).await.expect("the name is free here");
         cluster.pass(CONVERGENCE_TIMEOUT / 100).await;
     }
     cluster.heal();

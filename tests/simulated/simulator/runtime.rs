@@ -77,17 +77,17 @@ fn finished_simulation_drops_its_nodes() {
     #[derive(Default)]
     struct Idle;
 
-    #[ordu::process(kind = "idle", stateless, env = Arc<()>)]
+    #[ordu::child(kind = "idle", stateless, env = Arc<()>)]
     impl Idle {}
 
     for medium in Medium::ALL {
         let env = Arc::new(());
         let shared = Arc::downgrade(&env);
         simulate(1, async move |log| {
-            let describe = move |node: ordu::NodeBuilder| node.kind::<Idle>(Arc::clone(&env));
+            let describe = move |node: ordu::NodeBuilder| node.child::<Idle>(Arc::clone(&env));
             let cluster = converged(&log, medium, 2, describe).await;
             let node = cluster.node(N1);
-            node.supervisor("default").ensure::<Idle>("idle", ()).await.expect("it starts");
+            node.supervisor().ensure::<Idle>("idle", ()).await.expect("it starts");
             spawn(async move { node.wait_stopped().await });
             cluster.pause(N2);
             cluster.pass(Duration::from_secs(1)).await;

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use madsim::time::Instant;
+use ordu::internal::start_kind;
 use ordu::placement::Placement;
 use ordu::{Budget, CallError, ChildId, Handle, ProcessId, Replicas, Restart, StartChildError};
 use ordu_sim::kit::Client;
@@ -20,7 +21,7 @@ const CHILDREN_MAX: u64 = 50;
 pub(super) async fn request(client: Client) -> Result<(), Box<dyn Error>> {
     let client = &client;
     let node = client.node();
-    let supervisor = node.supervisor("default");
+    let supervisor = node.supervisor();
     let is_crowded = client.below(CHILDREN_MAX) < supervisor.count() as u64;
     match (client.below(32), any_child(client)) {
         (0..8, Some(child)) if is_crowded => terminate(client, child).await,
@@ -42,14 +43,14 @@ pub(super) async fn request(client: Client) -> Result<(), Box<dyn Error>> {
         }
         (13..21, _) => in_time(client, "a write", write(client)).await,
         (21, _) => {
-            let groups = node.groups("default");
+            let groups = node.groups();
             let group = name(client, "group");
             send(client, |add| groups.publish_at_most_once(group.as_str(), &add).timeout(TIMEOUT))
                 .await;
         }
         (22..25, _) => call(client, supervisor.get::<AnyWorker>(name(client, "name"))).await,
         (25..27, _) => {
-            call(client, node.registry("default").get::<AnyWorker>(name(client, "alias"))).await;
+            call(client, node.registry().get::<AnyWorker>(name(client, "alias"))).await;
         }
         (27..29, Some(child)) => {
             let work =
@@ -63,7 +64,7 @@ pub(super) async fn request(client: Client) -> Result<(), Box<dyn Error>> {
 
 /// Sends messages to one name for up to 20 s, so that some series outlast a session.
 pub(super) async fn send_series(client: Client) -> Result<(), Box<dyn Error>> {
-    let to = client.node().supervisor("default").get::<AnyWorker>(name(&client, "name"));
+    let to = client.node().supervisor().get::<AnyWorker>(name(&client, "name"));
     let end = Instant::now() + Duration::from_millis(client.below(20_000));
     while Instant::now() < end {
         send(&client, |add| to.call(add).timeout(TIMEOUT).send_at_most_once()).await;
@@ -84,7 +85,7 @@ async fn in_time(client: &Client, what: &str, request: impl IntoFuture) {
 }
 
 async fn start(client: &Client) {
-    let supervisor = client.node().supervisor("default");
+    let supervisor = client.node().supervisor();
     let kinds = KINDS.iter().flat_map(|kind| std::iter::repeat_n(kind, kind.weight));
     let kind = one_of(client, &Vec::from_iter(kinds));
     let restart = match (kind.lifetime, client.below(8)) {
@@ -92,16 +93,16 @@ async fn start(client: &Client) {
         (_, 1) => Restart::Temporary,
         (_, _) => Restart::Permanent,
     };
-    let unnamed = || supervisor.start_fn(kind.name, ());
+    let unnamed = || start_kind(&supervisor, None, kind.name);
     let mut parent = None;
     let start = match client.below(10) {
         0 | 1 => {
             // Another start of the name can replace this specification, so nothing is promised.
-            let start = supervisor.ensure_fn(name(client, "name"), kind.name, ());
-            return drop(start.movable().restart(restart).timeout(TIMEOUT).await);
+            let start = start_kind(&supervisor, Some(&name(client, "name")), kind.name);
+            return drop(start.restart(restart).timeout(TIMEOUT).await);
         }
         2 => return start_shared(client).await,
-        3 => supervisor.ensure_fn(client.id(), kind.name, ()),
+        3 => start_kind(&supervisor, Some(&client.id()), kind.name),
         4 => unnamed().needs_label("zone", client.below(2).to_string()),
         5 => {
             let placements = [
@@ -123,14 +124,13 @@ async fn start(client: &Client) {
         _ => unnamed(),
     };
     let start = if client.below(2) == 0 { start.budget(Budget::default()) } else { start };
-    accept(client, start.movable().restart(restart).timeout(TIMEOUT).await, restart, parent);
+    accept(client, start.restart(restart).timeout(TIMEOUT).await, restart, parent);
 }
 
 /// Starts a child that other clients start too, with the same specification.
 async fn start_shared(client: &Client) {
-    let start =
-        client.node().supervisor("default").ensure_fn(name(client, "shared"), "counter", ());
-    let result = start.movable().restart(Restart::Permanent).timeout(TIMEOUT).await;
+    let start = start_kind(&client.node().supervisor(), Some(&name(client, "shared")), "counter");
+    let result = start.restart(Restart::Permanent).timeout(TIMEOUT).await;
     accept(client, result, Restart::Permanent, None);
 }
 
@@ -161,15 +161,15 @@ fn accept(
 
 async fn terminate(client: &Client, child: ChildId) {
     client.shared::<SharedHistory>().lock().allow_end(child);
-    let terminate = client.node().supervisor("default").child(child).terminate();
+    let terminate = client.node().supervisor().child(child).terminate();
     in_time(client, "a termination", terminate.timeout(TIMEOUT)).await;
 }
 
 /// Changes a name, a group or metadata. Returns `None` if that fails.
 async fn write(client: &Client) -> Option<()> {
     let history = client.shared::<SharedHistory>();
-    let registry = client.node().registry("default");
-    let groups = client.node().groups("default");
+    let registry = client.node().registry();
+    let groups = client.node().groups();
     let alias = name(client, "alias");
     let value = client.id();
     let replicas =
@@ -250,11 +250,11 @@ where
 }
 
 fn worker(client: &Client, child: ChildId) -> Handle<AnyWorker> {
-    client.node().handle::<AnyWorker>(&client.node().supervisor("default").child(child))
+    client.node().handle::<AnyWorker>(&client.node().supervisor().child(child))
 }
 
 fn any_child(client: &Client) -> Option<ChildId> {
-    let children = client.node().supervisor("default").children();
+    let children = client.node().supervisor().children();
     (!children.is_empty()).then(|| one_of(client, &children).id)
 }
 

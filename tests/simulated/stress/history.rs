@@ -100,7 +100,7 @@ impl History {
         }
         if std::mem::take(&mut self.has_lost_node) {
             // The last node that knew a child may have gone.
-            let children = nodes.values().flat_map(|node| node.supervisor("default").children());
+            let children = nodes.values().flat_map(|node| node.supervisor().children());
             let known = BTreeSet::from_iter(children.map(|child| child.id));
             self.accepted.retain(|child, _| known.contains(child));
         }
@@ -191,7 +191,7 @@ impl History {
 
     /// L6. `node` shows each accepted child, and each child that it shows runs once.
     pub(super) fn check_children(&self, node: &Node) -> Result<(), String> {
-        let shown = node.supervisor("default").children();
+        let shown = node.supervisor().children();
         for &id in self.accepted.keys() {
             if self.must_exist(id) && !shown.iter().any(|child| child.id == id) {
                 return Err(format!("L6: the accepted child {id} is gone"));
@@ -255,11 +255,11 @@ impl History {
     /// holds a name.
     pub(super) fn check_names(&self, node: &Node) -> Result<(), String> {
         for ((name, process), registration) in &self.registrations {
-            let holder = node.registry("default").lookup(name);
+            let holder = node.registry().lookup(name);
             let holds = holder.is_some_and(|holder| holder.process == *process);
             // A moving child keeps its names while it waits for a node.
             let is_waiting = |child| {
-                let children = node.supervisor("default").children();
+                let children = node.supervisor().children();
                 children.iter().any(|shown| Some(shown.id) == child && shown.process.is_none())
             };
             if holds && !self.is_running(process) && !is_waiting(self.all_processes[process]) {

@@ -83,7 +83,7 @@ fn views_stay_right_without_faults() {
 fn repeated_message_is_detected() {
     for medium in Medium::ALL {
         let simulation = simulation(medium).client(SECOND / 2, async |client| {
-            let counter = client.node().supervisor("default").start::<Counter>(()).await?;
+            let counter = client.node().supervisor().start::<Counter>(()).await?;
             for _ in 0..2 {
                 counter.call(Add { sender: client.host(), number: 1 }).await?;
             }
@@ -100,7 +100,7 @@ async fn check_end(clients: &[Client], medium: Medium) -> Result<(), Box<dyn Err
     let history = first.shared::<SharedHistory>();
     wait_for_promises(first, medium).await?;
 
-    let supervisor = first.node().supervisor("default");
+    let supervisor = first.node().supervisor();
     for child in supervisor.children().iter().filter(|child| !is_steady(&child.kind)) {
         history.lock().allow_end(child.id);
         // The child may have ended by itself.
@@ -133,7 +133,7 @@ async fn check_promises(
     history: &SharedHistory,
     medium: Medium,
 ) -> Result<(), String> {
-    let supervisor = node.supervisor("default");
+    let supervisor = node.supervisor();
     for child in supervisor.children() {
         if child.process.is_none() && is_steady(&child.kind) {
             // Without an owner, no node has room for the child or meets its requirements.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::manual::{Actor, Handler, Method, State};
-use ordu::{Context, Handle, Later, Process, ProcessId, StartError, StopReason};
+use ordu::{Child, Context, Handle, Later, ProcessId, StartError, StopReason};
 use ordu_sim::Host;
 use ordu_sim::kit::{Simulation, Testbed};
 use serde::{Deserialize, Serialize};
@@ -40,19 +40,19 @@ pub(super) const KINDS: [Kind; 8] = [
 
 pub(super) fn add_kinds(simulation: Simulation) -> Simulation {
     simulation
-        .kind::<Counter>(|testbed| {
+        .child::<Counter>(|testbed| {
             let history = testbed.shared::<SharedHistory>();
             // This closure runs once at each start of a node.
             history.lock().handle_loss(testbed.host());
             history
         })
-        .kind::<Worker<1>>(Testbed::shared)
-        .kind::<Worker<2>>(Testbed::shared)
-        .kind::<Worker<3>>(Testbed::shared)
-        .kind::<Worker<4>>(Testbed::shared)
-        .kind::<Worker<5>>(Testbed::shared)
-        .kind::<Worker<6>>(Testbed::shared)
-        .kind::<Worker<7>>(Testbed::shared)
+        .child::<Worker<1>>(Testbed::shared)
+        .child::<Worker<2>>(Testbed::shared)
+        .child::<Worker<3>>(Testbed::shared)
+        .child::<Worker<4>>(Testbed::shared)
+        .child::<Worker<5>>(Testbed::shared)
+        .child::<Worker<6>>(Testbed::shared)
+        .child::<Worker<7>>(Testbed::shared)
 }
 
 /// Returns whether the processes of a kind run until they are stopped.
@@ -100,7 +100,7 @@ impl<const KIND: usize> Actor for Worker<KIND> {
     type Handle = Handle<Self>;
 }
 
-impl<const KIND: usize> Process for Worker<KIND> {
+impl<const KIND: usize> Child for Worker<KIND> {
     async fn create((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
         Ok(Self { presence: None, total: 0 })
     }

@@ -91,7 +91,7 @@ impl List {
         if matches!(action, Action::Tell | Action::Panic) {
             let message = list(cx.node(), request.receiver()).receive(request, self.tokens.clone());
             cx.send(message);
-            let groups = cx.node().groups("default");
+            let groups = cx.node().groups();
             drop(groups.publish_at_most_once("lists", &(key, &self.tokens)).await);
         }
         if action == Action::Panic {
@@ -160,7 +160,7 @@ impl Workload for Load {
 
     async fn run(&self, node: &Node, pause: Duration) {
         let listen = async {
-            let subscribe = node.groups("default").subscribe("lists").timeout(RECOVERY);
+            let subscribe = node.groups().subscribe("lists").timeout(RECOVERY);
             let mut lists = subscribe.await.ok()?;
             loop {
                 if let Ok((key, tokens)) = lists.next().await? {

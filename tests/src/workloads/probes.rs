@@ -15,7 +15,7 @@ impl Tally {
 #[derive(Default, Deserialize, Serialize)]
 pub struct Echo;
 
-#[ordu::process(kind = "echo")]
+#[ordu::child(kind = "echo")]
 impl Echo {
     pub fn ping(&self) {}
 }

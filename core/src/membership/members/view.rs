@@ -48,6 +48,7 @@ impl Members {
             full: entry.is_some_and(|entry| entry.is_full),
             weight: entry.map_or(Weight::DEFAULT, |entry| entry.weight),
             fitness: entry.map(|entry| entry.fitness.clone()).unwrap_or_default(),
+            namespaces: entry.map(|entry| entry.namespaces.clone()).unwrap_or_default(),
         })
     }
 

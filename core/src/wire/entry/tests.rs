@@ -32,6 +32,7 @@ impl MemberEntry {
             can_lease: false,
             fitness: vec![],
             settings: SharedSettings::default(),
+            namespaces: vec![],
         }
     }
 }
@@ -72,6 +73,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
             digest: 7,
             modes: vec![(scope(), Mode::Exclusive)],
         },
+        namespaces: vec![(Namespace::Registry, "carts".into())],
         ..MemberEntry::of_worker(Address::new("h:1").unwrap())
     };
     let rank_inputs = RankInputs {

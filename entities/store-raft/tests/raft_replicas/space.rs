@@ -29,7 +29,7 @@ async fn smallest_disk_stops_growth_until_entities_are_deleted() {
         let warning =
             format!("running out of disk space: {} holds 0 MiB of at most 2;", NAMES[small]);
         assert!(degradation(cluster.node(2)).await.contains(&warning));
-        let shards = cluster.node(0).supervisor("shards").children();
+        let shards = cluster.node(0).supervisor_named("shards").unwrap().children();
 
         for key in 0..5 {
             grow(&cluster, key).await.unwrap();
@@ -46,7 +46,7 @@ async fn smallest_disk_stops_growth_until_entities_are_deleted() {
         cluster.node(0).entity::<Counter>("large 0").as_handle().delete().await.unwrap();
         pass(3).await;
         grow(&cluster, 5).await.unwrap();
-        assert_eq!(cluster.node(0).supervisor("shards").children(), shards);
+        assert_eq!(cluster.node(0).supervisor_named("shards").unwrap().children(), shards);
     }
 }
 

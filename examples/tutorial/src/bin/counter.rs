@@ -11,6 +11,7 @@ impl Counter {
 }
 
 /// A child: if it fails, or its node does, the cluster restarts it.
+#[ordu::child]
 async fn ticker(cx: ordu::Context) -> Result<(), ordu::EntityError> {
     let counter = cx.node().entity::<Counter>("ticks");
     loop {
@@ -23,8 +24,7 @@ async fn ticker(cx: ordu::Context) -> Result<(), ordu::EntityError> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let builder = ordu::Node::builder("a").store(ordu_store_raft::Raft::new("data"));
-    let node = builder.entity::<Counter>(()).kind_fn("ticker", ticker).start().await?;
-    node.wait_ready().await?;
-    node.supervisor("default").ensure_fn("my-ticker", "ticker", ()).await?;
+    let node = builder.entity::<Counter>(()).child::<ticker>(()).start().await?;
+    node.supervisor().ensure::<ticker>("my-ticker", ()).await?;
     std::future::pending().await
 }

@@ -2,7 +2,7 @@ mod notes {
     #[derive(Default)]
     pub struct Notes;
 
-    #[ordu::process(kind = "notes", stateless)]
+    #[ordu::child(kind = "notes", stateless)]
     impl Notes {
         fn delete(&mut self) {}
 

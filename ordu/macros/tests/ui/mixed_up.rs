@@ -35,7 +35,7 @@ impl Hall {
 #[derive(Default)]
 struct Usher;
 
-#[ordu::process(kind = "usher", stateless)]
+#[ordu::child(kind = "usher", stateless)]
 impl Usher {
     fn greet(&self) {}
 }
@@ -61,14 +61,14 @@ fn with_handles(node: Node, seat: SeatHandle, usher: UsherHandle) {
     seat.release().send_at_most_once();
     usher.greet().send();
     seat.as_handle().terminate();
-    node.groups("default").join("seats", &seat);
+    node.groups().join("seats", &seat);
     usher.greet().idempotency_key("once");
     usher.as_handle().delete();
 }
 
 fn on_a_node(node: Node) {
     node.entity::<Usher>("7");
-    node.supervisor("default").get::<Seat>("7");
+    node.supervisor().get::<Seat>("7");
 }
 
 fn main() {}

@@ -47,7 +47,7 @@ impl WithContext {
 
 struct WithTurn;
 
-#[ordu::process(kind = "cart")]
+#[ordu::child(kind = "cart")]
 impl WithTurn {
     fn add(&mut self, _cx: &mut ordu::Turn<Self>) {}
 }

@@ -41,7 +41,7 @@ impl WithoutReply {
 
 struct Child;
 
-#[ordu::process(kind = "child", stateless)]
+#[ordu::child(kind = "child", stateless)]
 impl Child {
     #[ordu(job)]
     async fn charge() -> JobResult<()> {

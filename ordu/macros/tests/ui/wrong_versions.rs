@@ -36,7 +36,7 @@ impl Second {}
 #[ordu::entity(kind = "page", removed = ["lines.*"])]
 impl Second {}
 
-#[ordu::process(kind = "page", stateless, removed = ["token"])]
+#[ordu::child(kind = "page", stateless, removed = ["token"])]
 impl Second {}
 
 #[derive(Versioned)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu_core::internal::Map;
 use ordu_core::internal::services::{ASK_MAILBOX, ASK_STATE};
-use ordu_core::{Blob, CallError, Conflict, Mode, NodeId, ProcessId};
+use ordu_core::{Blob, CallError, Conflict, Mode, Namespace, NodeId, ProcessId, Scope};
 use serde::Serialize;
 
 use crate::api::admin::Admin;
@@ -30,14 +30,14 @@ pub struct Inspection {
     pub mailbox_len: usize,
     /// How long the next unread message has waited in the mailbox; zero if there is none.
     pub mailbox_age: Duration,
-    /// The result of [`Process::inspect`](crate::Process::inspect): up to 64 KiB of text that
+    /// The result of [`Child::inspect`](crate::Child::inspect): up to 64 KiB of text that
     /// should be JSON. The node does not check the syntax.
     pub state: Result<String, NoState>,
 }
 
 impl Admin {
     /// Reads the mailbox of a process on any node, and its state if the process
-    /// [shows](crate::Process::inspect) one. Default timeout: 5 s.
+    /// [shows](crate::Child::inspect) one. Default timeout: 5 s.
     ///
     /// The node of the process reports the mailbox, even while the process waits in a handler. The
     /// process reports its state after the current message, ahead of all unread messages. If this
@@ -73,24 +73,26 @@ impl Admin {
         self.node.reporter().conflicts()
     }
 
-    /// Returns the names and modes of `default`, of the configured supervisors, and of all other
-    /// supervisors with children, ordered by name.
+    /// Returns the names and modes of `default`, of the supervisors that any member declares, and
+    /// of all other supervisors with children, ordered by name. The mode is the one that this node
+    /// declares.
     ///
-    /// Nodes exchange only hashes of these names. If this node has never used the name of a
-    /// supervisor, the result has `#` and the 16 digits of the hash in its place.
-    /// [`Node::supervisor`](crate::Node::supervisor) accepts this form.
+    /// If no member declares a supervisor any more, the result has `#` and the 16 digits of a hash
+    /// in place of its name. [`Node::supervisor_named`](crate::Node::supervisor_named) accepts this
+    /// form.
     pub fn supervisors(&self) -> Vec<(String, Mode)> {
         let domains = self.node.domains();
-        let declared = domains.supervisors.iter().map(|(_, scope)| scope);
-        let all = declared.chain(self.node.view().supervisors());
-        let described = |scope| (domains.supervisor_name(scope), domains.mode(scope));
-        all.map(described).collect::<Map<_, _>>().into_iter().collect()
+        let with_children = self.node.view().supervisors();
+        let tables = self.node.view().read();
+        let declared = domains.names(&tables, Namespace::Supervisor).map(Scope::named);
+        let described = |scope| (domains.supervisor_name(&tables, scope), domains.mode(scope));
+        declared.chain(with_children).map(described).collect::<Map<_, _>>().into_iter().collect()
     }
 
-    /// Returns the names of the [declared](crate::NodeBuilder::registry) registries, including
-    /// `default`, ordered by name.
+    /// Returns the names of `default` and of the registries that any member
+    /// [declares](crate::NodeBuilder::registry), ordered by name.
     pub fn registries(&self) -> Vec<String> {
-        self.node.domains().registries.iter().map(|(name, _)| name.to_owned()).collect()
+        self.node.known_names(Namespace::Registry)
     }
 }
 

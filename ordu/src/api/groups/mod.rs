@@ -12,7 +12,7 @@ use ordu_core::messages::Payload;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
     Blob, CallFailure, CausalToken, Command, MemberId, Name, NameError, ProcessId, Published,
-    Replicas, RequestError, Scope, UnknownRegistry, WriteError,
+    Replicas, RequestError, Scope, WriteError,
 };
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -28,6 +28,7 @@ use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
 use crate::node::operation::{Operation, TIMEOUT, operation};
+use crate::process::context::Context;
 use crate::process::runner::run_function;
 use crate::process::spawn::{ProcessFnOnce, Spawn};
 use crate::util::locks::lock;
@@ -52,7 +53,7 @@ use crate::util::locks::lock;
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = ordu::test::node().start().await?;
-/// let rooms = node.groups("default");
+/// let rooms = node.groups();
 /// let mut lines = rooms.subscribe::<String>("lobby").await?;
 /// rooms.publish_at_most_once("lobby", "welcome").await?;
 /// assert_eq!(lines.next().await, Some(Ok("welcome".to_owned())));
@@ -62,7 +63,7 @@ use crate::util::locks::lock;
 #[derive(Clone, Debug)]
 pub struct Groups {
     node: Node,
-    scope: Result<Scope, UnknownRegistry>,
+    scope: Scope,
 }
 
 /// A member of a group.
@@ -76,8 +77,8 @@ pub struct GroupMember {
 }
 
 impl Groups {
-    pub(crate) fn new(node: &Node, name: &str) -> Self {
-        Self { node: node.clone(), scope: node.domains().groups.scope(name) }
+    pub(crate) fn new(node: &Node, scope: Scope) -> Self {
+        Self { node: node.clone(), scope }
     }
 
     /// Adds `process`, which may run on any node, to `group`. Replaces the metadata if the process
@@ -129,43 +130,29 @@ impl Groups {
 
     /// Returns the current members of `group` on all nodes, in the order of their ids. Returns an
     /// empty list if the group does not exist. Takes O(n) time for n members.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this namespace is not declared on the node.
-    pub fn members(&self, group: impl AsRef<[u8]>) -> Result<Vec<GroupMember>, UnknownRegistry> {
+    pub fn members(&self, group: impl AsRef<[u8]>) -> Vec<GroupMember> {
         let tables = self.node.view().read();
-        let members = tables.scope(self.scope.clone()?).groups.get(group.as_ref()).cloned();
+        let members = tables.scope(self.scope).groups.get(group.as_ref()).cloned();
         let members = members.unwrap_or_default().into_iter();
-        Ok(members.map(|(process, metadata)| GroupMember { process, metadata }).collect())
+        members.map(|(process, metadata)| GroupMember { process, metadata }).collect()
     }
 
-    /// Returns the number of members of `group`, or 0 if this namespace is not declared on the
-    /// node. Takes O(1) time.
+    /// Returns the number of members of `group`. Takes O(1) time.
     pub fn count(&self, group: impl AsRef<[u8]>) -> usize {
-        let Ok(scope) = &self.scope else { return 0 };
         let tables = self.node.view().read();
-        tables.scope(*scope).groups.get(group.as_ref()).map_or(0, BTreeMap::len)
+        tables.scope(self.scope).groups.get(group.as_ref()).map_or(0, BTreeMap::len)
     }
 
     /// Returns the groups that `process` is a member of, in order.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this namespace is not declared on the node.
-    pub fn groups_of(&self, process: &ProcessId) -> Result<Vec<Name>, UnknownRegistry> {
+    pub fn groups_of(&self, process: &ProcessId) -> Vec<Name> {
         let tables = self.node.view().read();
-        Ok(tables.scope(self.scope.clone()?).groups_by_process.of(process).cloned().collect())
+        tables.scope(self.scope).groups_by_process.of(process).cloned().collect()
     }
 
     /// Returns the groups that have members, in order.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this namespace is not declared on the node.
-    pub fn names(&self) -> Result<Vec<Name>, UnknownRegistry> {
+    pub fn names(&self) -> Vec<Name> {
         let tables = self.node.view().read();
-        Ok(tables.scope(self.scope.clone()?).groups.keys().cloned().collect())
+        tables.scope(self.scope).groups.keys().cloned().collect()
     }
 
     /// Returns a stream of the values that any node publishes to `group` from now on. Waits until
@@ -197,7 +184,7 @@ impl Groups {
             let begin = |local: LocalProcess| {
                 // If the caller is gone, the dropped reader ends the process.
                 drop(sender.send(GroupReader::new(local.clone())));
-                Box::pin(run_function(local, async |cx| drop(cx.stopped().await))) as _
+                Box::pin(run_function(local, async |cx: Context| drop(cx.stopped().await))) as _
             };
             let code = ProcessFnOnce { kind: Kind::subscriber(), begin: Box::new(begin) };
             let process =
@@ -326,7 +313,7 @@ impl Groups {
     }
 
     fn key(&self, group: Result<Name, NameError>) -> Result<(Scope, Name), RequestError> {
-        Ok((self.scope.clone()?, group?))
+        Ok((self.scope, group?))
     }
 }
 
@@ -352,7 +339,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lost_publication_is_a_gap_unless_it_preceded_the_subscription() {
         let node = crate::builder::test::node().start().await.unwrap();
-        let groups = node.groups("default");
+        let groups = node.groups();
         let group = groups.key(Name::new("ticks")).unwrap();
         let mut early = groups.subscribe::<u8>("ticks").await.unwrap();
         // This publication gets its number, and reaches no mailbox.

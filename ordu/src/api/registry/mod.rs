@@ -20,10 +20,10 @@ use ordu_core::{
 use crate::call::recipient::{Recipient, To};
 use crate::node::Node;
 use crate::node::operation::{Operation, TIMEOUT, Write, operation};
-use crate::process::Process;
+use crate::process::Child;
 use crate::process::handle::Handle;
 
-pub use ordu_core::{Holder, NameConflict, NameError, UnknownRegistry};
+pub use ordu_core::{Holder, NameConflict, NameError};
 
 pub use crate::api::registry::select::Select;
 pub use crate::api::registry::subscription::{NameEvent, NameEvents};
@@ -39,45 +39,39 @@ pub use crate::api::registry::subscription::{NameEvent, NameEvents};
 #[derive(Clone, Debug)]
 pub struct Registry {
     node: Node,
-    scope: Result<Scope, UnknownRegistry>,
+    scope: Scope,
 }
 
 impl Registry {
-    pub(crate) fn new(node: &Node, name: &str) -> Self {
-        Self { node: node.clone(), scope: node.domains().registries.scope(name) }
+    pub(crate) fn new(node: &Node, scope: Scope) -> Self {
+        Self { node: node.clone(), scope }
     }
 
     /// Returns the process that holds `name`, on any node, and the value of the name. Does not
     /// wait, and takes no lock.
     pub fn lookup(&self, name: impl AsRef<[u8]>) -> Option<Holder> {
-        self.node.view().holder(*self.scope.as_ref().ok()?, name.as_ref())
+        self.node.view().holder(self.scope, name.as_ref())
     }
 
     /// Returns the names that `process` holds, in byte order.
     pub fn names_of(&self, process: &ProcessId) -> Vec<Name> {
-        let Ok(scope) = &self.scope else { return Vec::new() };
-        self.node.view().read().scope(*scope).names_by_process.of(process).cloned().collect()
+        self.node.view().read().scope(self.scope).names_by_process.of(process).cloned().collect()
     }
 
     /// Returns the number of names. Takes O(1) time.
     pub fn count(&self) -> usize {
-        let Ok(scope) = &self.scope else { return 0 };
-        self.node.view().read().scope(*scope).names.len()
+        self.node.view().read().scope(self.scope).names.len()
     }
 
     /// Returns all names and their holders at one point in time. See [`Registry::select`] for the
     /// cost.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the registry is not declared on this node.
-    pub fn snapshot(&self) -> Result<BTreeMap<Name, Holder>, UnknownRegistry> {
-        Ok(self.select().entries()?.into_iter().collect())
+    pub fn snapshot(&self) -> BTreeMap<Name, Holder> {
+        self.select().entries().into_iter().collect()
     }
 
     /// Returns a handle to the `P` that holds `name` at the time of each call. A call fails at once
     /// while the name is free, and if it is invalid.
-    pub fn get<P: Process>(&self, name: impl TryInto<Name, Error: Into<NameError>>) -> P::Handle {
+    pub fn get<P: Child>(&self, name: impl TryInto<Name, Error: Into<NameError>>) -> P::Handle {
         let to = self.key(Name::new(name)).map(|(scope, name)| To::Holder(scope, name));
         Handle::to(&self.node, to.unwrap_or_else(To::invalid)).into()
     }
@@ -143,7 +137,6 @@ impl Registry {
         let process: Recipient = process.into();
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let node = &registry.node;
-            registry.scope.clone().map_err(RequestError::from)?;
             let began = node.runtime().now();
             let deadline = began + timeout;
             node.lifecycle().ready_by(deadline).await.ok_or(RequestError::NotReady)?;
@@ -210,7 +203,7 @@ impl Registry {
     }
 
     fn key(&self, name: Result<Name, NameError>) -> Result<(Scope, Name), RequestError> {
-        Ok((self.scope.clone()?, name?))
+        Ok((self.scope, name?))
     }
 }
 
@@ -302,11 +295,11 @@ pub struct ValueChange {
 /// ```no_run
 /// # use ordu::{Node, Replicas};
 /// # async fn example(node: Node) -> Result<(), Box<dyn std::error::Error>> {
-/// let carts = node.registry("carts");
+/// let carts = node.registry_named("carts")?;
 /// carts.put_meta("schema", "3").replicated(Replicas::Two).await?;
 /// assert_eq!(carts.meta("schema").as_deref(), Some(b"3".as_slice()));
 /// carts.delete_meta("schema").await?;
-/// assert_eq!(carts.metadata()?.len(), 0);
+/// assert_eq!(carts.metadata().len(), 0);
 /// # Ok(())
 /// # }
 /// ```
@@ -342,16 +335,11 @@ impl Registry {
     /// Returns the value under `key`, or `None` if there is no value, or if the registry is not
     /// declared on this node.
     pub fn meta(&self, key: impl AsRef<[u8]>) -> Option<Blob> {
-        let scope = *self.scope.as_ref().ok()?;
-        self.node.view().read().scope(scope).metadata.get(key.as_ref()).cloned()
+        self.node.view().read().scope(self.scope).metadata.get(key.as_ref()).cloned()
     }
 
     /// Returns all metadata of the registry, as a consistent snapshot.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the registry is not declared on this node.
-    pub fn metadata(&self) -> Result<BTreeMap<Name, Blob>, UnknownRegistry> {
-        Ok(self.node.view().read().scope(self.scope.clone()?).metadata.clone())
+    pub fn metadata(&self) -> BTreeMap<Name, Blob> {
+        self.node.view().read().scope(self.scope).metadata.clone()
     }
 }

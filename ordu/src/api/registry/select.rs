@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ordu_core::{Holder, Name, UnknownRegistry};
+use ordu_core::{Holder, Name};
 
 use crate::api::registry::Registry;
 use crate::engine::view::RegistryPart;
@@ -20,13 +20,12 @@ use crate::engine::view::RegistryPart;
 /// # Example
 ///
 /// ```no_run
-/// # fn example(node: &ordu::Node) -> Result<(), ordu::registry::UnknownRegistry> {
-/// let carts = node.registry("default").select().prefix("cart/");
+/// # fn example(node: &ordu::Node) {
+/// let carts = node.registry().select().prefix("cart/");
 /// let heavy = carts.filter(|_, found| found.value.len() > 1_000).limit(10);
-/// for (name, found) in heavy.entries()? {
+/// for (name, found) in heavy.entries() {
 ///     println!("{name} is held by {}", found.process);
 /// }
-/// # Ok(())
 /// # }
 /// ```
 #[must_use = "a query only runs when `entries`, `names` or `count` is called"]
@@ -78,40 +77,28 @@ impl<'a> Select<'a> {
     }
 
     /// Returns the matching names and their holders, in byte order of the names.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the registry is not declared on this node.
-    pub fn entries(self) -> Result<Vec<(Name, Holder)>, UnknownRegistry> {
-        let scope = self.registry.scope.clone()?;
+    pub fn entries(self) -> Vec<(Name, Holder)> {
+        let scope = self.registry.scope;
         let view = self.registry.node.view();
         let taken = if self.filters.is_empty() { self.limit } else { usize::MAX };
         let entries = view.names(scope, &self.part, taken).into_iter();
         let fits = |entry: &(Name, Holder)| self.filters.iter().all(|f| f(&entry.0, &entry.1));
-        Ok(entries.filter(fits).take(self.limit).collect())
+        entries.filter(fits).take(self.limit).collect()
     }
 
     /// Returns the matching names in byte order.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the registry is not declared on this node.
-    pub fn names(self) -> Result<Vec<Name>, UnknownRegistry> {
-        Ok(self.entries()?.into_iter().map(|(name, _)| name).collect())
+    pub fn names(self) -> Vec<Name> {
+        self.entries().into_iter().map(|(name, _)| name).collect()
     }
 
     /// Returns the number of matching names.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the registry is not declared on this node.
-    pub fn count(self) -> Result<usize, UnknownRegistry> {
+    pub fn count(self) -> usize {
         if !self.filters.is_empty() {
-            return Ok(self.entries()?.len());
+            return self.entries().len();
         }
-        let scope = self.registry.scope.clone()?;
+        let scope = self.registry.scope;
         let tables = self.registry.node.view().read();
-        Ok(tables.scope(scope).part(&self.part).take(self.limit).count())
+        tables.scope(scope).part(&self.part).take(self.limit).count()
     }
 }
 

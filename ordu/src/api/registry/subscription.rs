@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ordu_core::{DeletionReason, Holder, Name, ProcessId, Scope, UnknownRegistry};
+use ordu_core::{DeletionReason, Holder, Name, ProcessId, Scope};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -76,19 +76,15 @@ pub enum NameEvent {
 
 impl Registry {
     /// Subscribes to the registry: first all current names, then every change, without a gap.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the registry is not declared on this node.
-    pub fn subscribe(&self) -> Result<NameEvents, UnknownRegistry> {
+    pub fn subscribe(&self) -> NameEvents {
         let node = self.node.clone();
-        let scope = self.scope.clone()?;
+        let scope = self.scope;
         let listener = node.view().name_changes.listen();
         let mut subscription = NameEvents { node, scope, listener, version: 0, snapshot: None };
         if subscription.listener.is_some() {
             subscription.snapshot = Some(subscription.take_snapshot(0));
         }
-        Ok(subscription)
+        subscription
     }
 }
 
@@ -168,7 +164,7 @@ mod tests {
         let (node, _) = test_node();
         set(&node, "default", "old", Some(holder(1, "")));
         set(&node, "bank", "other", Some(holder(1, "")));
-        let mut names = node.registry("default").subscribe().unwrap();
+        let mut names = node.registry().subscribe();
 
         set(&node, "bank", "other", None);
         for (number, value) in [(2, ""), (2, ""), (2, "v"), (3, "v")] {
@@ -189,18 +185,18 @@ mod tests {
             assert_eq!(names.next().await, Some(event));
         }
         assert_eq!(names.next().await, None);
-        assert_eq!(node.registry("default").subscribe().unwrap().next().await, None);
+        assert_eq!(node.registry().subscribe().next().await, None);
     }
 
     #[test]
     fn slow_subscriber_receives_a_new_snapshot() {
         let (node, _) = test_node();
-        let mut events = node.registry("default").subscribe().unwrap();
+        let mut events = node.registry().subscribe();
         for number in 0..5_000 {
             let holder = (number % 3 != 0).then(|| holder(number, "v"));
             set(&node, "default", &format!("n/{}", number % 700), holder);
         }
-        let names = node.registry("default").select().entries().unwrap();
+        let names = node.registry().select().entries();
         // The second snapshot already contains the changes that are still buffered.
         let received = Vec::from_iter(std::iter::from_fn(|| events.next().now_or_never()?));
         assert_eq!(received[1..], [NameEvent::Snapshot { names, missed: 5_000 - 1_024 }]);

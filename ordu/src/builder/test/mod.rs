@@ -11,17 +11,17 @@ use crate::builder::NodeBuilder;
 use crate::builder::sandbox::NoNetwork;
 use crate::builder::test::clock::TokioClock;
 use crate::node::Node;
-use crate::process::Process;
+use crate::process::Child;
 
 /// Starts a `P` as the child `test`, on a node of its own. The node ends with the tokio runtime.
 ///
 /// # Panics
 ///
-/// Panics if the process does not start, and outside a tokio runtime.
-pub async fn start<P: Process>(env: P::Env, args: P::Args) -> P::Handle {
-    let node = node().kind::<P>(env).start().await.expect("the node of the test starts");
-    let child = node.supervisor("default").ensure::<P>("test", args);
-    child.await.expect("the process of the test starts")
+/// Panics if the child does not start, and outside a tokio runtime.
+pub async fn child<P: Child>(env: P::Env, args: P::Args) -> P::Handle {
+    let node = node().child::<P>(env).start().await.expect("the node of the test starts");
+    let child = node.supervisor().ensure::<P>("test", args);
+    child.await.expect("the child of the test starts")
 }
 
 /// Returns the builder of a node without a network, for tests with several kinds.

@@ -14,7 +14,7 @@ use crate::encoding::scope::{Form, FormGuard};
 use crate::encoding::{Data, EncodingError, decode, encode_as};
 
 /// The conversion between a version of a type and the version before it. The type is the state of
-/// a [process](macro@crate::process) or an [entity](macro@crate::entity), or a
+/// a [process](macro@crate::child) or an [entity](macro@crate::entity), or a
 /// [`Versioned`](macro@crate::Versioned) value.
 ///
 /// Conversions form a chain: the `Previous` of version 3 implements this trait too. So the code

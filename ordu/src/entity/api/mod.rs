@@ -27,7 +27,7 @@ use crate::process::{Actor, StartError};
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an entity",
     label = "add `#[ordu::entity(kind = \"..\")]` to its `impl` block",
-    note = "a process needs `NodeBuilder::kind` and a supervisor instead"
+    note = "a process needs `NodeBuilder::child` and a supervisor instead"
 )]
 pub trait Entity:
     Actor<Args = (), Context = Turn<Self>, Handle: From<EntityHandle<Self>>> + Default

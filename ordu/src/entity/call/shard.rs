@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu_core::internal::encode_onto;
 use ordu_core::messages::AnswerWhen;
-use ordu_core::{CallError, CallFailure, Name, ProcessId, RequestError, Time, wire};
+use ordu_core::{CallError, CallFailure, Name, ProcessId, RequestError, Scope, Time, wire};
 use ordu_shards::{Control, EntityError, Next, Response, Retries};
 
 use crate::call::options::CallOptions;
@@ -78,7 +78,7 @@ fn find_owner(node: &Node, entry: &ShardEntry) -> Result<Owner, CallError> {
     }
     let child = entry.child().get_or_init(|| {
         let name = Name::new(entry.shard().to_string()).ok()?;
-        To::NamedChild(node.domains().supervisor(SHARDS), name).child()
+        To::NamedChild(Scope::named(SHARDS), name).child()
     });
     let process = child.and_then(|child| node.view().process(child)).ok_or(CallError::NotFound)?;
     if !node.identity().is_local(&process)? {

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu_core::ProcessId;
 use ordu_core::internal::Map;
+use ordu_core::{ProcessId, Scope};
 
 use crate::entity::call::shard::tell_seen;
 use crate::entity::store::Shard;
@@ -39,7 +39,7 @@ async fn tell_new_owners(node: &Node) {
         if settled.replace(version) == Some(version) {
             continue;
         }
-        let supervisor = Supervisor::new(node, SHARDS);
+        let supervisor = Supervisor::new(node, Scope::named(SHARDS));
         let new_owner = |shard: Shard| {
             let owner = supervisor.lookup(shard.to_string())?.process?;
             (told.get(&shard) != Some(&owner)).then_some((shard, owner))

@@ -49,7 +49,7 @@ pub(crate) fn has_kind(node: &Node, kind: &str) -> bool {
 /// Returns the shards of the kinds that members have. It needs no store on this node.
 pub(crate) fn all_shards(node: &Node) -> Vec<Shard> {
     let mut counts = Map::<String, u32>::new();
-    for child in Supervisor::new(node, SHARDS).children() {
+    for child in Supervisor::new(node, Scope::named(SHARDS)).children() {
         *counts.get_or_default(child.kind) += 1;
     }
     let mut shards = Vec::new();
@@ -111,7 +111,7 @@ async fn store_of_a_shard(node: &Node) -> Option<u64> {
 /// Keeps `count` shards of each of `kinds` running, because a shard without callers must still fire
 /// its timers. The arguments of a shard are its number and `store_id`. Never completes.
 pub(crate) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store_id: u64) {
-    let supervisor = Supervisor::new(node, SHARDS);
+    let supervisor = Supervisor::new(node, Scope::named(SHARDS));
     let runtime = node.runtime();
     loop {
         while node.lifecycle().ready_by(runtime.now() + ENSURE_PERIOD).await.is_none() {
@@ -126,13 +126,10 @@ pub(crate) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store
             for number in 0..count {
                 let name = Shard::new(kind, number, count).to_string();
                 if supervisor.lookup(name.as_str()).is_none() {
-                    let start = supervisor.ensure_fn(
-                        name,
-                        &ShardKind::of(kind).to_string(),
-                        (number, store_id),
-                    );
+                    let kind = ShardKind::of(kind).to_string();
+                    let start = supervisor.start_kind(Some(&name), &kind, &(number, store_id));
                     let start = start.placement(Placement::Even { number, count }).grace(GRACE);
-                    starts.push(start.movable().into_future());
+                    starts.push(start.into_future());
                 }
             }
         }

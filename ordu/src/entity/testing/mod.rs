@@ -10,7 +10,7 @@ use crate::entity::api::Entity;
 use crate::entity::store::MemoryStore;
 
 /// Returns the entity `test`, on a node with a [`MemoryStore`]. Panics like
-/// [`start`](crate::test::start).
+/// [`start`](crate::test::child).
 pub async fn entity<E: Entity>(env: E::Env) -> E::Handle {
     let node = node().store(MemoryStore::new()).shards(1).entity::<E>(env).start().await;
     node.expect("the node of the test starts").entity::<E>("test")

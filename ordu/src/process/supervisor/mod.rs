@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::call::recipient::To;
 use crate::node::Node;
 use crate::node::operation::{CHILD_TIMEOUT, Operation, QueryError, operation, query};
-use crate::process::Process;
+use crate::process::Child;
 use crate::process::handle::Handle;
 
 pub use crate::process::supervisor::start::StartChild;
@@ -30,8 +30,8 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    pub(crate) fn new(node: &Node, name: &str) -> Self {
-        Self { node: node.clone(), scope: node.domains().supervisor(name) }
+    pub(crate) fn new(node: &Node, scope: Scope) -> Self {
+        Self { node: node.clone(), scope }
     }
 
     /// Returns a handle to the child `name`, and creates that child from `args` unless it exists.
@@ -46,7 +46,7 @@ impl Supervisor {
     /// warning and shows it in its health, and [`Handle::has_other_args`] returns `true`.
     ///
     /// If the child has ended, a call through the returned handle creates it again.
-    pub fn ensure<P: Process>(
+    pub fn ensure<P: Child>(
         &self,
         name: impl TryInto<Name, Error: Into<NameError>>,
         args: P::Args,
@@ -55,31 +55,29 @@ impl Supervisor {
     }
 
     /// Like [`ensure`](Self::ensure), for a new child without a name.
-    pub fn start<P: Process>(&self, args: P::Args) -> StartChild<P::Handle> {
-        StartChild::new::<P>(self.clone(), P::KIND, &args)
+    pub fn start<P: Child>(&self, args: P::Args) -> StartChild<P::Handle> {
+        let start = StartChild::new::<P>(self.clone(), P::KIND, &args);
+        // A function cannot continue elsewhere from where it was, so rebalancing leaves it alone.
+        if P::FUNCTION.is_some() { start.pinned() } else { start }
     }
 
-    /// Like [`ensure`](Self::ensure), for a [function](crate::NodeBuilder::kind_fn).
-    pub fn ensure_fn(
+    /// Starts a child of a kind that has no type, such as a shard.
+    pub(crate) fn start_kind(
         &self,
-        name: impl TryInto<Name, Error: Into<NameError>>,
+        name: Option<&str>,
         kind: &str,
-        args: impl Serialize,
+        args: &impl Serialize,
     ) -> StartChild<Handle> {
-        self.start_fn(kind, args).named(Name::new(name))
-    }
-
-    /// Like [`start`](Self::start), for a [function](crate::NodeBuilder::kind_fn).
-    ///
-    /// Rebalancing leaves a function on its node, because a function cannot continue elsewhere from
-    /// where it was. [`StartChild::movable`] changes that.
-    pub fn start_fn(&self, kind: &str, args: impl Serialize) -> StartChild<Handle> {
-        StartChild::new::<()>(self.clone(), kind, &args).pinned()
+        let start = StartChild::new::<()>(self.clone(), kind, args);
+        match name {
+            Some(name) => start.named(Name::new(name)),
+            None => start,
+        }
     }
 
     /// Returns a handle to the child `name`, and creates no child. A call fails with
     /// [`NotFound`](crate::CallError::NotFound) while this node knows no such child.
-    pub fn get<P: Process>(&self, name: impl TryInto<Name, Error: Into<NameError>>) -> P::Handle {
+    pub fn get<P: Child>(&self, name: impl TryInto<Name, Error: Into<NameError>>) -> P::Handle {
         let to = Name::new(name).map_or_else(To::invalid, |name| To::NamedChild(self.scope, name));
         Handle::to(&self.node, to).into()
     }

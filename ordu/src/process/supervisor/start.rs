@@ -73,7 +73,7 @@ impl<H> StartChild<H> {
     /// retried only while it has created nothing.
     ///
     /// [`UnknownKind`](StartChildError::UnknownKind) also ends the wait, so that a missing
-    /// [`kind`](crate::NodeBuilder::kind) does not hang the program.
+    /// [`child`](crate::NodeBuilder::child) does not hang the program.
     pub fn keep_trying(self) -> Self {
         Self { keeps_trying: true, ..self }
     }
@@ -127,12 +127,14 @@ impl<H> StartChild<H> {
     /// Three copies of a cache, each in another zone if there are three zones:
     ///
     /// ```
+    /// # #[ordu::child]
+    /// # async fn cache() {}
     /// # async fn example(supervisor: ordu::Supervisor) -> Result<(), ordu::StartChildError> {
     /// use ordu::placement::Placement;
     ///
     /// for _ in 0..3 {
-    ///     let cache = supervisor.start_fn("cache", ()).placement_key("cache/eu");
-    ///     cache.placement(Placement::spread_over("zone")).await?;
+    ///     let copy = supervisor.start::<cache>(()).placement_key("cache/eu");
+    ///     copy.placement(Placement::spread_over("zone")).await?;
     /// }
     /// # Ok(())
     /// # }

@@ -1,6 +1,6 @@
 //! The order as a child.
 
-use ordu::{Process as Flavor, process as actor};
+use ordu::{Child as Flavor, child as actor};
 
 include!("orders.rs");
 
@@ -16,15 +16,15 @@ impl Releases {
     }
 
     async fn start<P: Flavor<Env = ()>>(&self, node: NodeBuilder) -> (Node, P::Handle) {
-        let node = started(node.kind::<P>(())).await;
+        let node = started(node.child::<P>(())).await;
         pass(2).await;
-        let order = node.supervisor("default").get::<P>("order/7");
+        let order = node.supervisor().get::<P>("order/7");
         (node, order)
     }
 
     async fn start_old(&self, node: NodeBuilder) -> (Node, OldHandle) {
         let (node, order) = self.start::<Old>(node).await;
-        node.supervisor("default").ensure::<Old>("order/7", ()).await.unwrap();
+        node.supervisor().ensure::<Old>("order/7", ()).await.unwrap();
         (node, order)
     }
 
@@ -60,8 +60,8 @@ async fn messages_of_an_unreadable_state_are_counted_when_it_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn upgrade_refuses_a_field_that_it_would_drop() {
     let releases = Releases::new();
-    let old = started(releases.rig.node("old").kind::<Extended>(())).await;
-    let order = old.supervisor("default").ensure::<Extended>("order/7", ()).await.unwrap();
+    let old = started(releases.rig.node("old").child::<Extended>(())).await;
+    let order = old.supervisor().ensure::<Extended>("order/7", ()).await.unwrap();
     order.redeem(1).await.unwrap();
     let (new, _) = releases.join::<InCents>("new").await;
     old.admin().set_rollout("order", 100).await.unwrap();
@@ -73,7 +73,7 @@ async fn upgrade_refuses_a_field_that_it_would_drop() {
 #[derive(Default, Serialize, Deserialize)]
 struct OldQueue(Vec<Old>);
 
-#[ordu::process(kind = "order")]
+#[ordu::child(kind = "order")]
 impl OldQueue {
     fn charge(&mut self, fee: u64) {
         self.0[0].euros += fee;
@@ -83,7 +83,7 @@ impl OldQueue {
 #[derive(Serialize, Deserialize)]
 struct Queue(Vec<Extended>);
 
-#[ordu::process(kind = "order")]
+#[ordu::child(kind = "order")]
 impl Queue {
     fn new() -> Self {
         let order = |euros| Extended { coupons: vec![1], euros, status: SortedStatus::Open };
@@ -94,8 +94,8 @@ impl Queue {
 #[tokio::test(start_paused = true)]
 async fn misread_field_that_a_child_overwrites_is_reported() {
     let releases = Releases::new();
-    let first = started(releases.rig.node("old").kind::<Queue>(())).await;
-    first.supervisor("default").ensure::<Queue>("order/7", ()).await.unwrap();
+    let first = started(releases.rig.node("old").child::<Queue>(())).await;
+    first.supervisor().ensure::<Queue>("order/7", ()).await.unwrap();
     let (node, queue) = releases.join::<OldQueue>("back").await;
     first.leave().await.unwrap();
     let reported = async |fee| {

@@ -14,8 +14,6 @@ use tokio::sync::{Mutex, watch};
 use super::{Answer, TIMEOUT, failure};
 use crate::entities::service::{BankRequest, Progress};
 
-const GROUPS: &str = "default";
-
 /// What the accounts of one node share.
 #[derive(Clone)]
 pub(super) struct Branch {
@@ -68,7 +66,7 @@ impl Account {
     /// The receipt leaves after the commit, as the reply to a call does.
     async fn deposit_with_receipt(&mut self, group: String, cx: &mut Turn<Self>) {
         self.balance += 1;
-        cx.node().groups(GROUPS).publish_at_most_once(group, &()).await.unwrap();
+        cx.node().groups().publish_at_most_once(group, &()).await.unwrap();
     }
 
     fn send_to_all(&mut self, accounts: usize, cx: &mut Turn<Self>) {
@@ -192,7 +190,7 @@ async fn transfer_with_receipt(bank: Shared, Path((key, to)): Path<(usize, usize
     let mut receipts = bank.receipts.lock().await;
     let receipts = match &mut *receipts {
         Some(receipts) => receipts,
-        none => none.insert(bank.node.groups(GROUPS).subscribe(group.as_str()).await.unwrap()),
+        none => none.insert(bank.node.groups().subscribe(group.as_str()).await.unwrap()),
     };
     empty(bank.account(key).transfer_with_receipt(to, group.clone()).timeout(TIMEOUT).await)?;
     receipts.next().await.unwrap().unwrap();

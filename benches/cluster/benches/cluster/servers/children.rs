@@ -20,6 +20,21 @@ use crate::protocol::{Census, Condition, NodeSetup, Request, Span, id, wall_nano
 
 /// The maximum duration of a request, after which the benchmark fails.
 const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Holds names, and counts its stop.
+#[ordu::child(env = Arc<AtomicUsize>)]
+async fn name_holder(cx: Context<Self>) {
+    cx.stopped().await;
+    cx.env().fetch_add(1, Ordering::Relaxed);
+}
+
+#[ordu::child]
+async fn ends_at_once() {}
+
+async fn spawn_holder(node: &Node, stopped: Arc<AtomicUsize>) -> Result<ProcessId, Failure> {
+    let holder = node.spawn::<name_holder>(stopped, ()).await?;
+    Ok(holder.process_id().ok_or("a spawned process has an id")?)
+}
 /// The interval between two checks of an awaited condition.
 const POLL_INTERVAL: Duration = Duration::from_micros(20);
 
@@ -27,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_micros(20);
 #[derive(Default)]
 struct Sum(u64);
 
-#[ordu::process(kind = "sum", stateless)]
+#[ordu::child(kind = "sum", stateless)]
 impl Sum {
     fn add(&mut self, number: u64) -> u64 {
         self.0 += number;
@@ -41,7 +56,7 @@ impl Sum {
 #[derive(Serialize, Deserialize)]
 struct Page(String);
 
-#[ordu::process(kind = "page")]
+#[ordu::child(kind = "page")]
 impl Page {
     fn new() -> Self {
         Self("0".repeat(1_000))
@@ -78,10 +93,10 @@ struct Bench {
 impl Bench {
     async fn start(setup: NodeSetup) -> Result<Self, Failure> {
         let (builder, faults) = node_builder(setup).await?;
-        let node = builder.kind::<Sum>(()).kind::<Page>(()).start().await?;
+        let node = builder.child::<Sum>(()).child::<Page>(()).start().await?;
         node.wait_ready().timeout(TIMEOUT).await?;
-        let known_when_ready = node.supervisor("default").count();
-        let holder = node.spawn_fn(async |cx: Context| drop(cx.stopped().await)).await?;
+        let known_when_ready = node.supervisor().count();
+        let holder = spawn_holder(&node, Arc::default()).await?;
         Ok(Self { node, faults, holder, stopped: Arc::default(), known_when_ready })
     }
 
@@ -89,13 +104,12 @@ impl Bench {
         let began = wall_nanos();
         let node = self.node.clone();
         let holder = self.holder.clone();
-        let registry = node.registry("default");
-        let supervisor = node.supervisor("default");
+        let registry = node.registry();
+        let supervisor = node.supervisor();
         match request {
             Request::Register { prefix, count, concurrency } => {
                 let name = move |number| format!("{prefix}{number}");
-                let register =
-                    move |of| node.registry("default").register(name(of), holder.clone());
+                let register = move |of| node.registry().register(name(of), holder.clone());
                 run_concurrently(count, concurrency, register).await?;
             }
             Request::SpawnNamed { prefix, count } => self.spawn_named(prefix, count).await?,
@@ -103,7 +117,7 @@ impl Bench {
             Request::Cut { from } => self.faults.cut(&from),
             Request::Heal => self.faults.heal(),
             Request::Start { count, concurrency } => {
-                let start = move |_| node.supervisor("default").start::<Sum>(()).timeout(TIMEOUT);
+                let start = move |_| node.supervisor().start::<Sum>(()).timeout(TIMEOUT);
                 run_concurrently(count, concurrency, start).await?;
             }
             Request::StartStateful { count } => {
@@ -126,7 +140,8 @@ impl Bench {
                 return Ok(json!(self.call_for(to, duration).await?));
             }
             Request::Incarnation => {
-                let process = node.spawn_fn(|_: Context| async {}).await;
+                let process = node.spawn::<ends_at_once>((), ()).await.ok();
+                let process = process.and_then(|handle| handle.process_id());
                 return Ok(process.map_or(0, |of| of.member_id.incarnation().counter).into());
             }
             Request::Leave => node.leave().await?,
@@ -163,8 +178,8 @@ impl Bench {
     async fn wait_until(&self, condition: Condition) -> Result<(), Failure> {
         let node = self.node.clone();
         let stopped = Arc::clone(&self.stopped);
-        let registry = node.registry("default");
-        let supervisor = node.supervisor("default");
+        let registry = node.registry();
+        let supervisor = node.supervisor();
         let holds = move || match &condition {
             Condition::Stopped(count) => *count <= stopped.load(Ordering::Relaxed),
             Condition::Members(count) => {
@@ -193,11 +208,11 @@ impl Bench {
 
     /// See [`Request::Select`].
     fn select(&self, prefix: &str, count: usize, rounds: usize) -> Result<f64, Failure> {
-        let registry = self.node.registry("default");
+        let registry = self.node.registry();
         let began = Instant::now();
         let mut found = 0;
         for number in (0..count).cycle().take(count * rounds) {
-            found += registry.select().prefix(format!("{prefix}{number}")).entries()?.len();
+            found += registry.select().prefix(format!("{prefix}{number}")).entries().len();
         }
         Ok(began.elapsed().as_nanos() as f64 / found as f64)
     }
@@ -244,7 +259,7 @@ impl Bench {
 
     /// See [`Request::Rebalance`]. Makes 5,000 calls per second.
     async fn rebalance(&self, count: usize) -> Result<(f64, f64), Failure> {
-        let supervisor = self.node.supervisor("default");
+        let supervisor = self.node.supervisor();
         let moves =
             supervisor.plan_moves().timeout(TIMEOUT).await.expect("the node runs").moves.len();
         let mut ticks = tokio::time::interval(Duration::from_millis(1));
@@ -269,7 +284,7 @@ impl Bench {
 
     /// Returns a child on the node `to`. Starts the child if it does not run yet.
     async fn sum_on(&self, to: NodeId) -> Result<SumHandle, Failure> {
-        let sum = self.node.supervisor("default").ensure::<Sum>(format!("sum/{to}"), ());
+        let sum = self.node.supervisor().ensure::<Sum>(format!("sum/{to}"), ());
         Ok(sum.needs_node(to).await?)
     }
 
@@ -282,12 +297,8 @@ impl Bench {
             let node = node.clone();
             let stopped = Arc::clone(&stopped);
             async move {
-                let process = node.spawn_fn(|context: Context| async move {
-                    context.stopped().await;
-                    stopped.fetch_add(1, Ordering::Relaxed);
-                });
-                let process = process.await?;
-                Ok::<_, Failure>(node.registry("default").register(name, process).await?)
+                let process = spawn_holder(&node, stopped).await?;
+                Ok::<_, Failure>(node.registry().register(name, process).await?)
             }
         })
         .await
@@ -303,7 +314,7 @@ async fn call(sum: SumHandle, times: usize) {
 /// Starts `times` children, one after the other.
 async fn start_children(node: Node, times: usize) {
     for _ in 0..times {
-        let start = node.supervisor("default").start::<Sum>(());
+        let start = node.supervisor().start::<Sum>(());
         start.timeout(TIMEOUT).await.expect("the cluster can run the child");
     }
 }
@@ -325,7 +336,7 @@ fn look_up<T>(prefix: &str, count: usize, rounds: usize, find: impl Fn(&str) -> 
 /// Registers and unregisters names until it is aborted, with 10,000 writes per second in total.
 async fn write_continuously(node: Node, holder: ProcessId) -> Result<(), Failure> {
     let mut ticks = tokio::time::interval(Duration::from_millis(1));
-    let registry = node.registry("default");
+    let registry = node.registry();
     loop {
         ticks.tick().await;
         for number in 0..5 {

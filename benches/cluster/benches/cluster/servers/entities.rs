@@ -78,7 +78,7 @@ pub(super) async fn run(setup: NodeSetup) {
     let builder = builder
         .shards(SHARDS)
         .entity_with::<Counter>((), counters)
-        .kind::<Worker>(())
+        .child::<Worker>(())
         .entity_with::<Room>((), EntityConfig::new().sleep_after(ROOM_SLEEPS_AFTER))
         .entity_with::<Account>(branch.clone(), EntityConfig::new().turn_timeout(TIMEOUT));
     let builder = match store.expect("the node has a store") {
@@ -111,7 +111,12 @@ pub(super) async fn run(setup: NodeSetup) {
 
 fn is_balanced(node: &Node) -> bool {
     let mut counts = BTreeMap::<_, usize>::new();
-    for process in node.supervisor("shards").children().into_iter().flat_map(|shard| shard.process)
+    for process in node
+        .supervisor_named("shards")
+        .unwrap()
+        .children()
+        .into_iter()
+        .flat_map(|shard| shard.process)
     {
         *counts.entry(process.node().clone()).or_default() += 1;
     }

@@ -22,7 +22,7 @@ const LIGHT_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct Worker;
 
-#[ordu::process(kind = "worker")]
+#[ordu::child(kind = "worker")]
 impl Worker {
     fn work(&mut self) {
         let began = Instant::now();
@@ -47,12 +47,8 @@ pub(super) async fn run(node: &Node, workload: Workload, pace: Pace, time: Durat
         Workload::Payments { bytes } => memo = text(bytes),
         Workload::Children => {
             for name in 0..TARGETS {
-                workers.push(
-                    node.supervisor("default")
-                        .ensure::<Worker>(name.to_string(), ())
-                        .await
-                        .unwrap(),
-                );
+                workers
+                    .push(node.supervisor().ensure::<Worker>(name.to_string(), ()).await.unwrap());
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Property tests of the two halves of conflict resolution: the rule, and the merge.
 
+pub(crate) mod changes;
 mod similar;
 
 use std::fmt::{self, Debug};
@@ -17,7 +18,7 @@ use crate::builder::test::laws::similar::{Related, Small};
 use crate::encoding::{Data, encode};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
-use crate::process::Process;
+use crate::process::Child;
 
 /// A law that a merge or a conflict rule breaks, with the smallest values found that break it.
 /// `Debug` prints the same text as `Display`, so a test can return this error or unwrap it.
@@ -45,7 +46,7 @@ impl Debug for BrokenLaw {
 /// state cannot travel, or if the hook panics.
 pub fn check_merge<P>(states: impl Strategy<Value = P>) -> Result<(), BrokenLaw>
 where
-    P: Process + Data + Default + Debug + PartialEq,
+    P: Child + Data + Default + Debug + PartialEq,
 {
     let merger = Merger::<P>::new()?;
     let merge = |a: &P, b: &P| merger.merge(a, b);
@@ -76,43 +77,6 @@ where
         |parts: Vec<P>| parts.iter().try_fold(P::default(), |all, part| merge(&all, part));
     search("merge", (vec(&states, 0..16), vec(&states, 0..4), &states), |(a, b, c)| {
         check((merge_all(a)?, merge_all(b)?, c))
-    })
-}
-
-/// Checks that the merge hook of `P` keeps the changes of both sides, and each of them once.
-///
-/// Two sides begin with the same generated state, and `apply` makes up to three generated changes
-/// on each. The merge must give the state in which one side has made all of them, with those of
-/// either side first. The maximum of two counters passes [`check_merge`], but not this check.
-///
-/// # Errors
-///
-/// Fails like [`check_merge`].
-pub fn check_merge_of_changes<P: Process + Data + Debug + PartialEq, C: Debug>(
-    states: impl Strategy<Value = P>,
-    changes: impl Strategy<Value = C>,
-    apply: impl Fn(&mut P, &C),
-) -> Result<(), BrokenLaw> {
-    let merger = Merger::<P>::new()?;
-    let changed = |state: &P, changes: &[C]| {
-        let mut state = merger.copy(state)?;
-        changes.iter().for_each(|change| apply(&mut state, change));
-        merger.copy(&state)
-    };
-    search("merge", (states, vec(&changes, 0..4), vec(&changes, 0..4)), |(base, ours, theirs)| {
-        let a = changed(&base, &ours)?;
-        let b = changed(&base, &theirs)?;
-        let merged = merger.merge(&a, &b)?;
-        let all = changed(&a, &theirs)?;
-        if merged == changed(&b, &ours)? {
-            return Ok(());
-        }
-        let law = format!(
-            "inexact: it must keep each change of both sides once\n\
-             changes of a = {ours:?}\nchanges of b = {theirs:?}"
-        );
-        let results = [("merge(a, b)", &merged), ("all changes", &all)];
-        expect(&law, &[("before the split", &base), results[0], results[1]], (1, 2))
     })
 }
 
@@ -188,7 +152,7 @@ struct Merger<P> {
     node: Node,
 }
 
-impl<P: Process + Data> Merger<P> {
+impl<P: Child + Data> Merger<P> {
     fn new() -> Result<Self, BrokenLaw> {
         let missing = || BrokenLaw(format!("the kind {:?} has no `#[ordu(merge)]`", P::KIND));
         let hook = P::STATE.and_then(|state| state.merge).ok_or_else(missing)?;
@@ -222,7 +186,7 @@ mod tests {
             #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
             struct $name(u32);
 
-            #[ordu::process(kind = "number")]
+            #[ordu::child(kind = "number")]
             impl $name {
                 #[ordu(merge)]
                 fn merge(&mut self, other: Self) {
@@ -256,13 +220,17 @@ mod tests {
 
     #[test]
     fn lawful_merge_can_still_lose_a_change() {
-        let unions = (0..100_u32).prop_map(Union);
-        let exact = check_merge_of_changes(unions, 0..9_u32, |state, bit| state.0 |= 1_u32 << bit);
-        assert_eq!(exact, Ok(()));
-        let counters = (0..100_u32).prop_map(Max);
-        assert_eq!(check_merge(&counters), Ok(()));
-        let broken = check_merge_of_changes(counters, 1..9_u32, |state, more| state.0 += more);
-        assert!(broken.unwrap_err().0.ends_with("merge(a, b) = Max(1)\nall changes = Max(2)"));
+        use super::changes::check_merge_of_changes as check;
+
+        assert_eq!(
+            check(0..9_u32, |set: &mut Union, _, bit| set.0 |= 1_u32 << bit, |set| set.0),
+            Ok(())
+        );
+        assert_eq!(check_merge((0..100_u32).prop_map(Max)), Ok(()));
+        let broken = check(1..9_u32, |count: &mut Max, _, more| count.0 += more, |count| count.0);
+        assert!(broken.unwrap_err().0.ends_with("merge(a, b) = 1\nall changes = 2"));
+        let broken = check(1..9_u32, |count: &mut Sum, _, more| count.0 += more, |count| count.0);
+        assert!(broken.unwrap_err().0.starts_with("the merge is not idempotent"));
     }
 
     #[test]

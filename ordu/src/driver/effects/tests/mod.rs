@@ -28,7 +28,7 @@ use crate::node::testing::{
     test_node,
 };
 use crate::process::context::Context;
-use crate::process::runner::{function_code, process_code};
+use crate::process::runner::{ProcessFn, process_code, run_function};
 use crate::process::{StartError, Termination, kind_of};
 
 const STATE_LOST: ProcessEvent = ProcessEvent::Stopped { state: None, is_state_lost: true };
@@ -60,7 +60,7 @@ enum OnStart {
     Panic,
 }
 
-#[ordu::process(kind = "puppet", env = Stops)]
+#[ordu::child(kind = "puppet", env = Stops)]
 impl Puppet {
     fn new(_: OnStart) -> Self {
         Self { total: 0 }
@@ -172,8 +172,12 @@ impl Harness {
         function: impl Fn(Context) -> F + Send + Sync + 'static,
     ) -> Self {
         let mut harness = Self::new();
-        let code = function_code(function);
-        harness.effects.kinds.insert("puppet".into(), (Kind::function("puppet"), code));
+        let function = Arc::new(function);
+        let code: Arc<ProcessFn> = Arc::new(move |local| {
+            let function = Arc::clone(&function);
+            Box::pin(run_function(local, move |cx| function(cx)))
+        });
+        harness.effects.kinds.insert("puppet".into(), (Kind::new("puppet", Vec::new(), ()), code));
         harness.run(start).await;
         harness
     }

@@ -74,19 +74,26 @@ async fn later_stop_can_only_shorten_grace_period() {
 #[tokio::test(start_paused = true)]
 async fn function_has_arguments_and_no_methods_and_its_tasks_end_with_it() {
     static TICKS: AtomicUsize = AtomicUsize::new(0);
-    let start = Start { args: encode(&90), ..start() };
-    let function = async |cx: Context| {
+
+    #[ordu::child(kind = "puppet")]
+    async fn function(number: u64, cx: Context) {
         cx.spawn(async {
             loop {
                 sleep(SECOND).await;
                 TICKS.fetch_add(1, Ordering::SeqCst);
             }
         });
-        if (cx.args::<u64>(), cx.stopped().await) == (Ok(90), StopReason::Terminated) {
+        if (number, cx.stopped().await) == (90, StopReason::Terminated) {
             TICKS.fetch_add(100, Ordering::SeqCst);
         }
-    };
-    let mut harness = Harness::of_function(start, function).await;
+    }
+
+    let mut harness = Harness::new();
+    let code = (kind_of::<function>(()), process_code::<function>());
+    harness.effects.kinds.insert("puppet".into(), code);
+    harness.output(Output::Start(Start { args: encode(&"ninety"), ..start() }));
+    assert!(matches!(harness.event().await, ProcessEvent::StartFailed { .. }));
+    harness.run(Start { args: encode(&90), ..start() }).await;
     let unknown = CallFailure::UnknownMethod { method: "obey".into() };
     assert_eq!(harness.call(Do::Add(1)).await, Err(unknown));
     sleep(7 * SECOND / 2).await;
@@ -123,7 +130,7 @@ async fn function_can_fail_without_returning() {
 #[derive(Default)]
 struct Bomb;
 
-#[ordu::process(kind = "puppet", stateless)]
+#[ordu::child(kind = "puppet", stateless)]
 impl Bomb {
     fn obey(&self) {
         panic!("first");
@@ -143,9 +150,11 @@ impl Drop for Bomb {
 
 #[tokio::test(start_paused = true)]
 async fn panic_in_destructor_is_contained_even_during_a_panic() {
+    #[ordu::child(env = Bomb)]
+    async fn holds_a_bomb() {}
+
     let mut harness = Harness::new();
-    let bomb = Bomb;
-    drop(harness.node.spawn_fn(async move |_: Context| drop(bomb)));
+    drop(harness.node.spawn::<holds_a_bomb>(Bomb, ()));
 
     harness.effects.kinds.insert("puppet".into(), (kind_of::<Bomb>(()), process_code::<Bomb>()));
     harness.run(Start { args: encode(&()), ..start() }).await;
