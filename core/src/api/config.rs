@@ -75,6 +75,10 @@ pub struct Config {
     /// member therefore prevents the removal of these records. Each record takes a few hundred
     /// bytes. If more than two million such records pile up, the cluster immediately forgets the
     /// member that has been down the longest.
+    ///
+    /// A silent [client](Role::Client) is forgotten after 100 failure timeouts, if that is sooner.
+    /// After half of that time without a member, it stops its processes, drops its copy of the
+    /// cluster's state, and joins again.
     pub forget_after: Duration,
     /// The maximum difference between the wall clocks of two nodes. If the difference is larger,
     /// both nodes report [`Event::ClockDiffers`](crate::Event::ClockDiffers). Entities ignore a
@@ -338,6 +342,13 @@ impl Config {
             return Err(ConfigError::VoterSetMismatch { stored, named });
         }
         Ok(())
+    }
+
+    /// Returns how long a silent member is expected to return at any moment: 100 failure timeouts,
+    /// which is five minutes by default. After that, a client is forgotten, and another member is
+    /// no longer reported as missing unless something depends on it.
+    pub(crate) fn brief_absence(&self) -> Duration {
+        self.failure_timeout.saturating_mul(100).min(self.forget_after)
     }
 
     /// Returns the effective value of [`max_journal_bytes`](Self::max_journal_bytes).

@@ -79,7 +79,7 @@ impl Voter {
     }
 
     /// Records a claim on `key`, found in the journal of the incarnation `session`. `claim` is
-    /// `None` if this node cannot decode the claim.
+    /// `None` if it must not be granted: this node cannot decode it, or its child has ended.
     pub(crate) fn handle_claimed(
         &mut self,
         session: &MemberId,
@@ -256,6 +256,11 @@ impl Voter {
             }
             stays
         });
+    }
+
+    /// Returns the children that `session` claims, and whose leases it has not been promised.
+    pub(crate) fn ungranted_claims(&self, session: &MemberId) -> Vec<ChildKey> {
+        self.incarnations.get(session).into_iter().flat_map(|own| &own.open).copied().collect()
     }
 
     pub(crate) fn has_claim_of(&self, member_id: &MemberId) -> bool {

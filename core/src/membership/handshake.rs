@@ -9,7 +9,9 @@ use core::time::Duration;
 use crate::api::{Event, ExitReason, Output};
 use crate::membership::peers::PeerSession;
 use crate::membership::policy::exit_reason;
-use crate::membership::{JUMP_MAX, JoinPhase, Membership, MembershipOutput, printable};
+use crate::membership::{
+    JUMP_MAX, JoinPhase, Membership, MembershipOutput, MembershipSettings, printable,
+};
 use crate::spec::VoterSet;
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Address, Incarnation, MemberId, NodeId, Stamp, Time, WallTime};
@@ -296,6 +298,13 @@ impl Membership {
     /// Gives this node a new incarnation, with a counter above `highest`.
     pub(super) fn take_new_incarnation(&mut self, highest: u64) {
         assert!(self.members.own().is_some(), "the node has an incarnation");
+        // A client's knowledge may be older than the cluster's cleanup, so it keeps only addresses.
+        if !self.settings.role.counts() {
+            self.accompanied_at = None;
+            for node in self.members.remove_others(&mut self.outputs) {
+                self.peers.touch(self.now, &node);
+            }
+        }
         self.create_incarnation(highest, Stamp::default());
         self.send_heartbeat();
     }
@@ -327,8 +336,8 @@ impl Membership {
     /// Gives this node a new incarnation with a counter above `counter`. The peer `from` no longer
     /// counts this node as a member, and refuses its incarnations below `counter`.
     ///
-    /// Each peer can force only one new incarnation per `forget_after`. Otherwise, a faulty peer
-    /// could restart this node endlessly.
+    /// Each peer can force only one new incarnation in the time that it takes to forget this node.
+    /// Otherwise, a faulty peer could restart this node endlessly.
     fn handle_refused_incarnation(&mut self, from: &NodeId, counter: u64) {
         let now = self.now;
         let ours = self.members.incarnation().counter;
@@ -338,7 +347,9 @@ impl Membership {
         {
             return;
         }
-        if !self.peers.handle_denial(now, from, self.settings.forget_after) {
+        let MembershipSettings { role, forget_after, forget_client_after, .. } = self.settings;
+        let period = if role.counts() { forget_after } else { forget_client_after };
+        if !self.peers.handle_denial(now, from, period) {
             return self.report_refusal(from, "it refuses every new incarnation of this node");
         }
         self.take_new_incarnation(counter);

@@ -150,6 +150,8 @@ pub(crate) struct Membership {
     /// Set when this node starts its own cluster because no seed answered. Cleared when the node
     /// has a session with a peer.
     is_alone: bool,
+    /// A lower bound on when this client last heard of a member that is not a client.
+    accompanied_at: Option<Time>,
     outputs: Outputs,
 }
 
@@ -167,6 +169,8 @@ struct MembershipSettings {
     heartbeat_rows: usize,
     failure_timeout: Duration,
     forget_after: Duration,
+    /// See [`Config::brief_absence`].
+    forget_client_after: Duration,
     conflict_grace: Duration,
 }
 
@@ -210,6 +214,7 @@ impl Membership {
             heartbeat_rows: config.tuning.heartbeat_rows.max(1),
             failure_timeout: config.failure_timeout,
             forget_after: config.forget_after,
+            forget_client_after: config.brief_absence(),
             conflict_grace: config.tuning.conflict_grace,
         };
         // Delay the first heartbeat randomly, so that nodes that start together do not all send at
@@ -232,6 +237,7 @@ impl Membership {
             next_heartbeat: now + first,
             place_after: now,
             is_alone: false,
+            accompanied_at: None,
             outputs: VecDeque::new(),
         };
         membership.handle_seeds(&config.seeds);
@@ -240,7 +246,10 @@ impl Membership {
 
     /// Advances the time to `now`. If this node was paused, failure detection does not count the
     /// pause as silence of the other members.
-    pub(crate) fn advance(&mut self, now: Time) {
+    ///
+    /// Returns whether this node, a client, has started over as a new incarnation. Carry out the
+    /// outputs before the input in that case.
+    pub(crate) fn advance(&mut self, now: Time) -> bool {
         assert!(self.now <= now, "time went backwards: {} is before {}", now, self.now);
         let asked = self.poll_timeout().map_or(now, |at| at.max(self.now));
         let gap = now.since(asked);
@@ -255,6 +264,32 @@ impl Membership {
                 joining.resume(gap);
             }
         }
+        if self.settings.role.counts() || !self.is_joined() {
+            return false;
+        }
+        if self.accompanied_at.is_none() || self.is_outdated_client() {
+            self.accompanied_at = self.members.last_heard_of_counting();
+        }
+        // The cluster is about to forget this client, and then deletes the records of ended
+        // children without asking it. The client cannot wait to be told: a member that has joined
+        // since then would accept its outdated journals, and start these children again.
+        let starts_over = self.is_unaccompanied_for(self.settings.forget_client_after / 2);
+        if starts_over {
+            self.take_new_incarnation(self.members.incarnation().counter);
+        }
+        starts_over
+    }
+
+    /// Returns whether this node is a client that must pass on no journals, because it is halfway
+    /// to dropping them. Otherwise two clients that are cut off together would copy them back from
+    /// each other.
+    pub(crate) fn is_outdated_client(&self) -> bool {
+        self.is_unaccompanied_for(self.settings.forget_client_after / 4)
+    }
+
+    /// Unlike failure detection, this counts the pauses of this node, as the other members do.
+    fn is_unaccompanied_for(&self, period: Duration) -> bool {
+        self.accompanied_at.is_some_and(|at| period <= self.now.since(at))
     }
 
     /// Returns the latest time at which to call [`handle_tick`](Self::handle_tick).
@@ -519,15 +554,25 @@ impl Membership {
     /// that never joined, if it has not connected and its address has not been received for
     /// `forget_after`. Forgets such a node at once if its address is unknown. Never forgets a node
     /// that has a session with this node.
+    ///
+    /// A client is forgotten sooner, because it has no vote and no child, yet keeps the records of
+    /// all ended children alive. A node in the minority does not do that. It is more likely to be
+    /// cut off itself, and would make all clients start over when it returns.
     fn forget(&mut self) {
         let now = self.now;
-        let forget_after = self.settings.forget_after;
+        let MembershipSettings { forget_after, forget_client_after, failure_timeout, .. } =
+            self.settings;
+        let is_lost_client = |node: &NodeId| {
+            let silence = self.members.silence_of_client(node, now);
+            silence.is_some_and(|silence| forget_client_after <= silence)
+                && self.members.has_had_majority(now, failure_timeout)
+        };
         let is_expired = |(node, known): &(&NodeId, &NodeRecord)| {
             let is_old = match self.members.familiarity(node) {
                 Some((_, heard)) => !self.members.is_up(node) && now.since(heard) >= forget_after,
                 None => known.address().is_none() || now.since(known.since()) >= forget_after,
             };
-            is_old && !known.has_session()
+            (is_old || is_lost_client(node)) && !known.has_session()
         };
         let expired = self.peers.iter().filter(is_expired).map(|(node, _)| node.clone());
         expired.collect::<Vec<_>>().iter().for_each(|node| self.forget_node(node));

@@ -13,8 +13,10 @@ use crate::api::{
 use crate::codec;
 use crate::crdt::CausalToken;
 use crate::node::cluster::Cluster;
+use crate::node::modes::mode_of_new_child;
 use crate::node::waits::Wait;
 use crate::placement::Cordon;
+use crate::quorum::Mode;
 use crate::resolution::Precedence;
 use crate::spec::{ChildSpec, VoterChange};
 use crate::supervisor::Creation;
@@ -28,7 +30,7 @@ pub(super) enum RequestAction {
     Reply(Reply),
     Wait(Wait),
     Start(Scope, ChildSpec),
-    Terminate(ChildKey),
+    Terminate(ChildKey, Mode),
     /// Write the next revision of this specification, with these arguments.
     ReplaceArgs(ChildKey, Creation, Blob),
     /// Restart a child on the member that runs it.
@@ -160,10 +162,15 @@ impl RequestValidator<'_> {
 
     fn terminate(&self, key: ChildKey) -> Result<RequestAction, ChildError> {
         let child = self.0.children.child(&key).ok_or(ChildError::Unknown { child: key.1 })?;
-        if child.settings().is_none() && !child.is_stopping() {
+        let current = child.generations.current();
+        let mode = current.map_or_else(|| mode_of_new_child(self.0, key.0), Creation::mode);
+        // The retry of a request that has timed out finds the child ended on this node. It must not
+        // say so before a majority knows that too.
+        let is_over = child.settings().is_none() && !child.is_stopping();
+        if is_over && self.0.unconfirmed_end(key, mode).is_none() {
             return Err(ChildError::Unknown { child: key.1 });
         }
-        Ok(RequestAction::Terminate(key))
+        Ok(RequestAction::Terminate(key, mode))
     }
 
     fn restart(&self, key: ChildKey) -> Result<RequestAction, ChildError> {
@@ -186,8 +193,7 @@ impl RequestValidator<'_> {
         let current = current.filter(|current| current.settings().kind == kind);
         let current = current.ok_or(WriteError::NotFound)?;
         if current.args() == args {
-            // This may be the retry of a request that timed out before its write had spread.
-            return Ok(RequestAction::Write(None, Replicas::Up));
+            return Ok(RequestAction::ReplaceArgs(key, current.clone(), args));
         }
         let spec = ChildSpec { args, ..current.spec() };
         RequestError::check_size("specification", codec::encode(&spec).len(), SPEC_BYTES_MAX)?;

@@ -9,7 +9,7 @@ use crate::node::view::{View, decode};
 use crate::placement::Cordon;
 use crate::placement::candidates::CandidateSet;
 use crate::processes::Registry;
-use crate::quorum::Quorums;
+use crate::quorum::{Mode, Quorums};
 use crate::replication::Replication;
 use crate::replication::shared_entries::SharedEntries;
 use crate::supervisor::{Child, Children, Reports, Supervisor};
@@ -85,14 +85,15 @@ impl<'a> Cluster<'a> {
         self.others().all(|member| self.membership.table().is_visible(member))
     }
 
-    /// Returns whether this node is the only member that is up, not counting clients.
+    /// Returns whether this node is the only member that is up, not counting clients. That is never
+    /// true of a client, whose copies the cluster does not rely on.
     ///
     /// Does not use `View::visible`. While a peer restarts, that set briefly contains
     /// neither the old nor the new incarnation of the peer.
     pub(super) fn is_only_member(self) -> bool {
         let is_up = |member_id: &&MemberId| self.membership.table().is_visible(member_id);
         let mut up = self.membership.table().counting().filter(is_up);
-        up.all(|member_id| self.me == Some(member_id))
+        self.config.role.counts() && up.all(|member_id| self.me == Some(member_id))
     }
 
     /// Returns the number of active members, and the total number of members. An active member is
@@ -187,7 +188,7 @@ impl<'a> Cluster<'a> {
             Replicas::One => 1,
             Replicas::Two => 2,
             Replicas::Majority => members() / 2 + 1,
-            Replicas::All => members(),
+            Replicas::All => members().max(1),
             Replicas::Up => self.view.visible().len(),
         }
     }
@@ -208,6 +209,27 @@ impl<'a> Cluster<'a> {
         // the client's failure.
         let client = replicas == Replicas::Two && !self.membership.table().counts(journal);
         self.required_holders(replicas) <= holders + usize::from(client)
+    }
+
+    /// Returns whether the members that hold `journal` up to `version` would have the quorum of
+    /// `mode` by themselves. The eventual mode needs none.
+    pub(super) fn is_on_majority(self, mode: Mode, journal: &MemberId, version: Version) -> bool {
+        let Some(rule) = mode.majority_rule() else { return true };
+        let table = self.membership.table();
+        let mut members = table.seen(self.membership.listed());
+        for (node, observation) in &mut members {
+            let holds = |member: &MemberId| {
+                if self.me == Some(member) {
+                    version <= self.replication.closed_head(journal) || member == journal
+                } else {
+                    self.holds(member, journal, version)
+                }
+            };
+            if !table.current(node).is_some_and(holds) {
+                *observation = observation.down();
+            }
+        }
+        rule.tally(&members, self.quorums.voters()).is_met
     }
 
     /// Returns whether all members, even those that are down, hold `journal` up to `version`. Also
@@ -260,6 +282,22 @@ impl<'a> Cluster<'a> {
     pub(super) fn end_keys(self, key: ChildKey) -> impl Iterator<Item = Key> {
         let ends = self.children.child(&key).into_iter().flat_map(|child| child.generations.ends());
         ends.map(move |end| Key::Ended(key.0, key.1, end.generation()))
+    }
+
+    /// Finds an end of the child `key` that the majority of `mode` is not known to hold. Returns
+    /// the journal and the version of its record, which any node may have written.
+    pub(super) fn unconfirmed_end(self, key: ChildKey, mode: Mode) -> Option<(MemberId, Version)> {
+        self.children.child(&key)?.generations.latest_ends().find_map(|end| {
+            let record = Key::Ended(key.0, key.1, end.generation());
+            let in_journal = |journal| Some((journal, self.version_of(journal, &record)?));
+            let copies = || end.journals().iter().filter_map(in_journal);
+            if copies().any(|(journal, version)| self.is_on_majority(mode, journal, version)) {
+                return None;
+            }
+            // Nobody acknowledges the journal of a stopped member for long.
+            let (journal, version) = copies().min_by_key(|(it, _)| self.view.has_stopped(it))?;
+            Some((journal.clone(), version))
+        })
     }
 
     /// Returns the records of repeated failures of the child `key`. Deleting them allows the nodes

@@ -44,6 +44,7 @@ use crate::node::cleanup::Cleanup;
 use crate::node::cluster::cluster;
 use crate::node::leasing::Response;
 use crate::node::modes::disagreement;
+use crate::node::readiness::Readiness;
 use crate::node::view::{child_claimant, decode, is_oversized_spec, name_claimant};
 use crate::node::waits::Wait;
 use crate::quorum::Tally;
@@ -388,6 +389,8 @@ impl Node {
 
     fn carry_out_replication(&mut self, output: ReplicationOutput) {
         match output {
+            ReplicationOutput::Send { message: Message::Delta(_) | Message::Digest(_), .. }
+                if self.membership.is_outdated_client() => {}
             ReplicationOutput::Send { to, message } => {
                 // Address the first delta of a journal to one specific incarnation. A later
                 // incarnation does not know which journals the cluster has deleted, so a delayed
@@ -1101,7 +1104,11 @@ impl Node {
         if let Some(replaced) = self.next_incarnation.take() {
             self.begin(replaced);
         }
-        if self.me.is_some() {
+        if let Some(before) = self.me.clone() {
+            if !self.config.role.counts() {
+                // This comes first, because the new incarnation lists its copies to its peers.
+                self.start_over(&before);
+            }
             self.replication.begin_again(self.now, member_id.clone());
             self.end_incarnation();
             self.next_incarnation = Some(member_id);
@@ -1121,6 +1128,9 @@ impl Node {
         let is_leaving = self.announcement.is_leaving();
         self.view.begin(member_id.clone());
         self.me = Some(member_id.clone());
+        if before.is_some() && !self.config.role.counts() {
+            self.drop_copies(&member_id);
+        }
         // Reset the data that refers to the previous journal.
         self.adoption.handle_new_journal();
         self.cleanup = Cleanup::new(self.now, &member_id);
@@ -1134,6 +1144,31 @@ impl Node {
             self.apply_early_entries();
         }
         self.outputs.push_back(Output::Event(Event::Joined { member_id }));
+    }
+
+    /// Makes the client `me` forget the cluster, as if it had restarted.
+    fn start_over(&mut self, me: &MemberId) {
+        // Without members and journals, these requests would seem complete, or create their
+        // children again.
+        let is_affected = |wait: &Wait| wait.child().is_some() || wait.entry().is_some();
+        for request_id in self.requests.ids(is_affected) {
+            let wait = self.requests.wait(request_id).cloned().expect("the request is open");
+            self.expire(request_id, &wait);
+        }
+        self.leasing.restart_voter(self.now);
+        self.readiness = Readiness::default();
+        self.drop_copies(me);
+    }
+
+    /// Drops all journals but that of `me`, when a client starts over. They may contain children
+    /// whose ends the cluster has already deleted. The client copies again what members still hold.
+    fn drop_copies(&mut self, me: &MemberId) {
+        let others = self.replication.writers().filter(|writer| *writer != me);
+        for writer in Vec::from_iter(others.cloned()) {
+            self.adoption.remove(&writer);
+            self.view.handle_deleted_journal(&writer);
+            self.replication.remove(&writer);
+        }
     }
 
     /// Ends this node's previous incarnation and stops its processes.

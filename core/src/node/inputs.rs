@@ -21,8 +21,9 @@ use crate::node::cluster::cluster;
 use crate::node::convergence::answer;
 use crate::node::creator::NewGeneration;
 use crate::node::waits::Wait;
+use crate::quorum::Mode;
 use crate::replication::shared_entries::JournalView;
-use crate::spec::{ChildOutcome, ChildSpec, VoterChange};
+use crate::spec::{ChildOutcome, ChildSpec, VoterChange, VoterSet};
 use crate::supervisor::{Creation, Supervisor};
 use crate::types::{
     Address, Blob, ChildId, ChildKey, Map, MemberId, NodeId, PeerTimeout, ProcessId, Scope,
@@ -332,8 +333,16 @@ impl Node {
             return;
         }
         if let Some(voter_set) = hello.shared_settings.voter_set {
-            self.respond(self.leasing.handle_voter_set(from, voter_set));
+            self.handle_voter_set(from, voter_set);
         }
+    }
+
+    fn handle_voter_set(&mut self, from: &NodeId, voter_set: VoterSet) {
+        // A node without voters, such as a client, can still terminate an exclusive child.
+        if self.config.voters.is_none() {
+            self.quorums.learn_voters(&voter_set);
+        }
+        self.respond(self.leasing.handle_voter_set(from, voter_set));
     }
 
     /// Handles a message from a member that has left. Ignores the parts of the message that concern
@@ -465,7 +474,7 @@ impl Node {
             }
             Message::LeaseReply(reply) => self.leasing.handle_reply(&cluster!(self), from, reply),
             Message::VoterSet(voter_set) => {
-                self.respond(self.leasing.handle_voter_set(from.node(), voter_set));
+                self.handle_voter_set(from.node(), voter_set);
             }
             Message::Proposal(proposal) => {
                 let response = self.leasing.handle_proposal(&cluster!(self), from, proposal);
@@ -567,13 +576,13 @@ impl Node {
             RequestAction::Start(scope, spec) => {
                 self.start(scope, spec).map_or_else(|error| Ok(Reply::Start(Err(error))), Err)
             }
-            RequestAction::Terminate(key) => {
+            RequestAction::Terminate(key, mode) => {
                 self.with_supervisor(|_, context| context.end(key, &ChildOutcome::Terminated));
                 let (journal, _) = self.last_write();
                 let cluster = self.cluster();
                 let ends = cluster.end_keys(key);
                 let version = ends.filter_map(|end| cluster.version_of(&journal, &end)).max();
-                Err(Wait::Terminate { key, entry: version.map(|version| (journal, version)) })
+                Err(Wait::Terminate { key, mode, entry: version.map(|version| (journal, version)) })
             }
             RequestAction::ReplaceArgs(key, current, args) => {
                 self.replace_args(key, &current, args)
@@ -639,9 +648,18 @@ impl Node {
         current: &Creation,
         args: Blob,
     ) -> Result<Reply, Wait> {
-        let entry = current.revise(args, self.clock.stamp());
-        self.effects.push_back(Effect::put(&Key::Spec(key.0, key.1, current.generation()), &entry));
-        self.written(Replicas::Up)
+        // Equal arguments may be the retry of a request that timed out before its write had spread.
+        // That write can be in the journal of a node that has failed since, so repeat it.
+        let spec = Key::Spec(key.0, key.1, current.generation());
+        let cluster = self.cluster();
+        let has_spread = cluster.version_of(current.journal(), &spec).is_some_and(|version| {
+            cluster.is_on_majority(current.mode(), current.journal(), version)
+        });
+        if current.args() != args || !has_spread {
+            let entry = current.revise(args, self.clock.stamp());
+            self.effects.push_back(Effect::put(&spec, &entry));
+        }
+        self.written_in(current.mode(), Replicas::Up)
     }
 
     fn change_voters(&mut self, request_id: u64, change: VoterChange) -> Result<Reply, Wait> {
@@ -753,9 +771,14 @@ impl Node {
 
     /// Completes a request once `replicas` members hold the last write of this node.
     fn written(&mut self, replicas: Replicas) -> Result<Reply, Wait> {
+        self.written_in(Mode::Eventual, replicas)
+    }
+
+    /// Like `written`, but also waits for the majority that `mode` requires.
+    fn written_in(&mut self, mode: Mode, replicas: Replicas) -> Result<Reply, Wait> {
         let (journal, version) = self.last_write();
-        let reply = Answers(&self.cluster()).written_reply(&journal, version, replicas);
-        reply.ok_or(Wait::Written { journal, version, replicas })
+        let reply = Answers(&self.cluster()).written_reply(&journal, version, replicas, mode);
+        reply.ok_or(Wait::Written { journal, version, replicas, mode })
     }
 
     pub(super) fn check_requests(&mut self, request_ids: impl IntoIterator<Item = u64>) {

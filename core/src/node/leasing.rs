@@ -106,6 +106,13 @@ impl Leasing {
         self.proposer.begin_again(now);
     }
 
+    /// Makes the voter abstain as after a restart, because it is about to lose track of its claims.
+    pub(super) fn restart_voter(&mut self, now: Time) {
+        if let (Some(voter), Some(voters)) = (&mut self.voter, &self.voters) {
+            *voter = Voter::new(voters, now);
+        }
+    }
+
     /// Deletes lease state that is no longer needed, and proposes again an undecided change of the
     /// voter set for which this node has voted.
     pub(super) fn handle_heartbeat(&mut self, cluster: &Cluster<'_>) {
@@ -246,6 +253,19 @@ impl Leasing {
             let reason = "it sent a lease request, but this node is not a voter";
             return Vec::from([Response::Refuse(from.clone(), reason)]);
         };
+        // The end of a child is on a majority of the voters before `terminate` succeeds. So if no
+        // voter that knows of the end grants a lease, a node that has missed it cannot start the
+        // child. A process that already runs keeps its lease, so that it can stop in order.
+        for key in voter.ungranted_claims(from) {
+            let claim = cluster.replication.value(from, &Key::Claim(key.0, key.1).encode());
+            let waiting =
+                claim.and_then(|claim| ClaimEntry::decode(claim)).filter(|it| !it.running);
+            let child = waiting.zip(cluster.children.child(&key));
+            if child.is_some_and(|(claim, of)| of.generations.end_of(claim.generation()).is_some())
+            {
+                voter.handle_claimed(from, key, None);
+            }
+        }
         let send = |reply| Response::Send(from.node().clone(), Message::LeaseReply(reply));
         voter.handle_request(cluster.now, from, request, have).into_iter().map(send).collect()
     }

@@ -81,7 +81,8 @@ use core::time::Duration;
 
 use crate::api::{
     BootstrapProgress, ChildError, ChildView, Config, ExitReason, Explanation, Failing, Holder,
-    Input, LeaveError, LinkView, MemberView, Output, Quarantined, RequestError, StartDelay, Target,
+    Input, LeaveError, LinkView, MemberStatus, MemberView, Output, Quarantined, RequestError,
+    StartDelay, Target,
 };
 use crate::conflicts::{Conflicts, LocalState};
 use crate::crdt::{Journal, Version};
@@ -394,10 +395,10 @@ impl Node {
         if !skips_steps {
             self.steps = 0;
         }
-        self.membership.advance(now);
+        let has_started_over = self.membership.advance(now);
         // Expire leases before handling the input. The node may have been paused, and no process
         // may act under a lease that ended during the pause.
-        if self.leasing.expire(now) {
+        if self.leasing.expire(now) || has_started_over {
             // This places no children, because the input may change which members are up.
             while self.carry_out_next() {}
         }
@@ -658,6 +659,34 @@ impl Node {
         let remaining = self.leasing.voter()?.abstains_for(self.now);
         let has_restarted = 1 < self.me.as_ref()?.incarnation().counter;
         (has_restarted && !remaining.is_zero()).then(|| self.now + remaining)
+    }
+
+    /// Returns the members that are down and that an operator should look after, ordered by id.
+    ///
+    /// Any member counts for its first 100 failure timeouts of silence. After that, it counts only
+    /// if it is a voter, is on the list of members, or is needed for a [`Quorum::Uniform`]. So a
+    /// killed machine whose replacement has another name stops being a problem by itself.
+    ///
+    /// [`Quorum::Uniform`]: crate::quorum::Quorum::Uniform
+    pub fn missing_members(&self) -> Vec<NodeId> {
+        let table = self.membership.table();
+        let uniform = Mode::Quorum(crate::quorum::Quorum::Uniform);
+        let has_uniform_quorum = self.config.modes.values().any(|mode| *mode == uniform);
+        let is_needed = |member: &MemberId| {
+            self.quorums.voters().is_some_and(|voters| voters.nodes.contains(member.node()))
+                || match self.membership.listed() {
+                    Some(listed) => table.counts(member) && listed.contains(member.node()),
+                    None => table.counts(member) && has_uniform_quorum,
+                }
+        };
+        let is_recent = |member: &MemberId| {
+            let silence = table.silence(member, self.now);
+            silence.is_some_and(|silence| silence < self.config.brief_absence())
+        };
+        let down = table.members().filter(|(_, view)| view.status == MemberStatus::Down);
+        let down = down.filter_map(|(node, _)| table.current(node));
+        let missing = down.filter(|member| is_recent(member) || is_needed(member));
+        missing.map(|member| member.node().clone()).collect()
     }
 
     /// Returns the quorum status of a supervisor. The status tells whether this node may run the

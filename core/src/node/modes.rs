@@ -7,13 +7,18 @@ use alloc::string::String;
 use crate::node::cluster::Cluster;
 use crate::quorum::{Mode, SharedSettings};
 use crate::types::{NodeId, Scope};
+use crate::wire::entry::MemberEntry;
 
 /// Returns the mode for a new child of the supervisor `scope`. A node that does not declare the
 /// supervisor follows the members that do, so that it cannot create an exclusive child without a
 /// lease, for example.
 pub(super) fn mode_of_new_child(cluster: &Cluster<'_>, scope: Scope) -> Mode {
     let own = cluster.config.declared_mode(scope);
-    own.or_else(|| mode_of_others(cluster, scope)).unwrap_or_default()
+    // Members that are down count too: a node that is cut off sees all others so.
+    let mut entries = cluster.membership.table().entries();
+    let declared = |entry: &MemberEntry| entry.settings.declared_mode(scope);
+    let of_others = || mode_of_others(cluster, scope).or_else(|| entries.find_map(declared));
+    own.or_else(of_others).unwrap_or_default()
 }
 
 /// Returns why this node must not become active in the cluster whose state it has just copied.

@@ -10,6 +10,7 @@ use crate::node::admission::write_error;
 use crate::node::answers::Answers;
 use crate::node::cluster::Cluster;
 use crate::node::waits::Wait;
+use crate::quorum::Mode;
 use crate::supervisor::Child;
 use crate::types::{ChildKey, Generation, Map, MemberId, ProcessId, Set, Time};
 use crate::wire::message::Forwarded;
@@ -229,7 +230,7 @@ impl Requests {
                 return false;
             }
             (Some(Wait::Forwarded { replicas, .. }), Ok(version)) => {
-                Wait::Written { journal: from.clone(), version, replicas }
+                Wait::Written { journal: from.clone(), version, replicas, mode: Mode::Eventual }
             }
             (Some(Wait::Forwarded { name, process, .. }), Err(refusal)) => {
                 let error = write_error(refusal, name, process);
@@ -266,16 +267,22 @@ impl Requests {
             Wait::Restarted { key, at, after } => {
                 answers.restart_reply(*key, at.as_ref(), *after).map(Reply::Restart)
             }
-            Wait::Terminate { key, entry } => {
-                let is_over = answers.is_permanently_ended(*key, entry.as_ref());
+            Wait::Terminate { key, mode, entry } => {
+                if let Some(end) = cluster.unconfirmed_end(*key, *mode) {
+                    let wait = Wait::Terminate { key: *key, mode: *mode, entry: Some(end) };
+                    self.wait_for(request_id, wait);
+                    return None;
+                }
+                let own = entry.as_ref().filter(|(journal, _)| cluster.me == Some(journal));
+                let is_over = answers.is_permanently_ended(*key, own);
                 is_over.then(|| {
                     // A node that has caught up with the token sees that the child has ended.
                     let journals = cluster.view.visible().iter();
                     Reply::Terminate(Ok(answers.token_of(*key, cluster.end_keys(*key), journals)))
                 })
             }
-            Wait::Written { journal, version, replicas } => {
-                answers.written_reply(journal, *version, *replicas)
+            Wait::Written { journal, version, replicas, mode } => {
+                answers.written_reply(journal, *version, *replicas, *mode)
             }
             Wait::CatchUp { token, .. } => {
                 if let Some(behind) = cluster.missing_version(token) {
@@ -329,7 +336,7 @@ mod tests {
         assert_eq!([4, 5].map(|held| requests.of_journals(|_| held).len()), [0, 1]);
 
         assert_eq!(requests.pop_expired(Time::from_millis(8)), None);
-        let wait = Wait::Written { journal: host, version: 5, replicas };
+        let wait = Wait::Written { journal: host, version: 5, replicas, mode: Mode::Eventual };
         assert_eq!(requests.pop_expired(deadline), Some((7, wait)));
         assert_eq!(requests.index, WaitIndex::default());
     }

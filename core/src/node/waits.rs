@@ -6,6 +6,7 @@ use alloc::string::String;
 
 use crate::api::Replicas;
 use crate::crdt::{CausalToken, Version};
+use crate::quorum::Mode;
 use crate::spec::ChildSpec;
 use crate::types::{ChildKey, Generation, Map, MemberId, Name, ProcessId};
 
@@ -33,17 +34,17 @@ pub(crate) enum Wait {
     /// `after` is the latest version of that member's journal at the time of the restart. `after`
     /// is `None` until the member has answered the restart request.
     Restarted { key: ChildKey, at: Option<MemberId>, after: Option<Version> },
-    /// Waits until a child has ended and its process has stopped. If this node recorded the child's
-    /// end, `entry` gives the journal and version of that record. The request then also waits until
-    /// a second member holds the record, unless no other member is up.
-    Terminate { key: ChildKey, entry: Option<(MemberId, Version)> },
+    /// Waits until a child has ended and its process has stopped. `entry` gives the journal and
+    /// version of a record of that end. The majority of `mode` must hold the record. If it is this
+    /// node's own, a second member must hold it in any mode, unless no other member is up.
+    Terminate { key: ChildKey, mode: Mode, entry: Option<(MemberId, Version)> },
     /// This node has forwarded an operation to the node of `process`. The request waits until that
     /// node has applied the operation and `replicas` members hold the result. `name` is the
     /// affected name or group.
     Forwarded { name: Name, process: ProcessId, replicas: Replicas },
     /// Waits until this node and enough members hold the journal of the member `journal` up to
-    /// `version`. `replicas` determines how many are enough.
-    Written { journal: MemberId, version: Version, replicas: Replicas },
+    /// `version`. `replicas` and `mode` determine how many are enough.
+    Written { journal: MemberId, version: Version, replicas: Replicas, mode: Mode },
     /// Waits until this node has received all journal versions in `token`. `behind` is one of the
     /// versions that are still missing.
     CatchUp { token: CausalToken, behind: (MemberId, Version) },

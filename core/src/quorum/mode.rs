@@ -49,6 +49,12 @@ impl Mode {
     pub const fn is_exclusive(self) -> bool {
         matches!(self, Self::Exclusive)
     }
+
+    /// Returns the rule by which a majority must store a decision about a child, such as its end.
+    /// Any later majority that runs children then contains a member that knows the decision.
+    pub(crate) const fn majority_rule(self) -> Option<Quorum> {
+        if self.is_exclusive() { Some(Quorum::Voters) } else { self.quorum() }
+    }
 }
 
 /// The settings on which nodes must agree for leases and quorums to be safe.

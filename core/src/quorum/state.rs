@@ -48,6 +48,8 @@ pub(crate) struct Quorums {
     /// The time at which this node started.
     began: Time,
     tracked: Map<Scope, QuorumState>,
+    /// The current voters. A node that declares none has those of which its peers have told it.
+    voters: Option<Voters>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +75,18 @@ impl Quorums {
         let modes = modes.iter().filter(|(_, mode)| **mode != Mode::default());
         let state = |mode| QuorumState { mode, tally: Tally::default(), since: now };
         let tracked = modes.map(|(scope, mode)| (*scope, state(*mode)));
-        Self { began: now, tracked: tracked.collect() }
+        Self { began: now, tracked: tracked.collect(), voters: None }
+    }
+
+    pub(crate) fn voters(&self) -> Option<&Voters> {
+        self.voters.as_ref()
+    }
+
+    /// Takes over the voters of a peer, unless this node knows later ones.
+    pub(crate) fn learn_voters(&mut self, set: &VoterSet) {
+        if set.is_sound() && self.voters.as_ref().is_none_or(|known| known.epoch <= set.epoch) {
+            self.voters = Some(Voters { epoch: set.epoch, ..Voters::new(set.nodes.clone()) });
+        }
     }
 
     /// If the supervisor `scope` has no quorum, returns the counts `up` and `of` from its `Tally`.
@@ -101,6 +114,9 @@ impl Quorums {
         seen: &[(NodeId, Observation)],
         voters: Option<&Voters>,
     ) -> Vec<(Scope, Tally, bool)> {
+        if voters.is_some() {
+            self.voters = voters.cloned();
+        }
         let mut changed = Vec::new();
         for (scope, tracked) in self.tracked.iter_mut() {
             let tally = tracked.mode.quorum().unwrap_or(Quorum::Voters).tally(seen, voters);

@@ -120,9 +120,8 @@ impl Health {
         let mut queues = node.queues().into_longest();
         queues.retain(QueueView::is_slow);
         problems.extend((!queues.is_empty()).then_some(Problem::SlowQueues { queues }));
-        let down = node.members().into_iter().filter(|member| member.status == MemberStatus::Down);
-        let nodes: Vec<_> = down.map(|member| member.node).collect();
-        problems.extend((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));
+        // A member that is down often causes the other problems, which say more about its effect.
+        problems.sort_by_key(|problem| matches!(problem, Problem::MembersDown { .. }));
         let is_ready = is_alive && node.is_in_service();
         Self {
             is_alive,
@@ -178,7 +177,9 @@ fn join_problem(node: &Node, phase: &Phase) -> Option<Problem> {
 
 /// Returns the problems with quorums and children. A joining node knows too little about them.
 fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
-    let mut problems = Vec::new();
+    let nodes = machine.missing_members();
+    let mut problems =
+        Vec::from_iter((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));
     if !machine.is_ready() {
         return problems;
     }

@@ -1,4 +1,5 @@
 //! Leases, their voters, and quorums.
 
 mod exclusive;
+mod terminations;
 mod voters;

@@ -4,3 +4,4 @@ mod discovery;
 mod joins;
 mod members;
 mod not_ready;
+mod vanished;

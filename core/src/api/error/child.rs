@@ -167,8 +167,9 @@ pub enum ChildError {
         /// The child that the request names.
         child: ChildId,
     },
-    /// The deadline passed. After a terminate request, the child may still be stopping, but does
-    /// not start again. After a restart request, the child may still start later.
+    /// The deadline passed. The request may still take effect, so repeat it to find out. Until a
+    /// terminate request has succeeded, the child can keep running, or start again, on nodes that
+    /// have not heard of it.
     #[error("child {child} did not stop or restart in time")]
     TimedOut {
         /// The child that the request names.

@@ -184,3 +184,33 @@ fn invalid_children() {
 fn forged_leases() {
     run(LEASES);
 }
+
+/// `x` has missed the end of the child, and tries to take it over.
+#[test]
+fn voter_grants_no_new_lease_for_a_generation_that_has_ended() {
+    for (is_running, is_new_generation, is_refused) in
+        [(false, false, true), (true, false, false), (false, true, false)]
+    {
+        let mut c = with_voter("a");
+        c.run_for(4 * SECOND);
+        assert!(is_granted(&mut c, |reply| reply.epoch = 0));
+        let (scope, child, _) = c.node("a").children().next().expect("the child runs");
+        let key = Key::Claim(scope, child);
+        let mut claim = ClaimEntry::decode(c.copy(&c.a).get(&key.encode()).unwrap()).unwrap();
+        let reply = c.request("a", Command::Terminate { scope, child });
+        assert!(matches!(reply, Reply::Terminate(Ok(_))), "{reply:?}");
+
+        claim.running = is_running;
+        claim.rank_inputs.ballot = claim.rank_inputs.ballot.map(|ballot| ballot + 1);
+        if is_new_generation {
+            claim.creator.0 ^= 1;
+        }
+        c.write(&key, claim.encode());
+        c.send(Message::LeaseRequest(LeaseRequest { epoch: 2, attempt: 1 }));
+        let is_expected = |sent: &Message| {
+            let Message::LeaseReply(reply) = sent else { return false };
+            reply.refused.is_empty() != is_refused
+        };
+        assert_eq!(c.received(is_expected), 1, "{is_running}, {is_new_generation}");
+    }
+}

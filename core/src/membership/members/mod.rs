@@ -210,6 +210,24 @@ impl Members {
         outputs.push_back(MembershipOutput::Retired { member_id });
     }
 
+    /// Removes all other nodes, and returns them. Unlike forgotten members, they are admitted again
+    /// with the same incarnations.
+    pub(super) fn remove_others(&mut self, outputs: &mut Outputs) -> Vec<NodeId> {
+        let others = self.incarnations.keys().copied().filter(|key| self.own != Some(*key));
+        let mut nodes = Vec::new();
+        for key in Vec::from_iter(others) {
+            let record = self.incarnations.remove(&key).expect("the key is in the table");
+            self.current.remove(record.member_id.node());
+            nodes.push(record.member_id.node().clone());
+            if record.state.is_up() {
+                outputs.push_back(MembershipOutput::Down { member_id: record.member_id });
+            }
+        }
+        self.forgotten.clear();
+        outputs.push_back(MembershipOutput::Changed);
+        nodes
+    }
+
     /// Stores the `entry` in which `member_id` describes itself. Returns its address and presence
     /// if the entry is new, and the incarnation is not retired.
     pub(super) fn set_entry(

@@ -159,6 +159,45 @@ impl Members {
         Some(if self.is_own(record) { Duration::ZERO } else { now.since(record.heard) })
     }
 
+    /// Returns how long `node` has been silent while this node ran, if it is a client that is down.
+    pub(in crate::membership) fn silence_of_client(
+        &self,
+        node: &NodeId,
+        now: Time,
+    ) -> Option<Duration> {
+        let record = self.present(node)?;
+        let is_lost = record.state == Liveness::Down && !record.role.counts();
+        is_lost.then(|| now.since(record.silent_since))
+    }
+
+    /// Returns whether more than half of the members that count have been up for `period`.
+    pub(in crate::membership) fn has_had_majority(&self, now: Time, period: Duration) -> bool {
+        let is_steady = |member: &&MemberId| {
+            self.up_since(member.node()).is_some_and(|since| period <= now.since(since))
+        };
+        self.counting().count() < 2 * self.counting().filter(is_steady).count()
+    }
+
+    /// Returns the time of the latest heartbeat of a member that is not a client.
+    ///
+    /// Returns `None` while this node bootstraps and lacks the role of a member that is up, because
+    /// the journal of a long-dead member can arrive first.
+    pub(in crate::membership) fn last_heard_of_counting(&self) -> Option<Time> {
+        let others = || self.incarnations.values().filter(|record| !self.is_own(record));
+        let is_ready = self.own().is_some_and(|own| self.is_ready(own));
+        if !is_ready && others().any(|record| record.state.is_up() && !record.has_published) {
+            return None;
+        }
+        let counting = others().filter(|record| record.has_published && record.role.counts());
+        counting.map(|record| record.heard).max()
+    }
+
+    /// Iterates over the descriptions of the members, including those that are down.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &MemberEntry> {
+        let lasting = self.incarnations.values().filter(|record| record.state != Liveness::Retired);
+        lasting.filter_map(|record| record.entry.as_ref())
+    }
+
     /// Returns when `node` appeared or returned, or `None` if it is not up.
     pub(crate) fn up_since(&self, node: &NodeId) -> Option<Time> {
         self.present(node).filter(|record| record.state.is_up()).map(|record| record.since)

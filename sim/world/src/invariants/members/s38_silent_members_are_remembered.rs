@@ -34,7 +34,10 @@ impl SilentMembersAreRemembered {
         }
         let Some(&received) = self.received.of(context).get(&member_id) else { return Ok(()) };
         let silence = context.now.since(received);
-        let promised = context.config.forget_after;
+        let mut promised = context.config.forget_after;
+        if view.role == ordu_core::Role::Client {
+            promised = promised.min(context.config.failure_timeout.saturating_mul(100));
+        }
         // The clock may run fast. Heartbeats may also be ignored for up to the failure timeout
         // before the member is down.
         let least = promised - promised * CLOCK_GAIN_PERCENT / 100;
