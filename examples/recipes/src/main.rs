@@ -7,6 +7,7 @@
 
 mod agent;
 mod daily_job;
+mod existing_code;
 mod index_entity;
 mod outside_api;
 mod room;
@@ -19,7 +20,8 @@ use std::process::ExitCode;
 
 type Main = fn() -> Result<(), Box<dyn Error>>;
 
-const RECIPES: [(&str, Main); 8] = [
+const RECIPES: [(&str, Main); 9] = [
+    ("existing-code", existing_code::main),
     ("singleton", singleton::main),
     ("worker-per-device", worker_per_device::main),
     ("transfer", transfer::main),

@@ -32,7 +32,14 @@ fn pages_show_the_compiled_code() {
 
 #[test]
 fn programs_that_end_print_what_their_pages_show() {
-    let recipes = ["singleton", "worker-per-device", "transfer", "outside-api", "index-entity"];
+    let recipes = [
+        "existing-code",
+        "singleton",
+        "worker-per-device",
+        "transfer",
+        "outside-api",
+        "index-entity",
+    ];
     for mut program in recipes.map(Program::start) {
         program.assert_shown(0, &Vec::from_iter(program.lines()));
         assert!(program.process.wait(TIMEOUT).success());
