@@ -156,8 +156,9 @@ pub fn linearizable() -> Expectation {
 
 /// Expects that the first run, and any failing run, behave identically when run a second time.
 ///
-/// Remove this check if your code depends on a static, or on a `select!` without `biased;`. All
-/// other checks still work, but a failing seed may no longer reproduce its failure.
+/// Remove this check if your code depends on a static. All other checks still work, but a failing
+/// seed may no longer reproduce its failure. A `select!` without `biased;` follows the seed only in
+/// a build with `--cfg tokio_unstable`.
 pub fn deterministic() -> Expectation {
     Expectation::new("deterministic()", Sort::Deterministic)
 }

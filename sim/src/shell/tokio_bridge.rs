@@ -3,7 +3,11 @@
 //! Tokio reads the time through the standard library, so it follows madsim's clock. However, it
 //! does not expose when its next timer is due, so the bridge drives it at fixed ticks, as turmoil
 //! does.
+//!
+//! `select!` picks its first branch with a generator of tokio's own, whose seed depends on a
+//! counter that all threads of the program share. Only `--cfg tokio_unstable` allows another seed.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -27,7 +31,7 @@ pub(crate) struct TokioBridge {
 impl TokioBridge {
     /// Starts a runtime on the machine of the caller.
     pub(crate) fn start(tick: Duration) -> Self {
-        let runtime = Arc::new(idle_tokio());
+        let runtime = Arc::new(machine_tokio());
         let handle = runtime.handle().clone();
         let bridge = Self { runtime: Arc::downgrade(&runtime), metrics: handle.metrics(), handle };
         let metrics = runtime.metrics();
@@ -53,7 +57,24 @@ impl TokioBridge {
 
 /// Returns a runtime without sockets. Its tasks and timers wait until something drives it.
 pub(crate) fn idle_tokio() -> Runtime {
-    let built = Builder::new_current_thread().enable_time().event_interval(POLLS_PER_ROUND).build();
+    build(Builder::new_current_thread())
+}
+
+#[cfg(not(tokio_unstable))]
+fn machine_tokio() -> Runtime {
+    idle_tokio()
+}
+
+#[cfg(tokio_unstable)]
+fn machine_tokio() -> Runtime {
+    let seed = madsim::rand::random::<u64>().to_le_bytes();
+    let mut builder = Builder::new_current_thread();
+    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed));
+    build(builder)
+}
+
+fn build(mut builder: Builder) -> Runtime {
+    let built = builder.enable_time().event_interval(POLLS_PER_ROUND).build();
     built.expect("a runtime without I/O needs nothing from the system")
 }
 
@@ -78,7 +99,13 @@ impl<F: Future + Unpin> Future for BridgedTask<F> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let Self { bridge, task } = &mut *self;
         let _entered = bridge.enter();
-        let poll = Pin::new(task.as_mut().expect("only the drop takes the task")).poll(context);
+        let mut task = Pin::new(task.as_mut().expect("only the drop takes the task"));
+        let poll = if cfg!(tokio_unstable) {
+            // Tokio installs the runtime's generator in `block_on`, but not in `enter`.
+            bridge.handle.block_on(poll_fn(|_| Poll::Ready(task.as_mut().poll(context))))
+        } else {
+            task.poll(context)
+        };
         // A task that this poll has spawned or woken need not wait for the next tick.
         if 0 < bridge.metrics.global_queue_depth()
             && let Some(runtime) = bridge.runtime.upgrade()
@@ -94,5 +121,38 @@ impl<F> Drop for BridgedTask<F> {
     fn drop(&mut self) {
         let _entered = self.bridge.enter();
         self.task = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+    use crate::kit::Simulation;
+
+    /// Takes a time that depends on the choices of `select!`.
+    async fn dawdle() {
+        for _ in 0..20 {
+            tokio::select! {
+                () = ready(()) => (),
+                () = ready(()) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    }
+
+    #[test]
+    fn plain_select_replays_or_the_report_says_how_to_make_it() {
+        let simulation = Simulation::new(2).client(Duration::from_secs(1), async |_| {
+            dawdle().await;
+            Ok(tokio::spawn(dawdle()).await?)
+        });
+        let result = simulation.faults([]).duration(Duration::from_secs(5)).seeds(1).check();
+        if cfg!(tokio_unstable) {
+            result.unwrap();
+        } else {
+            let report = result.unwrap_err().to_string();
+            assert!(report.contains("`biased;`") && report.contains("tokio_unstable"), "{report}");
+        }
     }
 }
