@@ -141,12 +141,12 @@ struct Search {
     last_probe: Option<Time>,
     first_echo: Option<Time>,
     /// The round-robin index of the neighbour that gets the next probe. Starts at a random value.
-    turn: usize,
+    turn: u64,
 }
 
 impl Search {
     fn new(since: Time, random: &mut Random) -> Self {
-        Self { since, last_probe: None, first_echo: None, turn: random.draw() as usize }
+        Self { since, last_probe: None, first_echo: None, turn: random.draw() }
     }
 }
 
@@ -372,8 +372,9 @@ impl Relay {
         for peer in self.next_searches() {
             let search = self.contact_mut(&peer).search.as_mut().expect("the peer is missed");
             search.last_probe = Some(now);
-            let Some(first) = search.turn.checked_rem(neighbours.len()) else { return };
-            search.turn = first.saturating_add(PROBES_MAX);
+            let Some(first) = search.turn.checked_rem(neighbours.len() as u64) else { return };
+            search.turn = first.saturating_add(PROBES_MAX as u64);
+            let first = first as usize;
             for via in neighbours[first..].iter().chain(&neighbours[..first]).take(PROBES_MAX) {
                 self.send_packet(via, &peer, Body::Probe(now));
             }

@@ -91,7 +91,9 @@ impl ProfileChoice {
     pub fn profile(self, seed: u64) -> Option<Profile> {
         match self {
             Self::Any => None,
-            Self::Directed => Some(Profile::Directed(Aim::ALL[seed as usize % Aim::ALL.len()])),
+            Self::Directed => {
+                Some(Profile::Directed(Aim::ALL[(seed % Aim::ALL.len() as u64) as usize]))
+            }
             Self::One(profile) => Some(profile),
         }
     }

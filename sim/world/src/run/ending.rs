@@ -138,8 +138,8 @@ impl Finale<'_> {
     /// Checks that a graceful leave completes promptly, even if the node writes once more after
     /// announcing that it is leaving.
     fn check_leave(&mut self, core: &mut Core) {
-        let number = usize::try_from(self.plan.seed).unwrap_or_default();
-        let Some(&host) = core.hosts.iter().nth(number % core.hosts.len()) else { return };
+        let index = (self.plan.seed % core.hosts.len() as u64) as usize;
+        let Some(&host) = core.hosts.iter().nth(index) else { return };
         // If some nodes lack a kind, the children may have no other node to run on.
         let is_alone = core.hosts.len() < 2 || !self.plan.setup.unsupported.is_empty();
         if is_alone || !core.flapping.is_empty() {
