@@ -528,6 +528,10 @@ mod tests {
             assert_eq!((least, most, more), (Ok(()), Ok(()), Err(too_large)));
         };
         limit("delta_entries_max", 8_192, |config, count| config.tuning.delta_entries_max = count);
+        limit("namespaces", 256, |config, count| {
+            let declared = |number: usize| (Namespace::Registry, number.to_string());
+            config.namespaces = (0..count).map(declared).collect();
+        });
         limit("max_delta_bytes", 262_144, |config, bytes| config.max_delta_bytes = bytes);
         limit("metadata keys", METADATA_ENTRIES_MAX, |config, count| {
             config.metadata = metadata(count, 1)

@@ -328,7 +328,8 @@ pub enum Command {
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Replicas {
-    /// Only this node must store the change.
+    /// Only this node must store the change. If a client makes a change that outlives its
+    /// processes, such as to metadata, one member that is not a client must store it too.
     #[default]
     One,
     /// This node and one other member must store the change.

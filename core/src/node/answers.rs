@@ -27,19 +27,19 @@ impl Answers<'_> {
 
     /// Returns the reply to a write request, or `None` if the write is incomplete. The write is
     /// complete once this node and enough members hold `journal` up to `version`. `replicas` sets
-    /// the number of members, and `mode` can require a majority as well.
+    /// the number of members. A shared entry must also be on the majority of its `mode`.
     pub(super) fn written_reply(
         &self,
         journal: &MemberId,
         version: Version,
         replicas: Replicas,
-        mode: Mode,
+        mode: Option<Mode>,
     ) -> Option<Reply> {
         // Another node may have made the write. Reply only once the user can read it on this node.
         let is_here = version <= self.0.applied_head(journal);
         let is_done = is_here
             && self.0.is_held_by(replicas, journal, version)
-            && self.0.is_on_majority(mode, journal, version);
+            && mode.is_none_or(|mode| self.0.is_on_majority(mode, journal, version));
         is_done.then(|| Reply::Write(Ok(CausalToken::of(journal.clone(), version))))
     }
 

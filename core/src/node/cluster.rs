@@ -212,10 +212,14 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns whether the members that hold `journal` up to `version` would have the quorum of
-    /// `mode` by themselves. The eventual mode needs none.
+    /// `mode` by themselves. The eventual mode needs none, but the copy of a client never suffices:
+    /// a client drops its copies after a long absence.
     pub(super) fn is_on_majority(self, mode: Mode, journal: &MemberId, version: Version) -> bool {
-        let Some(rule) = mode.majority_rule() else { return true };
         let table = self.membership.table();
+        let Some(rule) = mode.majority_rule() else {
+            return self.config.role.counts()
+                || table.counting().any(|member| self.holds(member, journal, version));
+        };
         let mut members = table.seen(self.membership.listed());
         for (node, observation) in &mut members {
             let holds = |member: &MemberId| {

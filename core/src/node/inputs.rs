@@ -611,13 +611,14 @@ impl Node {
                     return Err(Wait::Forwarded { name, process, replicas });
                 }
                 match self.apply_operation(operation) {
-                    Ok(()) => self.written(replicas),
+                    Ok(()) => self.written(replicas, None),
                     Err(refusal) => Ok(Reply::Write(Err(write_error(refusal, name, process)))),
                 }
             }
-            RequestAction::Write(write, replicas) => {
-                write.into_iter().for_each(|(key, value)| self.write_shared_entry(&key, value));
-                self.written(replicas)
+            RequestAction::Write(None, replicas) => self.written(replicas, None),
+            RequestAction::Write(Some((key, value)), replicas) => {
+                self.write_shared_entry(&key, value);
+                self.written(replicas, Some(Mode::Eventual))
             }
             RequestAction::Decide(writes, reply) => {
                 writes.into_iter().for_each(|(key, value)| self.write_shared_entry(&key, value));
@@ -659,7 +660,7 @@ impl Node {
             let entry = current.revise(args, self.clock.stamp());
             self.effects.push_back(Effect::put(&spec, &entry));
         }
-        self.written_in(current.mode(), Replicas::Up)
+        self.written(Replicas::Up, Some(current.mode()))
     }
 
     fn change_voters(&mut self, request_id: u64, change: VoterChange) -> Result<Reply, Wait> {
@@ -769,13 +770,9 @@ impl Node {
         (journal, self.replication.head())
     }
 
-    /// Completes a request once `replicas` members hold the last write of this node.
-    fn written(&mut self, replicas: Replicas) -> Result<Reply, Wait> {
-        self.written_in(Mode::Eventual, replicas)
-    }
-
-    /// Like `written`, but also waits for the majority that `mode` requires.
-    fn written_in(&mut self, mode: Mode, replicas: Replicas) -> Result<Reply, Wait> {
+    /// Completes a request once `replicas` members hold the last write of this node. A shared entry
+    /// also waits for the majority that its `mode` requires.
+    fn written(&mut self, replicas: Replicas, mode: Option<Mode>) -> Result<Reply, Wait> {
         let (journal, version) = self.last_write();
         let reply = Answers(&self.cluster()).written_reply(&journal, version, replicas, mode);
         reply.ok_or(Wait::Written { journal, version, replicas, mode })

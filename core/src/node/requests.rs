@@ -10,7 +10,6 @@ use crate::node::admission::write_error;
 use crate::node::answers::Answers;
 use crate::node::cluster::Cluster;
 use crate::node::waits::Wait;
-use crate::quorum::Mode;
 use crate::supervisor::Child;
 use crate::types::{ChildKey, Generation, Map, MemberId, ProcessId, Set, Time};
 use crate::wire::message::Forwarded;
@@ -230,7 +229,7 @@ impl Requests {
                 return false;
             }
             (Some(Wait::Forwarded { replicas, .. }), Ok(version)) => {
-                Wait::Written { journal: from.clone(), version, replicas, mode: Mode::Eventual }
+                Wait::Written { journal: from.clone(), version, replicas, mode: None }
             }
             (Some(Wait::Forwarded { name, process, .. }), Err(refusal)) => {
                 let error = write_error(refusal, name, process);
@@ -336,7 +335,7 @@ mod tests {
         assert_eq!([4, 5].map(|held| requests.of_journals(|_| held).len()), [0, 1]);
 
         assert_eq!(requests.pop_expired(Time::from_millis(8)), None);
-        let wait = Wait::Written { journal: host, version: 5, replicas, mode: Mode::Eventual };
+        let wait = Wait::Written { journal: host, version: 5, replicas, mode: None };
         assert_eq!(requests.pop_expired(deadline), Some((7, wait)));
         assert_eq!(requests.index, WaitIndex::default());
     }

@@ -43,8 +43,9 @@ pub(crate) enum Wait {
     /// affected name or group.
     Forwarded { name: Name, process: ProcessId, replicas: Replicas },
     /// Waits until this node and enough members hold the journal of the member `journal` up to
-    /// `version`. `replicas` and `mode` determine how many are enough.
-    Written { journal: MemberId, version: Version, replicas: Replicas, mode: Mode },
+    /// `version`. `replicas` and `mode` determine how many are enough. Only shared entries have a
+    /// mode, since all others end with their process.
+    Written { journal: MemberId, version: Version, replicas: Replicas, mode: Option<Mode> },
     /// Waits until this node has received all journal versions in `token`. `behind` is one of the
     /// versions that are still missing.
     CatchUp { token: CausalToken, behind: (MemberId, Version) },

@@ -107,6 +107,25 @@ async fn open_requests_of_a_client_fail_when_it_starts_over() {
     assert_eq!(a.supervisor().count(), 0);
 }
 
+/// The client may yet drop these writes, so it must not report them as done. Its names end with its
+/// processes anyway, and a worker keeps its writes.
+#[tokio::test(start_paused = true)]
+async fn lasting_write_of_a_client_needs_another_member() {
+    let network = Network::new();
+    let [a, b, c] = network.cluster(WORKERS, worker).await;
+    let client = join(network.node("tool").role(Role::Client)).await;
+    client.registry().put_meta("schema", "1").await.unwrap();
+    network.partition(&[&client], &[&a, &b, &c]);
+    network.partition(&[&a], &[&b, &c]);
+    pass(MINUTE).await;
+
+    for replicas in [Replicas::One, Replicas::Up] {
+        assert!(client.registry().put_meta("schema", "2").replicated(replicas).await.is_err());
+        a.registry().put_meta("schema", "3").replicated(replicas).await.unwrap();
+    }
+    client.registry().register("session", &idle(&client).await).await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn client_keeps_its_processes_through_a_brief_absence_and_that_of_a_worker() {
     let network = Network::new();
