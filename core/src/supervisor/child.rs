@@ -60,6 +60,7 @@ impl ChildClaim {
             claimed_at: self.entry.rank_inputs.stamp.wall(),
             crashes: self.entry.crashes,
             released,
+            has_rival: released == DeletionReason::LostConflict,
         }
     }
 }
@@ -112,6 +113,8 @@ pub(crate) struct DeletedClaim {
     claimed_at: WallTime,
     crashes: u32,
     pub(crate) released: DeletionReason,
+    /// Whether an earlier claim has outlived this one, as after a network partition.
+    has_rival: bool,
 }
 
 /// The link from a nested child to one generation of its parent.
@@ -338,21 +341,23 @@ impl Child {
         Some((scope, spec.placement_key.clone()?))
     }
 
-    /// Returns the latest claim on this child from a member that is down. If there is no such
-    /// claim, returns the last deleted claim. Only active generations count.
+    /// Returns the claim that the child's next process succeeds: the latest one of a member that is
+    /// down, or the last deleted one. Only active generations count.
     pub(super) fn last_claim(&self) -> Option<DeletedClaim> {
-        let hidden = self
-            .claims
+        let is_active = |generation| self.generations.is_active(generation);
+        let deleted = self.deleted_claim.as_deref().filter(|claim| is_active(claim.generation));
+        // The claim of a dead member stays in its journal long after the failover. It must not make
+        // each later move look like another failover.
+        let is_replaced = |claim: &ChildClaim| {
+            deleted.is_some_and(|deleted| !deleted.has_rival && claim.entry.epoch < deleted.epoch)
+        };
+        self.claims
             .iter()
-            .filter(|claim| !claim.visible && self.generations.is_active(claim.entry.generation()));
-        let hidden =
-            hidden.max_by_key(|claim| (claim.entry.rank_inputs.takeovers, claim.entry.epoch));
-        hidden.map(|claim| claim.deleted(DeletionReason::NodeLost)).or_else(|| {
-            self.deleted_claim
-                .as_deref()
-                .filter(|claim| self.generations.is_active(claim.generation))
-                .cloned()
-        })
+            .filter(|claim| !claim.visible && is_active(claim.entry.generation()))
+            .filter(|claim| !is_replaced(claim))
+            .max_by_key(|claim| (claim.entry.rank_inputs.takeovers, claim.entry.epoch))
+            .map(|claim| claim.deleted(DeletionReason::NodeLost))
+            .or_else(|| deleted.cloned())
     }
 
     /// Returns the reason for the child's next start, the number of failovers, and the number of
@@ -616,6 +621,10 @@ impl Child {
             // Skip a claim that never got its lease (`Ungranted`), because no process ran under
             // that claim.
             self.deleted_claim = Some(Box::new(deleted));
+        }
+        if let Some(deleted) = &mut self.deleted_claim {
+            let is_rival = |claim: &ChildClaim| claim.visible && claim.entry.epoch < deleted.epoch;
+            deleted.has_rival |= self.claims.iter().any(is_rival);
         }
     }
 

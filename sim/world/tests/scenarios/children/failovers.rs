@@ -174,3 +174,36 @@ fn exempt_supervisor_never_delays_a_failover() {
         assert_eq!([(); 6].map(|()| crash_under(&mut world, child)), [None; 6]);
     }
 }
+
+fn last_reason(world: &World, child: ChildId) -> Option<StartReason> {
+    world.runs_of(child).last().and_then(|run| run.reason)
+}
+
+#[test]
+fn move_after_a_failover_is_a_move() {
+    for mut world in clusters(10, 3) {
+        let child = populate(&mut world, "counter", 1)[0];
+        let first = home(&world, child);
+        lose(&mut world, first);
+        assert_eq!(last_reason(&world, child), Some(StartReason::FailedOver));
+        let second = home(&world, child);
+        assert_eq!(world.leave(second), Ok(()));
+        settle(&mut world);
+        assert_eq!(last_reason(&world, child), Some(StartReason::Moved));
+    }
+}
+
+/// The loser's claim is the later one, but the child's next process succeeds the winner.
+#[test]
+fn crash_after_a_conflict_is_a_failover() {
+    for mut world in clusters(10, 3) {
+        let child = populate(&mut world, "counter", 1)[0];
+        let first = home(&world, child);
+        isolate(&mut world, first);
+        world.run_for(LONG);
+        heal(&mut world);
+        let winner = home(&world, child);
+        lose(&mut world, winner);
+        assert_eq!(last_reason(&world, child), Some(StartReason::FailedOver));
+    }
+}
