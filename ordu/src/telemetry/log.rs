@@ -1,13 +1,16 @@
 //! Logs the events of a node.
 
+use std::collections::BTreeMap;
+
 use ordu_core::internal::hash64;
-use ordu_core::{Conflict, Event};
+use ordu_core::{Conflict, Event, Scope};
 use tracing::{debug, info, warn};
 
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::log_limiter::{LogLimiter, counted};
 
-pub(crate) fn event(log_limiter: &LogLimiter, event: &Event) {
+/// `names` has the name of each supervisor that this node declares.
+pub(crate) fn event(log_limiter: &LogLimiter, names: &BTreeMap<Scope, String>, event: &Event) {
     match event {
         Event::Joined { member_id } => info!(parent: None, %member_id, "joined the cluster"),
         Event::Ready { member_id } => {
@@ -93,11 +96,13 @@ pub(crate) fn event(log_limiter: &LogLimiter, event: &Event) {
         Event::LeaseExpired(child) => {
             counted!(log_limiter, warn, "the lease on a child has expired", %child)
         }
-        Event::Quorum { supervisor, met: true, up, of } => {
-            info!(parent: None, ?supervisor, up, of, "this node has gained a quorum");
-        }
-        Event::Quorum { supervisor, up, of, .. } => {
-            warn!(parent: None, ?supervisor, up, of, "this node has lost a quorum");
+        Event::Quorum { supervisor, met, up, of } => {
+            let supervisor = supervisor.and_then(|scope| names.get(&scope));
+            if *met {
+                info!(parent: None, supervisor, up, of, "this node has gained a quorum");
+            } else {
+                warn!(parent: None, supervisor, up, of, "this node has lost a quorum");
+            }
         }
         Event::Refused { peer, reason } => {
             counted!(log_limiter, warn, "refused data of a peer", %peer, ?reason);

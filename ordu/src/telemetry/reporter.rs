@@ -1,10 +1,10 @@
 //! Passes a node's events on to its log, subscribers, counters and health report.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 
-use ordu_core::{CallFailure, ChildId, Config, Conflict, Event, StateLoss, Time};
+use ordu_core::{CallFailure, ChildId, Config, Conflict, Event, Scope, StateLoss, Time};
 
 use crate::telemetry::counters::Counters;
 use crate::telemetry::drops::{Dropped, ProcessLabel};
@@ -23,16 +23,20 @@ pub(crate) struct Reporter {
     counters: Arc<Counters>,
     symptoms: Symptoms,
     log_limiter: LogLimiter,
+    /// The names that this node declares. Events carry only their hashes.
+    names: BTreeMap<Scope, String>,
 }
 
 impl Reporter {
     pub(crate) fn new(config: &Config, log_limiter: LogLimiter) -> Self {
+        let names = config.namespaces.iter().map(|(_, name)| (Scope::named(name), name.clone()));
         Self {
             events: Broadcast::default(),
             conflicts: Mutex::default(),
             counters: Arc::default(),
             symptoms: Symptoms::new(config),
             log_limiter,
+            names: names.collect(),
         }
     }
 
@@ -105,7 +109,7 @@ impl Reporter {
     }
 
     fn publish(&self, event: Event) {
-        log::event(&self.log_limiter, &event);
+        log::event(&self.log_limiter, &self.names, &event);
         self.events.send(|| event);
     }
 
