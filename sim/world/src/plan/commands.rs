@@ -81,6 +81,11 @@ impl ChildAdmin {
             Self::Restart { child } => {
                 return Some((Command::Restart { scope, child: known.child(*child)? }, 0));
             }
+            Self::ReplaceArgs { child, kind, zeros } => {
+                let child = known.child(*child)?;
+                let args = Blob::from("0".repeat(*zeros).as_str());
+                return Some((Command::ReplaceArgs { scope, child, kind: kind.clone(), args }, 0));
+            }
             Self::Release { child } => {
                 return Some((Command::Release { scope, child: known.child(*child)? }, 0));
             }

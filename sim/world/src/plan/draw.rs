@@ -13,13 +13,15 @@ use ordu_sim::internal::{
     Ending, Fate, Tuning, ZONE, ZONES, around_zero, happens, host_below, log_uniform, one_of,
     some_hosts,
 };
+use ordu_sim::plan::Fault;
 use ordu_sim::{Host, Network};
 
 use crate::plan::directed::{self, Aim};
 use crate::plan::episode::draw_faults;
 use crate::plan::leases::Leases;
 use crate::plan::{
-    ChildAdmin, ClientRequest, Plan, ProcessRef, Profile, RegistryWrite, Setup, Step,
+    Action, ChildAdmin, ClientRequest, Plan, ProcessRef, Profile, RegistryWrite, Setup, Step,
+    WorldFault,
 };
 
 /// How long a run injects faults. A whole run takes about ten minutes of virtual time.
@@ -63,6 +65,9 @@ const RECREATED: [(&str, &str, Restart); 3] = [
 const RECREATED_FROM: u32 = 1_000_000;
 /// The range of the mean time between two bursts of requests for the `RECREATED` children.
 const BURST_GAP_MS: (u64, u64) = (2_000, 30_000);
+/// The kinds of children that take long to move, and where the plan's numbers for them begin.
+const MOVERS: [&str; 4] = ["slow-move", "slow-stop", "busy", "fails-with-state"];
+const MOVERS_FROM: u32 = 2_000_000;
 /// The kind of the children that `ChildAdmin::Once` starts.
 const ONCE: &str = "counter";
 
@@ -91,6 +96,7 @@ pub(super) fn draw(seed: u64, profile: Option<Profile>) -> Plan {
     let ending = drawing.draw_ending();
     drawing.draw_generations();
     drawing.draw_rivals();
+    drawing.draw_interrupted_moves();
     let mut steps = drawing.steps;
     steps.sort_by_key(|step| step.at_ms);
     Plan { profile, setup, steps, ends_ms: FAULTS_MS, ending, ..Plan::new(seed, 0) }
@@ -225,6 +231,54 @@ impl PlanBuilder {
                 self.steps.push(Step::request(at_ms, host, register));
             }
         }
+    }
+
+    /// Draws requests and crashes that hit children during their moves, for one in four seeds. A
+    /// move takes only seconds, so steps at random times would rarely fall into one.
+    fn draw_interrupted_moves(&mut self) {
+        if !happens(250, &mut self.random) {
+            return;
+        }
+        let causes_moves = |step: &&Step| {
+            matches!(
+                step.action,
+                Action::ClientRequest { client_request: ClientRequest::Leave, .. }
+                    | Action::Fault(Fault::Boot(_) | Fault::Restart(_) | Fault::Restore(_))
+            )
+        };
+        let mut times = Vec::from_iter(self.steps.iter().filter(causes_moves).map(|it| it.at_ms));
+        times.sort_unstable();
+        // At most one round in ten seconds, or a flapping link would fill the plan.
+        times.dedup_by_key(|at_ms| *at_ms / 10_000);
+        let mut child = MOVERS_FROM;
+        for at_ms in times.into_iter().filter(|at_ms| (3_000..FAULTS_MS - 20_000).contains(at_ms)) {
+            for kind in MOVERS {
+                child += 1;
+                self.draw_mover(child, kind, at_ms);
+            }
+        }
+    }
+
+    /// Draws the life of a child that may have to move at `moves_ms`.
+    fn draw_mover(&mut self, child: u32, kind: &str, moves_ms: u64) {
+        let restarts = [Restart::Permanent, Restart::Permanent, Restart::Temporary];
+        let start = ClientRequest::start(child, kind, one_of(&restarts, &mut self.random), None);
+        let host = self.draw_host();
+        self.steps.push(Step::request(moves_ms - 3_000, host, start));
+        self.steps.push(Step::request(moves_ms, host, ClientRequest::CallChild { child }));
+
+        let at_ms = moves_ms + log_uniform((1, 12_000), &mut self.random);
+        let host = self.draw_host();
+        let admin = |request| Step::request(at_ms, host, ClientRequest::ChildAdmin(request));
+        let zeros = 1 + self.random.below(3) as usize;
+        self.steps.push(match self.random.below(5) {
+            0 => admin(ChildAdmin::Restart { child }),
+            1 => admin(ChildAdmin::ReplaceArgs { child, kind: kind.to_owned(), zeros }),
+            2 => Step::fault(at_ms, WorldFault::CrashChild(child)),
+            3 => Step::fault(at_ms, WorldFault::FinishChild(child)),
+            _ => Step::request(at_ms, host, ClientRequest::Terminate { child }),
+        });
+        self.steps.push(Step::request(moves_ms + 19_000, host, ClientRequest::Terminate { child }));
     }
 
     /// Draws changes of the voters, for six in ten seeds.

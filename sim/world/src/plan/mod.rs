@@ -326,6 +326,15 @@ pub enum ChildAdmin {
         /// The child's number in the plan.
         child: u32,
     },
+    /// Replaces the arguments of a child.
+    ReplaceArgs {
+        /// The child's number in the plan.
+        child: u32,
+        /// The kind of its model process.
+        kind: String,
+        /// The new arguments are so many zeros, so a counter still starts at 0.
+        zeros: usize,
+    },
     /// Releases a child from quarantine.
     Release {
         /// The child's number in the plan.

@@ -8,7 +8,7 @@ use ordu_sim::internal::{Interpreter, Status, Tier, zone_label};
 use ordu_sim::plan::Fault;
 use ordu_sim::{Host, Violation};
 
-use crate::base::behaviour::Behaviour;
+use crate::base::behaviour::{Behaviour, Replies};
 use crate::base::network::tampering::TamperedMessage;
 use crate::base::pace::Pace;
 use crate::base::shorthands::scope;
@@ -38,14 +38,18 @@ pub(crate) struct PlanRun {
 impl PlanRun {
     pub(crate) fn new(plan: &Plan, listener: Option<Listener>) -> Self {
         let setup = plan.setup.clone();
+        const SLOW: Duration = Duration::from_secs(2);
+        let fails_later = Behaviour::fails_on(&[2, 3, 5]);
         let mut builder = World::builder(plan.seed, plan.setup.hosts)
             .listener(listener)
-            .kind("fails-later", Behaviour::fails_on(&[2, 3, 5]))
+            .kind("fails-later", fails_later.clone())
             .kind("ends-after-8s", Behaviour::ends_after(Duration::from_secs(8)))
             // Models a process whose methods outlast the grace period of 5 s.
             .kind("busy", Behaviour::counter().stopping_in(Duration::from_secs(7)))
             // Models a task that ignores stop requests, and so can finish during a move.
             .kind("task", Behaviour::ends_after(Duration::from_secs(12)).stopping_in(Duration::MAX))
+            .kind("slow-move", Behaviour::counter().starting_in(SLOW).stopping_in(SLOW))
+            .kind("fails-with-state", Behaviour { replies: Replies::Count, ..fails_later })
             .configure(move |host, config| {
                 let (key, zone) = zone_label(host);
                 config.labels.insert(key, zone).expect("a zone is a valid label");
