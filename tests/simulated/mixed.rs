@@ -285,7 +285,8 @@ fn unread_messages_move_with_a_child_between_both_sorts_of_node() {
                     }
                 }
             };
-            let (admin, old_host) = (node.admin(), HOSTS[from].id());
+            let admin = node.admin();
+            let old_host = HOSTS[from].id();
             let ((), drained) = tokio::join!(send, admin.drain(&old_host).into_future());
             drained.unwrap();
             let greeter = ada.greet("0".to_owned()).await.unwrap();
@@ -331,6 +332,7 @@ fn embedded_process_gets_more_than_the_credits_and_the_window() {
     on_seeds(8, async |log| {
         let mix = Mix::boot(&log, None).await;
         mix.start_on(EMBEDDED, "ada").await;
+        mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
         let ada = mix.cluster.node(N1).supervisor().get::<Greeter>("ada");
         for number in 0..2_000 {
             ada.greet(format!("{}", number / 200)).send_at_most_once().await.unwrap();

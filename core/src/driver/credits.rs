@@ -75,3 +75,23 @@ impl Credits {
         unasked.map(|(process, _)| process.clone()).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::network::member;
+
+    #[test]
+    fn answer_refunds_only_the_messages_before_its_question() {
+        let process = ProcessId { member_id: member(0, 1), number: 1 };
+        let mut credits = Credits::default();
+        credits.spend(&process);
+        credits.begin_question(1, &process);
+        (1..CREDITS).for_each(|_| credits.spend(&process));
+        assert!(!credits.begin_send(2, &process));
+        credits.handle_answer(&process, true);
+        assert!(credits.begin_send(3, &process));
+        credits.spend(&process);
+        assert!(!credits.begin_send(4, &process));
+    }
+}

@@ -159,8 +159,14 @@ pub struct Driver<T> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Phase {
     Running,
-    /// The node has handed over its children, and rejects new messages. It waits, at most until
-    /// this deadline, for open calls in both directions to end and for its send queues to empty.
+    /// The node has handed over its children, and rejects new messages. Its own calls may need
+    /// another attempt, which no peer accepts after a `GoAway`. So they get half of the time first.
+    Finishing {
+        halfway: Time,
+        until: Time,
+    },
+    /// The node has sent each `GoAway`. It waits, at most until this deadline, for open calls in
+    /// both directions to end and for its send queues to empty.
     Draining(Time),
     /// The node announces that it has left.
     Drained,
@@ -268,7 +274,10 @@ impl<T> Driver<T> {
     /// The time may be in the past. Even then, pass all waiting inputs before [`Input::Tick`].
     pub fn poll_timeout(&self) -> Option<Time> {
         let scan = Some(self.unanswered.next_scan());
-        let drain = if let Phase::Draining(until) = self.phase { Some(until) } else { None };
+        let drain = match self.phase {
+            Phase::Finishing { halfway: at, .. } | Phase::Draining(at) => Some(at),
+            Phase::Running | Phase::Drained | Phase::Stopped => None,
+        };
         let timers = [
             self.planes.poll_timeout(),
             self.connections.poll_timeout(),
@@ -361,6 +370,11 @@ impl<T> Driver<T> {
     fn drain(&mut self) {
         if self.phase == Phase::Running
             && let Some(until) = self.planes.node().held_leave()
+        {
+            self.phase = Phase::Finishing { halfway: self.now + until.since(self.now) / 2, until };
+        }
+        if let Phase::Finishing { halfway, until } = self.phase
+            && (self.retries.is_empty() || halfway <= self.now)
         {
             self.phase = Phase::Draining(until);
             self.send_go_aways(until);

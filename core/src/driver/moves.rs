@@ -87,3 +87,21 @@ impl Moves {
         stranded + excess
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A restart or an expired lease has overridden the move, so nobody will fetch the state.
+    #[test]
+    fn messages_of_a_cancelled_move_count_as_lost() {
+        for (is_cancelled, lost) in [(false, 0), (true, 1)] {
+            let mut moves = Moves::default();
+            moves.handle_stop(1, true);
+            assert!(moves.hold(1, UnreadMessage { bytes: "!".into(), is_published: false }));
+            moves.handle_stop(1, !is_cancelled);
+            let mut event = ProcessEvent::Stopped { state: None, is_state_lost: false };
+            assert_eq!(moves.pack(1, Restart::Permanent, &mut event), lost);
+        }
+    }
+}

@@ -160,3 +160,16 @@ impl Processes {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewal_omits_expired_and_refused_leases() {
+        let at = Time::from_millis;
+        let leases = Map::from_iter([(1, at(10)), (2, at(11)), (3, at(11))]);
+        let mut processes = Processes { leases, ..Processes::default() };
+        assert_eq!(processes.renew(at(10), at(20), [2].into()), [3]);
+    }
+}

@@ -39,6 +39,10 @@ impl Retries {
         attempt
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
+
     pub(super) fn get(&self, id: u64) -> Option<&OpenCall> {
         self.calls.get(&id)
     }

@@ -3,14 +3,14 @@
 use alloc::collections::{BTreeMap, VecDeque};
 
 use crate::api::{Config, Event, Output, ProcessEvent, StateLoss};
-use crate::claims::ClaimIndex;
+use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::leases::LeaseHolder;
 use crate::membership::Membership;
 use crate::placement::candidates::{CandidateSet, ClusterHealth};
 use crate::quorum::{Mode, Quorums};
 use crate::replication::shared_entries::SharedEntries;
-use crate::spec::{ChildSpec, Voters};
+use crate::spec::{ChildOutcome, ChildSpec, Restart, Voters};
 use crate::supervisor::fetches::Fetches;
 use crate::supervisor::instances::{Instance, RunPhase};
 use crate::supervisor::kept_states::KeptStates;
@@ -22,8 +22,10 @@ use crate::testing::network::{address, id, member};
 use crate::types::{
     Blob, ChildId, ChildKey, Generation, HybridClock, Random, Scope, Stamp, TableSecret, Time,
 };
-use crate::wire::entry::{Entry as _, HandoverEntry, MemberEntry, SpecEntry};
-use crate::wire::message::{ChunkId, Message, StateId};
+use crate::wire::entry::{
+    ClaimEntry, DeletionReason, EndedEntry, Entry as _, HandoverEntry, MemberEntry, SpecEntry,
+};
+use crate::wire::message::{ChunkId, ClaimKey, Message, StateId};
 
 fn key(child: u8) -> ChildKey {
     (Scope::named("default"), ChildId::from_bytes([child; 16]))
@@ -34,6 +36,7 @@ struct Scene {
     now: Time,
     config: Config,
     children: Children,
+    claim_index: ClaimIndex,
     candidates: CandidateSet,
     is_leaving: bool,
     numbers: u64,
@@ -57,7 +60,17 @@ impl Scene {
         let mut candidates = CandidateSet::default();
         candidates.update(now, &[id(0), id(1)].iter().map(|node| (node, &entry)).collect(), health);
         let effects = VecDeque::new();
-        Self { now, config, children, candidates, is_leaving: false, numbers: 0, effects }
+        let claim_index = ClaimIndex::new(TableSecret::NONE);
+        Self {
+            now,
+            config,
+            children,
+            claim_index,
+            candidates,
+            is_leaving: false,
+            numbers: 0,
+            effects,
+        }
     }
 
     fn act<R>(&mut self, act: impl FnOnce(&mut Context<'_>) -> R) -> R {
@@ -68,7 +81,7 @@ impl Scene {
             is_leaving: self.is_leaving,
             config: &self.config,
             children: &self.children,
-            claim_index: &ClaimIndex::new(TableSecret::NONE),
+            claim_index: &self.claim_index,
             candidate_set: &self.candidates,
             membership: &Membership::new(&self.config, "rule", Random::new(1), self.now),
             leases: &LeaseHolder::new(Voters::new([]), self.now),
@@ -105,6 +118,29 @@ impl Scene {
             HandoverEntry { generation, stamp, ballot: None, bytes: 1, includes, taken_over: None };
         self.children
             .change(key(1), |child| child.set_handover((&member(node, 1), 1), Some(entry), is_up));
+    }
+
+    /// Lets the member 1 claim `key`.
+    fn claim_elsewhere(&mut self, key: ChildKey, entry: ClaimEntry, is_up: bool) {
+        let rival = member(1, 1);
+        self.children.change(key, |child| {
+            child.set_claim(&rival, Some(entry), is_up, DeletionReason::Ended)
+        });
+    }
+
+    fn owned_by(&self, node: usize) -> ChildKey {
+        let owner = |key: &ChildKey| self.children.child(key)?.owner(key.1, &self.candidates);
+        (0..10).map(key).find(|key| owner(key) == Some(&id(node))).unwrap()
+    }
+
+    fn claims(&mut self, placer: &mut Placer, runs: &Runs, key: ChildKey) -> bool {
+        placer.check(key);
+        self.act(|context| placer.place(context, runs, false)).is_some()
+    }
+
+    fn make_exclusive(&mut self) {
+        self.config.voters = Some(Voters::new([id(0)]));
+        self.config.modes.insert(key(0).0, Mode::Exclusive);
     }
 }
 
@@ -214,23 +250,117 @@ fn moves_of_a_leave_wait_for_the_window_until_it_stalls() {
 fn second_member_contends_only_for_a_lease_and_only_after_its_wait() {
     let mut scene = Scene::new();
     let mut placer = Placer::default();
-    let owned_by = |node| {
-        let owner = |key: &ChildKey| scene.children.child(key)?.owner(key.1, &scene.candidates);
-        (0..10).map(key).find(|key| owner(key) == Some(&id(node))).unwrap()
-    };
-    let own = owned_by(0);
-    let other = owned_by(1);
-    let claims = |scene: &mut Scene, placer: &mut Placer, key| {
-        placer.check(key);
-        scene.act(|context| placer.place(context, &Runs::default(), false)).is_some()
-    };
+    let own = scene.owned_by(0);
+    let other = scene.owned_by(1);
+    let claims =
+        |scene: &mut Scene, placer: &mut Placer, key| scene.claims(placer, &Runs::default(), key);
     assert!(claims(&mut scene, &mut placer, own) && !claims(&mut scene, &mut placer, other));
     assert_eq!(placer.contention().poll_timeout(), None);
 
-    scene.config.voters = Some(Voters::new([id(0)]));
-    scene.config.modes.insert(own.0, Mode::Exclusive);
+    scene.make_exclusive();
     assert!(claims(&mut scene, &mut placer, own) && !claims(&mut scene, &mut placer, other));
     scene.now = Time::from_millis(100);
     assert_eq!(placer.contention().poll_timeout(), Some(scene.now));
     assert!(claims(&mut scene, &mut placer, other));
+}
+
+#[test]
+fn second_member_never_restarts_a_lost_temporary_child() {
+    for (restart, is_claimed) in [(Restart::Permanent, true), (Restart::Temporary, false)] {
+        let mut scene = Scene::new();
+        let other = scene.owned_by(1);
+        let mut runs = Runs::default();
+        scene.act(|context| runs.claim(context, other, 0));
+        scene.claim_elsewhere(other, runs.instances()[1].claim.clone(), false);
+        let spec = SpecEntry::new(ChildSpec { restart, ..ChildSpec::new("cart", "") }).encode();
+        let me = member(0, 1);
+        let generation = (other, Generation::default());
+        scene.children.set_spec(&scene.config.rule, &me, &me, generation, Some(&spec));
+        scene.make_exclusive();
+
+        let mut placer = Placer::default();
+        assert!(!scene.claims(&mut placer, &Runs::default(), other));
+        scene.now = Time::from_millis(100);
+        assert_eq!(scene.claims(&mut placer, &Runs::default(), other), is_claimed);
+    }
+}
+
+#[test]
+fn next_incarnation_waits_for_a_process_that_was_already_stopping() {
+    let mut scene = Scene::new();
+    let own = scene.owned_by(0);
+    let mut runs = Runs::default();
+    scene.act(|context| runs.claim(context, own, 0));
+    scene.act(|context| runs.handle_process(context, 1, ProcessEvent::Started));
+    scene.act(|context| runs.move_away(context, 1));
+    scene.act(|context| runs.abandon(context));
+    let mut placer = Placer::default();
+    assert!(!scene.claims(&mut placer, &runs, own));
+    let stopped = ProcessEvent::Stopped { state: None, is_state_lost: false };
+    assert_eq!(runs.handle_previous_process(1, &stopped), Some(own));
+    assert!(scene.claims(&mut placer, &runs, own));
+}
+
+#[test]
+fn duplicate_does_not_move_before_its_conflict_is_resolved() {
+    let mut scene = Scene::new();
+    let mut runs = scene.run(2);
+    let claimants = [0, 1].map(|node| Claimant {
+        rank: runs.instances()[1].claim.rank_inputs.rank(&member(node, 1)),
+        running: true,
+        value: Blob::default(),
+    });
+    let contested = ClaimKey::Child(key(1).0, key(1).1);
+    scene.claim_index.set_child(&scene.config, &member(0, 1), &contested, claimants.into());
+    scene.is_leaving = true;
+    let mut moves = Moves::default();
+    scene.act(|context| {
+        moves.handle_leave(context, &mut runs);
+        moves.check_moves(context, &mut runs);
+        while moves.may_move(context.config) {
+            moves.move_next(context, &mut runs);
+        }
+    });
+    let is_running = |number| runs.instances()[number].phase == RunPhase::Running;
+    assert_eq!([1, 2].map(is_running), [true, false]);
+}
+
+#[test]
+fn duplicate_fetches_no_late_state() {
+    for has_rival in [false, true] {
+        let mut scene = Scene::new();
+        let instance = scene.instance();
+        scene.offer(2, true);
+        scene.claim_elsewhere(key(1), instance.claim.clone(), has_rival);
+        scene.act(|context| Fetches::default().check(context, &instance));
+        assert_eq!(scene.effects.is_empty(), has_rival);
+    }
+}
+
+/// The source still offers the state, and the winner would otherwise merge it a second time.
+#[test]
+fn winner_has_the_states_that_its_loser_had_received() {
+    let mut scene = Scene::new();
+    let mut runs = scene.run(1);
+    scene.offer(2, true);
+    let state = (member(2, 1).key(), 1);
+    let mut claim = runs.instances()[1].claim.clone();
+    claim.includes.edit(|includes| includes.push(state));
+    scene.claim_elsewhere(key(1), claim, true);
+    scene.act(|context| runs.handle_merged(context, 1));
+    assert_eq!(*runs.instances()[1].claim.includes, [state]);
+}
+
+/// Journals arrive in any order, so the end can be deleted before the specification is.
+#[test]
+fn deleted_end_counts_as_long_as_the_specification_remains() {
+    let mut scene = Scene::new();
+    let end =
+        EndedEntry { stamp: Stamp::from_u64(1), outcome: ChildOutcome::Terminated, process: None };
+    for entry in [Some(end), None] {
+        scene.children.change_generations(&scene.config.rule, &member(0, 1), key(1), |known| {
+            known.set_end(Generation::default(), &member(1, 1), entry)
+        });
+        assert!(scene.children.child(&key(1)).unwrap().generations.have_ended());
+    }
 }

@@ -253,6 +253,19 @@ mod tests {
     }
 
     #[test]
+    fn repeated_chunk_is_not_taken_for_the_next() {
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
+        let a = member(0, 1);
+        let bytes = 2 * CHUNK_BYTES_MAX;
+        transfers.begin(Time::ZERO, 1, (a.clone(), STATE), bytes, usize::MAX, effects);
+        let states = [0, 0, 1].map(|index| {
+            transfers.handle_chunk(Time::ZERO, (&a, 1), chunk(index, CHUNK_BYTES_MAX), effects)
+        });
+        assert_eq!(states.map(|state| state.map(|state| state[bytes - 1])), [None, None, Some(1)]);
+    }
+
+    #[test]
     fn lost_chunk_is_requested_again_while_other_chunks_arrive() {
         let mut transfers = Transfers::default();
         let effects = &mut VecDeque::new();

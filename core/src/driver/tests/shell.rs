@@ -427,6 +427,72 @@ fn leave_waits_for_open_calls_and_refuses_new_ones() {
     assert_eq!(pair.responses(), [reply, Response::Command(Reply::Leave(Ok(())))]);
 }
 
+/// Crashes the child, and begins a call of node 1 that is retried until the next start is reported.
+fn call_restarting_child() -> Pair {
+    let mut pair = Pair::with_cart();
+    pair.ignores = |output| matches!(output, Output::Start(_));
+    let event = ProcessEvent::Exited { failure: Some("it has crashed".into()) };
+    pair.handle(0, Input::Process { number: 1, event });
+    pair.request(1, call());
+    pair.run(2);
+    pair
+}
+
+#[test]
+fn leave_waits_for_a_call_between_two_attempts() {
+    let mut pair = call_restarting_child();
+    pair.request(1, command(Command::Leave));
+    pair.run(2);
+    pair.handle(0, Input::Process { number: 2, event: ProcessEvent::Started });
+    pair.run(1);
+    pair.answer_all(&"!".into());
+    pair.run(1);
+    let reply = Response::Call(Ok(Blob::from("!").into()));
+    assert_eq!(pair.responses(), [reply, Response::Command(Reply::Leave(Ok(())))]);
+}
+
+#[test]
+fn messages_that_arrive_during_a_move_reach_the_next_process() {
+    let mut configs = [0, 1].map(config);
+    configs[1].kinds.push("cart".into());
+    let mut pair = Pair::new(configs);
+    pair.run(2);
+    pair.request(0, start("cart"));
+    pair.run(1);
+    let process = pair.drivers[0].view().process(&cart()).unwrap();
+    let source = usize::from(*process.node() == id(1));
+    pair.ignores = |output| matches!(output, Output::Stop { .. });
+    pair.request(source, command(Command::Leave));
+    pair.run(1);
+    pair.log.clear();
+    let payloads = ["1", "2", "3"].map(Blob::from);
+    for payload in payloads.clone() {
+        pair.request(1 - source, Request::Send { to: cart(), payload });
+    }
+    pair.run(1);
+    assert_eq!(pair.deliveries(), 0);
+
+    let event = ProcessEvent::Stopped { state: Some("state".into()), is_state_lost: false };
+    pair.handle(source, Input::Process { number: process.number, event });
+    pair.run(1);
+    let delivered = pair.log.iter().filter_map(|output| {
+        let Output::Deliver { payload, .. } = output else { return None };
+        Some(Blob::from(&**payload))
+    });
+    assert_eq!(Vec::from_iter(delivered), payloads);
+}
+
+#[test]
+fn retried_call_keeps_its_deadline() {
+    let mut pair = call_restarting_child();
+    pair.run(3);
+    pair.handle(0, Input::Process { number: 2, event: ProcessEvent::Started });
+    pair.run(TIMEOUT.as_secs() - 6);
+    assert_eq!((pair.deliveries(), pair.responses()), (1, vec![]));
+    pair.run(2);
+    assert_eq!(pair.responses(), [Response::Call(Err(CallError::TimedOut { timeout: TIMEOUT }))]);
+}
+
 #[test]
 fn leave_waits_for_the_calls_of_a_peer_which_begins_no_new_ones() {
     let mut pair = Pair::with_cart();
