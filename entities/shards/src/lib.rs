@@ -71,7 +71,8 @@
 //! Timers and jobs are rows of the same kind. The commit of a timer's turn removes or advances its
 //! row. The commit that removes a job inserts its outcome as a message, so the entity learns that
 //! outcome once. A deletion begins a new generation, which no timer, reply or own message of an
-//! earlier one reaches.
+//! earlier one reaches. A timer runs after the messages that came before its due time, and before
+//! the later ones (`epoch/order.rs`).
 //!
 //! # Why lost writes are detected
 //!

@@ -94,6 +94,9 @@ pub(crate) enum ReadPurpose {
     Subscriber(TurnId),
     Cleanup,
     Inbox,
+    /// The timers that the messages of an inbox may have to wait for, with the sequence number of
+    /// this lookup.
+    Timers(u64),
 }
 
 pub(crate) struct StoreClient {

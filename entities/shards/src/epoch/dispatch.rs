@@ -519,7 +519,10 @@ impl<S: Shell> ShardEpoch<S> {
             // The deletion drops the entity's messages to itself, and replies to it.
             match CallRow::decode(&row, &bytes).as_ref().map(CallRow::envelope) {
                 Ok(envelope) if envelope.sender == own => {
-                    drain = Drain::Before(SenderQueue::of(&row).start())
+                    if let Drain::Before(end) = &mut drain {
+                        *end = SenderQueue::of(&row).start().min(end.clone());
+                    }
+                    continue;
                 }
                 Ok(envelope) if envelope.generation.is_some() => continue,
                 Ok(_) | Err(_) => {
@@ -568,7 +571,8 @@ impl<S: Shell> ShardEpoch<S> {
         if !self.commits.is_confirmed(entity.recorded_in()) {
             return Step::Block;
         }
-        let has_message = self.inboxes.first(key).is_some();
+        let reads_timers = self.timer_read(key).is_some();
+        let has_message = self.inboxes.first(key).is_some() && !reads_timers;
         let mail = self.mailboxes.first(key).filter(|_| !(has_message && entity.prefers_message()));
         let next = match mail {
             Some(mail) => Some((
@@ -584,6 +588,7 @@ impl<S: Shell> ShardEpoch<S> {
             Some((routine, step)) if self.admits(cx, routine, entity.is_awake()) => step,
             _ if is_closed && owes_stop_hook => Step::Sleep,
             Some(_) => Step::Block,
+            None if reads_timers => Step::Wait,
             None => Step::Rest,
         }
     }
@@ -760,14 +765,20 @@ impl<S: Shell> ShardEpoch<S> {
         if runs_no_code {
             return self.drop_message(cx, key);
         }
-        if !message.is_ready(cx.wall) || self.own.is_paused(key) {
+        if !message.is_ready(cx.wall) {
             return drop(self.inboxes.pop(key, false, cx.inbox_bytes));
+        }
+        if self.own.is_paused(key) {
+            return self.inboxes.defer(key, cx.inbox_bytes);
         }
         if let Some(reason) = entity.damage().cloned() {
             return self.fail_message(cx, key, &RollbackCause::Undecodable { reason });
         }
         let row = row.clone();
         let mut message = message.clone();
+        if self.yield_to_timers(cx, key, message.created) {
+            return;
+        }
         match self.transaction(cx, key).screen(&row, &mut message) {
             Screening::Skip => drop(self.inboxes.pop(key, false, cx.inbox_bytes)),
             Screening::After(sequence) => {
@@ -857,7 +868,8 @@ impl<S: Shell> ShardEpoch<S> {
         let timer = timer.filter(|timer| {
             matches!(timer.role, RoleData::Timer { .. }) && !self.own.is_paused(key)
         })?;
-        if !timer.is_ready(cx.wall) {
+        // A turn can have set the timer to a later time, which is due too, but not yet cleared.
+        if !timer.is_ready(cx.wall) || !self.due_timers.is_cleared(key, timer.ready_at) {
             self.timers.set(key, row, timer.due());
             return None;
         }

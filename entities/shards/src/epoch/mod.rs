@@ -2,13 +2,14 @@
 //! memory.
 //!
 //! This file handles the epoch's life cycle and the store's responses. `dispatch` begins turns, and
-//! `staging` ends them. `commands` works out what a turn does to stored calls. All writes pass
-//! through a `transaction`, and `row_work` has those that need no turn. `growth` decides which
-//! turns a full store refuses.
+//! `staging` ends them. `order` decides between timers and messages, and `commands` works out
+//! what a turn does to stored calls. All writes pass through a `transaction`, and `row_work` has
+//! those that need no turn. `growth` decides which turns a full store refuses.
 
 mod commands;
 mod dispatch;
 mod growth;
+mod order;
 mod row_work;
 mod staging;
 mod transaction;
@@ -335,9 +336,7 @@ impl<S: Shell> ShardEpoch<S> {
         while let Some((key, query)) = self.due_timers.poll_query(shard) {
             scan(Scan::Backlog(key), Some(query));
         }
-        while let Some((key, rows)) = self.inboxes.poll_read(|key| self.own.is_paused(key)) {
-            self.read(cx, &key, rows, ReadPurpose::Inbox);
-        }
+        self.read_inboxes(cx);
     }
 
     /// Looks again for the stored calls that the shard has skipped.
@@ -432,7 +431,8 @@ impl<S: Shell> ShardEpoch<S> {
             | ReadPurpose::Turn { .. }
             | ReadPurpose::Subscriber(_)
             | ReadPurpose::Cleanup
-            | ReadPurpose::Inbox => self.commits.unconfirmed(key, &rows),
+            | ReadPurpose::Inbox
+            | ReadPurpose::Timers(_) => self.commits.unconfirmed(key, &rows),
         };
         let is_known = matches!(rows, Selection::One(_)) && !unconfirmed.is_empty();
         let read = Read { shard: self.shard.clone(), key: key.clone(), rows };
@@ -469,6 +469,7 @@ impl<S: Shell> ShardEpoch<S> {
                 self.pinned.awaits(key, row, sequence_number)
             }
             ReadPurpose::Deletion(sequence_number) => self.deletions.contains(key, sequence_number),
+            ReadPurpose::Timers(lookup) => self.timer_read(key) == Some(lookup),
             ReadPurpose::Turn { turn, .. } => self.is_running(turn),
             ReadPurpose::Subscriber(turn) => self.subscribers.is_reading(turn),
         }
@@ -586,6 +587,7 @@ impl<S: Shell> ShardEpoch<S> {
                 self.handle_pinned_row(cx, &key, &row, only(rows));
             }
             ReadPurpose::Deletion(_) => self.handle_last_messages(cx, &key, rows),
+            ReadPurpose::Timers(lookup) => self.handle_timer_rows(cx, &key, lookup, rows),
             ReadPurpose::Turn { turn, number } => {
                 cx.outputs.push(Output::Rows { turn, number, rows })
             }

@@ -62,8 +62,6 @@ impl<S: Shell> Transaction<'_, '_, S> {
             else {
                 return Ok(Response::Superseded);
             };
-            // Use the entity as the sender, as the job's outcome does. Both then share one sender
-            // queue, so the outcome is handled after the job's messages.
             envelope = self.envelope(Some(record.generation()));
         }
         envelope.key_expiry = key.map(|key| self.keep_key(key, EntityGeneration::default(), None));
@@ -79,7 +77,9 @@ impl<S: Shell> Transaction<'_, '_, S> {
             Some(Row { due: Some(expiry_of(&ids)), ..Row::plain(encode_row(&ids)) }),
         );
         self.mark_as_growth();
-        self.post(self.entity.clone(), identity, call, envelope);
+        // A job's messages share a sender queue with its outcome, which is handled after them.
+        let job = request.attempt.as_ref().map(|attempt| EntityGeneration::split(&attempt.job).1);
+        self.post_from(job, self.entity.clone(), identity, call, envelope);
         Ok(Response::Reply(Blob::default()))
     }
 

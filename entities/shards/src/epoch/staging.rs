@@ -191,6 +191,10 @@ impl<S: Shell> ShardEpoch<S> {
                 return self.roll_back(cx, running, cause);
             }
         };
+        // A timer that keeps setting itself for the past must not starve the messages.
+        if running.purpose.routine() != Routine::Timer {
+            self.add_overdue_timers(cx, &running.key, &plan);
+        }
         let sequence = self.stage_turn(cx, &running, &mut finished, plan);
         let is_written = sequence.is_some();
         let Running { key, purpose, .. } = running;

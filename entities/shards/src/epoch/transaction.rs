@@ -210,7 +210,20 @@ impl<S: Shell> Transaction<'_, '_, S> {
         call: EncodedCall,
         envelope: MessageHeader,
     ) {
-        let row = envelope.row(self.stamp(&to));
+        self.post_from(None, to, identity, call, envelope);
+    }
+
+    /// Like [`Self::post`]. A message of the job with the name `job` waits only for the earlier
+    /// ones of that name, so no other failing message can keep an outcome from its entity.
+    pub(super) fn post_from(
+        &mut self,
+        job: Option<&[u8]>,
+        to: EntityName,
+        identity: CallIdentity,
+        call: EncodedCall,
+        envelope: MessageHeader,
+    ) {
+        let row = envelope.row(job, self.stamp(&to));
         let message = CallRow::new(self.cx.wall, identity, call, RoleData::Message(envelope));
         self.draft
             .changes
@@ -285,7 +298,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         };
         let reply_to = job.reply_to.clone();
         let successor = job.successor.take();
-        self.post_outcome(EntityGeneration::split(row).0, call.identity, reply_to, outcome);
+        self.post_outcome(EntityGeneration::split(row), call.identity, reply_to, outcome);
         match successor {
             Some((next, identity)) => {
                 self.settle_job(row, CallRow::new_job(self.cx.wall, identity, next), None)
@@ -342,18 +355,19 @@ impl<S: Shell> Transaction<'_, '_, S> {
     ) {
         let end =
             UnfinishedJob { id: identity.job_id(), has_begun: false, cause: JobEnd::Cancelled };
-        self.post_outcome(generation, identity, job.reply_to, Argument::Unfinished(end));
+        let name = job.name.as_bytes();
+        self.post_outcome((generation, name), identity, job.reply_to, Argument::Unfinished(end));
     }
 
     fn post_outcome(
         &mut self,
-        generation: EntityGeneration,
+        (generation, name): (EntityGeneration, &[u8]),
         job: CallIdentity,
         reply_to: EncodedCall,
         outcome: Argument,
     ) {
         let envelope = MessageHeader { argument: Some(outcome), ..self.envelope(Some(generation)) };
-        self.post(self.entity.clone(), job.derive("reply"), reply_to, envelope);
+        self.post_from(Some(name), self.entity.clone(), job.derive("reply"), reply_to, envelope);
     }
 
     /// Decides whether a due timer or message may run, and records its attempt if it may have

@@ -37,6 +37,13 @@ pub(crate) struct Inbox {
     cursors: Map<Blob, Blob>,
     /// Whether another scan must follow.
     has_more: bool,
+    /// When the earliest message came that this scan has left for lack of room, and the earliest
+    /// that must wait for a timer. Until a hint comes, another scan finds nothing after that one.
+    left: WallTime,
+    deferred: WallTime,
+    /// The messages that came before this time are not left to a later scan, unless they fail or
+    /// wait behind one that does. It begins as the time of the scan's first read.
+    cleared: WallTime,
     limit: usize,
     limit_max: usize,
     cursors_max: usize,
@@ -56,6 +63,9 @@ impl Inbox {
             position: inbox_rows().start,
             cursors: Map::new(),
             has_more: false,
+            left: WallTime::MAX,
+            deferred: WallTime::MAX,
+            cleared: WallTime::default(),
             limit: LIMIT_FIRST.min(bounds.inbox_page),
             limit_max: bounds.inbox_page,
             cursors_max: bounds.inbox_cursors,
@@ -70,6 +80,18 @@ impl Inbox {
     /// Records that a row may have appeared.
     pub(crate) fn hint(&mut self) {
         self.has_more = true;
+        self.deferred = WallTime::MAX;
+    }
+
+    pub(crate) fn cleared(&self) -> WallTime {
+        self.cleared
+    }
+
+    /// Leaves messages to the next scan, of which none runs before one that came at `time`.
+    fn leave(&mut self, time: WallTime) {
+        self.has_more = true;
+        self.left = self.left.min(time);
+        self.cleared = self.cleared.min(time);
     }
 
     pub(crate) fn has_ended_scan(&self) -> bool {
@@ -77,7 +99,7 @@ impl Inbox {
     }
 
     pub(crate) fn has_more(&self) -> bool {
-        self.has_more
+        self.has_more && (self.deferred == WallTime::MAX || self.left < self.deferred)
     }
 
     /// Returns whether a sender has more messages here than a page holds.
@@ -85,7 +107,7 @@ impl Inbox {
         !self.cursors.is_empty()
     }
 
-    pub(crate) fn begin_read(&mut self) -> Selection {
+    pub(crate) fn begin_read(&mut self, now: WallTime) -> Selection {
         assert!(self.page.is_empty(), "rule 9: a read knows all rows that were handled");
         let all = inbox_rows();
         if self.has_ended_scan() {
@@ -93,6 +115,9 @@ impl Inbox {
         }
         if self.position == all.start {
             self.has_more = false;
+            self.left = WallTime::MAX;
+            self.deferred = WallTime::MAX;
+            self.cleared = now;
         }
         let start = self.cursors.get(&self.position).unwrap_or(&self.position).clone();
         let mut later = self.cursors.range((Excluded(self.position.clone()), Unbounded));
@@ -175,7 +200,9 @@ impl Inbox {
 
     /// Leaves the rest of `sender_queue` to the next scan.
     fn come_back_to(&mut self, sender_queue: SenderQueue<'_>) {
-        self.has_more = true;
+        // The rest waits for all of these, even if their sender's clock has gone back.
+        let read = self.page.iter().filter(|(row, _)| SenderQueue::of(row) == sender_queue);
+        self.leave(read.map(|(_, message)| message.created).max().unwrap_or_default());
         let fills_page =
             self.page.front().is_some_and(|(row, _)| SenderQueue::of(row) == sender_queue);
         if fills_page && self.cursors.len() < self.cursors_max {
@@ -200,7 +227,9 @@ impl Inbox {
     pub(crate) fn pop_handled(&mut self) -> (Blob, CallRow) {
         let (row, message) = self.page.pop_front().expect("a message has run");
         // The read may have left out the messages behind this one.
-        self.has_more |= message.stage != Stage::Waiting || 0 < message.crashes.count();
+        if message.stage != Stage::Waiting || 0 < message.crashes.count() {
+            self.leave(message.created);
+        }
         if !self.cursors.is_empty()
             && let Some(cursor) = self.cursors.get_mut(&SenderQueue::of(&row).start())
         {
@@ -215,6 +244,13 @@ impl Inbox {
         let (row, message) = self.page.pop_front().expect("a message has failed");
         self.page.retain(|(other, _)| SenderQueue::of(other) != SenderQueue::of(&row));
         (row, message)
+    }
+
+    /// Like [`Self::pop_failed`], for a message that could run, so later timers must wait for it.
+    pub(crate) fn defer(&mut self) {
+        let (_, message) = self.pop_failed();
+        self.leave(message.created);
+        self.deferred = self.deferred.min(message.created);
     }
 
     /// Ends the page, and returns how many bytes that frees.

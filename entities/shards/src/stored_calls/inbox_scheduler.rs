@@ -7,6 +7,7 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 use ordu_core::internal::Map;
@@ -35,6 +36,12 @@ pub(crate) struct Inboxes {
     open: Map<Key, OpenInbox>,
     /// The inboxes that wait to read.
     queued: VecDeque<Key>,
+    /// The same for those that a timer has just opened. They are usually empty, so they need not
+    /// wait for the backlogs of other entities. The two queues take turns.
+    queued_for_timers: VecDeque<Key>,
+    is_turn_of_timers: bool,
+    /// The scans that timers wait for, and that have ended. See [`Inboxes::poll_scan`].
+    scans: VecDeque<(Key, Option<WallTime>)>,
     active: usize,
     polled: usize,
     scanner: Scanner,
@@ -48,6 +55,17 @@ struct OpenInbox {
     is_polled: bool,
     /// Whether an operator has changed a message since the last read began.
     is_outdated: bool,
+    /// Whether a timer waits for the end of the scan.
+    is_awaited: bool,
+    timer_lookup: Option<TimerLookup>,
+}
+
+/// A read of an entity's timers, on behalf of the messages in its page.
+pub(crate) struct TimerLookup {
+    /// The sequence number of the read, until it has ended.
+    pub(crate) reading: Option<u64>,
+    /// The timer that is due first, among those read so far.
+    pub(crate) first: Option<DueRow>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -78,6 +96,9 @@ impl Inboxes {
         Self {
             open: Map::new(),
             queued: VecDeque::new(),
+            queued_for_timers: VecDeque::new(),
+            is_turn_of_timers: false,
+            scans: VecDeque::new(),
             active: 0,
             polled: 0,
             scanner: Scanner::new(Queue::Messages, bounds.due_page),
@@ -93,6 +114,40 @@ impl Inboxes {
         } else {
             self.rescan();
         }
+    }
+
+    /// Scans an inbox for a timer that is due.
+    pub(crate) fn scan_for_timer(&mut self, key: &Key) {
+        let is_new = !self.is_open(key);
+        let open = self.open_inbox(key, false);
+        open.is_awaited = true;
+        open.inbox.hint();
+        if is_new {
+            self.queued_for_timers.extend(self.queued.pop_back());
+        }
+    }
+
+    /// Returns an entity whose [scan](Self::scan_for_timer) has ended, and the time before which no
+    /// message can still run. The time is `None` if the entity is paused.
+    pub(crate) fn poll_scan(&mut self) -> Option<(Key, Option<WallTime>)> {
+        self.scans.pop_front()
+    }
+
+    pub(crate) fn has_ended_scans(&self) -> bool {
+        !self.scans.is_empty()
+    }
+
+    pub(crate) fn is_open(&self, key: &Key) -> bool {
+        self.open.contains_key(key)
+    }
+
+    pub(crate) fn timer_lookup(&self, key: &Key) -> Option<&TimerLookup> {
+        self.open.get(key)?.timer_lookup.as_ref()
+    }
+
+    /// The lookup lasts as long as the page.
+    pub(crate) fn timer_lookup_mut(&mut self, key: &Key) -> &mut Option<TimerLookup> {
+        &mut self.get_mut(key).timer_lookup
     }
 
     /// Requests another poll as soon as the current one ends, without the usual delay.
@@ -121,6 +176,8 @@ impl Inboxes {
                 stage: Stage::Queued,
                 is_polled,
                 is_outdated: false,
+                is_awaited: false,
+                timer_lookup: None,
             }
         })
     }
@@ -161,10 +218,11 @@ impl Inboxes {
     /// Returns an entity that must read now, and its rows. Closes the inboxes of paused entities.
     pub(crate) fn poll_read(
         &mut self,
+        now: WallTime,
         is_paused: impl Fn(&Key) -> bool,
     ) -> Option<(Key, Selection)> {
         while self.active < self.bounds.active_inboxes {
-            let key = self.queued.pop_front()?;
+            let key = self.pop_queued()?;
             if is_paused(&key) {
                 self.close(&key);
                 continue;
@@ -173,10 +231,17 @@ impl Inboxes {
             let open = self.get_mut(&key);
             open.stage = Stage::Active;
             open.is_outdated = false;
-            let rows = open.inbox.begin_read();
+            let rows = open.inbox.begin_read(now);
             return Some((key, rows));
         }
         None
+    }
+
+    fn pop_queued(&mut self) -> Option<Key> {
+        let for_timers =
+            self.queued.is_empty() || self.is_turn_of_timers && !self.queued_for_timers.is_empty();
+        self.is_turn_of_timers = !for_timers;
+        if for_timers { self.queued_for_timers.pop_front() } else { self.queued.pop_front() }
     }
 
     /// Takes the answer to a read. See [`Inbox::handle_rows`].
@@ -225,6 +290,12 @@ impl Inboxes {
         first
     }
 
+    /// Leaves the first message of an entity, and the later ones of its sender, in the store.
+    pub(crate) fn defer(&mut self, key: &Key, free_bytes: &mut usize) {
+        self.get_mut(key).inbox.defer();
+        self.settle(key, free_bytes);
+    }
+
     pub(crate) fn first_mut(&mut self, key: &Key) -> &mut CallRow {
         self.get_mut(key).inbox.first_mut()
     }
@@ -237,7 +308,11 @@ impl Inboxes {
             return;
         }
         *free_bytes += open.inbox.end_page();
+        open.timer_lookup = None;
         self.active -= usize::from(open.stage == Stage::Active);
+        if open.inbox.has_ended_scan() && mem::take(&mut open.is_awaited) {
+            self.scans.push_back((key.clone(), Some(open.inbox.cleared())));
+        }
         // When many inboxes are waiting, each closes after one scan, and the poll reopens it later.
         let goes_on = !open.inbox.has_ended_scan() || open.inbox.has_more() && !is_crowded;
         if goes_on {
@@ -251,6 +326,9 @@ impl Inboxes {
     fn close(&mut self, key: &Key) {
         let open = self.open.remove(key).expect("the inbox is open");
         self.polled -= usize::from(open.is_polled);
+        if open.is_awaited {
+            self.scans.push_back((key.clone(), None));
+        }
     }
 
     pub(crate) fn keep_house(&mut self, now: Time, is_running: impl Fn(&Key) -> bool) {

@@ -116,12 +116,15 @@ pub(crate) enum Exchange {
 }
 
 impl MessageHeader {
-    /// Returns the key of the row of this message.
-    pub(crate) fn row(&self, stamp: MessageStamp) -> Blob {
+    /// Returns the key of the row of this message. The sender's job with the name `job` has a queue
+    /// of its own.
+    pub(crate) fn row(&self, job: Option<&[u8]>, stamp: MessageStamp) -> Blob {
         let mut row = vec![MESSAGES];
         // The kind is hashed because a kind and a key together could exceed the row key limit.
         // Kinds are chosen by the program, never by outside input.
         let kind = self.sender.as_ref().map_or(0, |sender| hash64(sender.kind.as_bytes()));
+        // Two jobs whose hashes collide only share a queue, since the stamp is unique.
+        let kind = job.map_or(kind, |name| hash64(&[&kind.to_be_bytes(), name].concat()));
         let key = self.sender.as_ref().map_or(&[][..], |sender| sender.key.bytes());
         row.extend(kind.to_be_bytes());
         row.extend((key.len() as u16).to_be_bytes());

@@ -130,6 +130,16 @@ impl Scanner {
         !self.has_due(now) && self.horizon.as_ref().is_some_and(|horizon| now < horizon.due.at)
     }
 
+    /// Returns whether all rows of the entity `key` that are due by `time` have been handed out.
+    pub(crate) fn has_handed_out(&self, key: &Key, time: WallTime) -> bool {
+        let is_read = self.horizon.as_ref().is_some_and(|horizon| time < horizon.due.at);
+        let has_cached = || {
+            let rows = self.by_row.range((key.clone(), Blob::default())..);
+            rows.take_while(|((other, _), _)| other == key).any(|(_, due)| due.at <= time)
+        };
+        is_read && !self.must_restart && !(self.has_due(time) && has_cached())
+    }
+
     pub(crate) fn next_due(&self) -> Option<WallTime> {
         self.by_time.first().map(|first| first.due.at)
     }

@@ -190,6 +190,10 @@ impl Suspects {
             .collect()
     }
 
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.has_deferred
+    }
+
     pub(crate) fn take_deferred(&mut self) -> bool {
         mem::take(&mut self.has_deferred)
     }

@@ -59,7 +59,7 @@ fn golden_messages_and_jobs_keep_their_keys_and_due_times() {
     let stamp = MessageStamp { era: 1, number: 2 };
     let entity = EntityName { kind: "jar".into(), key: Key::new("7") };
     for (name, sender) in [("message of an entity", Some(entity)), ("other message", None)] {
-        samples.add(name, &MessageHeader { sender, ..MessageHeader::default() }.row(stamp));
+        samples.add(name, &MessageHeader { sender, ..MessageHeader::default() }.row(None, stamp));
     }
     let generation = EntityGeneration::default().next();
     for (name, tag) in [("timer", TIMERS), ("job", JOBS), ("deadline", DEADLINES)] {

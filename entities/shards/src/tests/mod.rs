@@ -17,6 +17,7 @@ mod messages;
 mod model;
 mod moves;
 mod operators;
+mod order;
 mod overload;
 mod records;
 mod rows;

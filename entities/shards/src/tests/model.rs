@@ -93,6 +93,8 @@ pub(super) enum Do {
     PadReply(usize),
     /// Sets the timer with this name and this delay in milliseconds.
     Arm(u64, u64, Code),
+    /// Like `Arm`, with a due time in place of the delay.
+    ArmAt(u64, u64, Code),
     /// Like `Arm`, for a timer that repeats.
     ArmRepeating(u64, u64, Repeat, Code),
     Disarm(u64),
@@ -231,6 +233,12 @@ impl Code {
                 Do::Arm(name, delay, code) => {
                     turn.commands.push(timer(*name, *delay, Repeat::Never, code));
                 }
+                Do::ArmAt(name, due, code) => turn.commands.push(CallCommand::SetTimer(Timer {
+                    name: name.to_string(),
+                    call: stored(code),
+                    due: WallTime::from_millis(*due),
+                    repeat: Repeat::Never,
+                })),
                 Do::ArmRepeating(name, delay, repeat, code) => {
                     turn.commands.push(timer(*name, *delay, repeat.clone(), code));
                 }

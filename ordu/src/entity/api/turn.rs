@@ -262,6 +262,9 @@ impl<E: Entity> Turn<E> {
     /// entity if needed. If it falls due during an outage, it fires afterwards. If its method
     /// panics or returns `Err`, it is retried like a [message](Self::send).
     ///
+    /// However late it is, the timer runs after the messages and job outcomes that came before its
+    /// due time, and before the later ones.
+    ///
     /// Each timer is a row, so an entity can have any number. The turn is rolled back if the name
     /// has more than 1,000 bytes, or if the call is for another key or could not be sent.
     pub fn set_timer<R>(&mut self, name: &str, delay: Duration, call: EntityCall<E, R>) {

@@ -5,6 +5,7 @@ mod jobs;
 mod life_cycle;
 mod messages;
 mod operators;
+mod order;
 mod overwrites;
 mod refusals;
 mod restores;
