@@ -141,11 +141,23 @@ mod tests {
         }
     }
 
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
+    struct Dawdler;
+
+    #[ordu::child(kind = "dawdler")]
+    impl Dawdler {
+        async fn dawdle(&mut self) {
+            dawdle().await;
+        }
+    }
+
     #[test]
     fn plain_select_replays_or_the_report_says_how_to_make_it() {
-        let simulation = Simulation::new(2).client(Duration::from_secs(1), async |_| {
+        let simulation = Simulation::new(2).child::<Dawdler>(|_| ());
+        let simulation = simulation.client(Duration::from_secs(1), async |client| {
             dawdle().await;
-            Ok(tokio::spawn(dawdle()).await?)
+            tokio::spawn(dawdle()).await?;
+            Ok(client.node().supervisor().ensure::<Dawdler>("1", ()).await?.dawdle().await?)
         });
         let result = simulation.faults([]).duration(Duration::from_secs(5)).seeds(1).check();
         if cfg!(tokio_unstable) {
