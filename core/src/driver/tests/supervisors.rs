@@ -1,6 +1,7 @@
 //! Tests how a node handles invalid children and forged leases.
 
 use super::*;
+use crate::resolution::Origin;
 use crate::spec::{Budget, Requirement};
 
 fn start_named(key: &str, spec: ChildSpec) -> Command {
@@ -212,5 +213,51 @@ fn voter_grants_no_new_lease_for_a_generation_that_has_ended() {
             reply.refused.is_empty() != is_refused
         };
         assert_eq!(c.received(is_expected), 1, "{is_running}, {is_new_generation}");
+    }
+}
+
+/// One heartbeat says that two members are up, and both run the child. The open request must report
+/// the winner, whichever claim the node applies first.
+#[test]
+fn request_reports_the_winner_of_claims_that_appear_together() {
+    for stamps in [[1, 2], [2, 1]] {
+        let mut c = Cluster::new(|_| ());
+        c.write_spec("job", ChildSpec::new("unknown", ""));
+        let mut rows = Vec::new();
+        for (node, stamp) in ["y", "z"].into_iter().zip(stamps.map(Stamp::from_u64)) {
+            let origin = Some(Origin { stamp: Stamp::default(), id: child("job") });
+            let plain = RankInputs::unsupervised(1, stamp, Precedence::default());
+            let claim = ClaimEntry {
+                rank_inputs: RankInputs { origin, ..plain },
+                epoch: 1,
+                running: true,
+                has_exited: false,
+                crashes: 0,
+                creator: MemberKey(0),
+                failure: None,
+                includes: vec![].into(),
+            };
+            let entries = vec![
+                entry(1, Key::Member.encode(), Cluster::member_entry(node, MemberPhase::Active)),
+                entry(1, Key::Claim(scope(), child("job")).encode(), claim.encode()),
+            ];
+            let of = member(node, 1);
+            c.send(Message::Delta(Delta { silence_ms: 10_000, ..delta(&of, 0, 2, entries) }));
+            let link = LinkStatus::Open;
+            let member_id = of.key();
+            rows.push(HeartbeatRow {
+                member_id,
+                counter: 9,
+                age_ms: 0,
+                head: 2,
+                link,
+                silent_ms: 0,
+            });
+        }
+        let request = c.submit("a", Command::Restart { scope: scope(), child: child("job") });
+        assert_eq!(running(&c), 0);
+        c.send(Message::Heartbeat(Heartbeat { rows, is_table: true }));
+        let (.., view) = c.node("a").children().next().unwrap();
+        assert_eq!(c.reply(request), Reply::Restart(Ok(view.process.unwrap())));
     }
 }

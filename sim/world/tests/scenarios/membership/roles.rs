@@ -42,32 +42,6 @@ fn children_outlive_the_client_that_started_them() {
     }
 }
 
-/// One heartbeat tells the client that two members are up again, and it holds a claim of each on the
-/// same child. Its open request must report the winner, whichever claim it applies first.
-#[test]
-fn request_reports_the_winner_of_claims_that_appear_together() {
-    for mut world in clusters_with(40, 4, |builder| with_role(builder, &[N4], Role::Client)) {
-        let child = world.start_child(N1, cart()).unwrap().child;
-        settle(&mut world);
-        let first = home(&world, child);
-        let rest = isolate(&mut world, first);
-        world.run_for(LONG);
-        let duplicates = world.running_child(child);
-        let bystander = [N1, N2, N3].into_iter().find(|host| !duplicates.contains(host)).unwrap();
-        isolate(&mut world, N4);
-        world.run_for(LONG);
-
-        let request =
-            world.request_within(N4, Command::Restart { scope: scope(), child }, 3 * LONG);
-        let workers = Vec::from_iter(rest.into_iter().filter(|host| *host != N4));
-        world.heal_partition(&[first], &workers);
-        world.run_for(LONG);
-        world.heal_link(N4, bystander);
-        let Reply::Restart(Ok(process)) = world.answer(request) else { panic!("it has failed") };
-        assert_eq!(world.children(N4)[&child].process, Some(process));
-    }
-}
-
 /// A client takes over no children, even as the last member. A worker that joins later does.
 #[test]
 fn client_takes_over_no_children() {
