@@ -116,7 +116,7 @@ pub mod admin {
     pub use crate::entity::admin::{
         Backlog, BacklogQueue, EntityAdmin, EntityAdminError, EntityImport, EntryKey,
         EntrySelection, KindDeletion, MethodCall, PublicMethod, StoredCall, StoredEntity,
-        StoredEntry, StoredState, StoredTimer, VersionReport,
+        StoredEntry, StoredState, StoredStep, StoredTimer, VersionReport,
     };
     #[cfg(feature = "entities")]
     pub use crate::entity::collections::stored::StoredCollection;
@@ -292,6 +292,8 @@ pub mod manual {
     pub use crate::entity::api::job_call::JobOutput;
     #[cfg(feature = "entities")]
     pub use crate::entity::api::reply_method::ReplyMethod;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::call::entity_call::PlainCall;
     pub use crate::process::method::{Handler, Method};
     pub use crate::process::runner::FunctionBody;
     pub use crate::process::state::State;
@@ -569,6 +571,8 @@ pub use crate::encoding::versions::Upgrade;
 pub use crate::entity::api::Entity;
 #[cfg(feature = "entities")]
 pub use crate::entity::api::config::EntityConfig;
+#[cfg(feature = "entities")]
+pub use crate::entity::api::finished_steps::FinishedSteps;
 #[cfg(feature = "entities")]
 pub use crate::entity::api::handle::EntityHandle;
 #[cfg(feature = "entities")]

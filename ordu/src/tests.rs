@@ -12,8 +12,9 @@ use ordu_core::placement::Placement;
 use ordu_core::{Blob, CallFailure, ChildSpec, Name, Restart, WallTime};
 use ordu_fixtures::golden::{Samples, assert_golden, read_golden};
 use ordu_shards::{
-    Action, AttemptId, ClockReading, Control, EncodedCall, EntityCallId, EntityRecord, JobAttempt,
-    JobReport, Queue, Repair, Repeat, Request, Response, RollbackCause, Timer,
+    Action, AttemptId, ClockReading, Control, EncodedCall, EntityCallId, EntityName, EntityRecord,
+    JobAttempt, JobId, JobReport, NewStep, Queue, Repair, Repeat, Request, Response, RollbackCause,
+    StepWork, Timer,
 };
 use serde::{Deserialize, Serialize};
 
@@ -141,6 +142,11 @@ fn requests_to_shards_match_their_golden_file() {
         trace: None,
         ignores_error: false,
     };
+    let step = |work| {
+        Action::Step(NewStep { job: JobId::new(1, 2), number: 3, name: "pay".into(), work }.into())
+    };
+    let receiver = EntityName { kind: "jar".into(), key: Key::new("7") };
+    let steps = [StepWork::Done("sum".into()), StepWork::Write(receiver, stored.clone())].map(step);
     let actions = [
         call,
         Action::Exists,
@@ -159,6 +165,8 @@ fn requests_to_shards_match_their_golden_file() {
         JobReport::Refused("why".into()),
         JobReport::Withdrawn,
         JobReport::Broken("why".into()),
+        JobReport::Postponed(Duration::from_secs(5), "why".into()),
+        JobReport::Obsolete,
     ];
     let reports = reports.map(|report| Action::Report(attempt.clone(), report));
     let others = [
@@ -172,7 +180,7 @@ fn requests_to_shards_match_their_golden_file() {
         ShardRequest::Control(Control::AcceptLoss),
         ShardRequest::Locate(key.clone()),
     ];
-    let requests = actions.into_iter().chain(reports).map(request).chain(others);
+    let requests = actions.into_iter().chain(reports).chain(steps).map(request).chain(others);
     let samples = requests.map(|request| frame(&request));
     assert_golden("protocol-1/shard-requests.txt", &Vec::from_iter(samples));
 }

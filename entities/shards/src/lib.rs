@@ -72,7 +72,8 @@
 //! row. The commit that removes a job inserts its outcome as a message, so the entity learns that
 //! outcome once. A deletion begins a new generation, which no timer, reply or own message of an
 //! earlier one reaches. A timer runs after the messages that came before its due time, and before
-//! the later ones (`epoch/order.rs`).
+//! the later ones (`epoch/order.rs`). A job writes to an entity with a message that commits together
+//! with the row of its step (`stored_calls/step.rs`).
 //!
 //! # Why lost writes are detected
 //!
@@ -136,7 +137,7 @@ pub use crate::interface::event::{
     MessageTotals, Report, Routine,
 };
 pub use crate::interface::{
-    CallCommand, Config, Control, EntityId, Feed, Finished, IncomingRequest, Input, JobStep,
+    CallCommand, Config, Control, EntityId, Feed, Finished, IncomingRequest, Input, JobCommand,
     KindConfig, Output, Receiver, Reply, ShardId, Shell, StateChange, Turn, TurnId, TurnOutcome,
     Work,
 };
@@ -156,6 +157,7 @@ pub use crate::stored_calls::job::{
 pub use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
 pub use crate::stored_calls::message::{Argument, Delivery, EntityName, Message};
 pub use crate::stored_calls::queue::Queue;
+pub use crate::stored_calls::step::{NewStep, STEPS_MAX, Step, StepState, StepWork};
 pub use crate::stored_calls::timer::{Repeat, Timer};
 pub use crate::stored_calls::view::{CallRole, CallState, CallView};
 

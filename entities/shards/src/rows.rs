@@ -13,6 +13,7 @@
 //! | 7, a generation, a name | nothing; it is due at the deadline of that job |
 //! | 8 | the ids of the recent messages from outside |
 //! | 9, the id of a call | a large reply |
+//! | 10, the id of a job, a number | a step of that job |
 //!
 //! The store keeps the rows in order, and knows nothing of their meaning. `queue.rs` says which
 //! rows have a due time.
@@ -50,6 +51,7 @@ pub(crate) const ASKS: u8 = 6;
 pub(crate) const DEADLINES: u8 = 7;
 pub(crate) const SEND_IDS: u8 = 8;
 const REPLIES: u8 = 9;
+pub(crate) const STEPS: u8 = 10;
 
 /// The longest key within a [`Collection`], and the longest name of a timer or a job.
 pub const ENTRY_KEY_BYTES_MAX: usize = 1_000;

@@ -33,7 +33,7 @@ use crate::interface::event::{
     AbortCause, EntityStatus, KindReport, MailboxView, MessageTotals, Report,
 };
 use crate::interface::{
-    Config, Control, Input, JobStep, Output, ShardId, Shell, TurnId, TurnOutcome,
+    Config, Control, Input, JobCommand, Output, ShardId, Shell, TurnId, TurnOutcome,
 };
 use crate::owned_shard::OwnedShard;
 use crate::ownership::release::Release;
@@ -271,10 +271,10 @@ impl<S: Shell> Shards<S> {
         for owned in self.owned.values() {
             owned.epoch().add_to_kind(&mut reports[owned.kind()], now.wall());
         }
-        for (kind, job) in self.outputs.attempts().long_jobs(now.wall()) {
+        for (kind, attempt, job) in self.outputs.attempts().long_jobs(now.wall()) {
             let report = &mut reports[kind];
             if !report.stuck.iter().any(|stuck| stuck.entity == job.entity && stuck.id == job.id) {
-                report.long_jobs.push(job);
+                report.long_jobs.push((attempt, job));
             }
         }
         reports
@@ -426,7 +426,7 @@ impl<S: Shell> Shards<S> {
             for id in
                 self.outputs.attempts_mut().take_checks(self.config.bounds.job_checks, is_current)
             {
-                self.outputs.push(Output::Job(id, JobStep::Check));
+                self.outputs.push(Output::Job(id, JobCommand::Check));
             }
         }
         if self.next_epoch_check <= now {

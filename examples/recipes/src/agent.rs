@@ -55,7 +55,7 @@ impl Answer {
         let written = job.handle().text().await?;
         let mut chunks = timeout(20 * SECOND, job.env().complete(&prompt, &written)).await??;
         while let Some(chunk) = timeout(20 * SECOND, chunks.next()).await? {
-            job.handle().append(chunk?).await?;
+            job.handle().append(chunk?).every_attempt().await?;
         }
         Ok(())
     }

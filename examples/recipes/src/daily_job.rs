@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ordu::store::MemoryStore;
-use ordu::{Job, JobId, JobOutcome, JobResult, Node, Schedule, Turn, WallTime};
+use ordu::{Job, JobId, JobResult, Node, Schedule, Turn, WallTime};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -29,8 +29,6 @@ trait Mailer: Send + Sync {
 struct Reporter {
     last_number: u64,
     covered_until: WallTime,
-    /// The reports whose jobs have ended without a result.
-    unconfirmed: Vec<Report>,
 }
 
 #[ordu::entity(kind = "reporter", env = Box<dyn Mailer>)]
@@ -46,19 +44,12 @@ impl Reporter {
         self.last_number += 1;
         let report = Report { number: self.last_number, period };
         let name = format!("report {}", report.number);
-        cx.start_job(&name, cx.handle().mail(report.clone()), cx.handle().mailed(report));
+        cx.start_job(&name, cx.handle().mail(report), None);
     }
 
     #[ordu(job)]
     async fn mail(report: Report, job: &Job<Self>) -> JobResult<()> {
         Ok(timeout(10 * SECOND, job.env().send(job.id(), report)).await??)
-    }
-
-    #[ordu(reply)]
-    fn mailed(&mut self, report: Report, outcome: JobOutcome<()>) {
-        if outcome != JobOutcome::Done(()) {
-            self.unconfirmed.push(report);
-        }
     }
 }
 

@@ -6,11 +6,14 @@
 #![allow(clippy::print_stdout, reason = "the pages show the output")]
 
 mod agent;
+mod approval;
 mod daily_job;
 mod existing_code;
+mod fan_out;
 mod index_entity;
-mod outside_api;
+mod provider_limit;
 mod room;
+mod saga;
 mod singleton;
 mod transfer;
 mod worker_per_device;
@@ -20,12 +23,15 @@ use std::process::ExitCode;
 
 type Main = fn() -> Result<(), Box<dyn Error>>;
 
-const RECIPES: [(&str, Main); 9] = [
+const RECIPES: [(&str, Main); 12] = [
     ("existing-code", existing_code::main),
     ("singleton", singleton::main),
     ("worker-per-device", worker_per_device::main),
     ("transfer", transfer::main),
-    ("outside-api", outside_api::main),
+    ("saga", saga::main),
+    ("approval", approval::main),
+    ("fan-out", fan_out::main),
+    ("provider-limit", provider_limit::main),
     ("room", room::main),
     ("agent", agent::main),
     ("daily-job", daily_job::main),

@@ -37,7 +37,10 @@ fn programs_that_end_print_what_their_pages_show() {
         "singleton",
         "worker-per-device",
         "transfer",
-        "outside-api",
+        "saga",
+        "approval",
+        "fan-out",
+        "provider-limit",
         "index-entity",
     ];
     for mut program in recipes.map(Program::start) {

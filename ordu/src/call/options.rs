@@ -70,6 +70,13 @@ impl CallOptions {
         Self { is_admitted: true, ..options }
     }
 
+    /// Returns the options of a request that the attempt of a job makes for itself. It ends work
+    /// that has already run, so a leave must not refuse it, and waits for the attempt anyway.
+    #[cfg(feature = "entities")]
+    pub(crate) fn for_job(node: &Node, timeout: Duration) -> Self {
+        Self { is_admitted: true, delays_leave: false, ..Self::new(node.runtime().now(), timeout) }
+    }
+
     /// Adds a call that ends now to the metrics.
     #[inline]
     pub(crate) fn count_call(&self, node: &Node, error: Option<&impl AnyCallError>) {

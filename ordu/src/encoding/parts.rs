@@ -9,6 +9,11 @@ pub(super) const DEPTH_MAX: usize = 128;
 
 pub(crate) const NIL: &[u8] = &[0xc0];
 
+/// What precedes the content of a `Result`.
+#[cfg(feature = "entities")]
+pub(crate) const OK: &[u8] = b"\x81\xa2Ok";
+pub(crate) const ERR: &[u8] = b"\x81\xa3Err";
+
 /// The header of an extension that stands for a nil within `Some`. Its one byte counts the `Some`.
 pub(super) const SOME: &[u8] = &[0xd4, b'S'];
 
@@ -139,6 +144,28 @@ pub(crate) fn split(mut bytes: &[u8]) -> Parts<'_> {
         }
     };
     parts.unwrap_or(Parts::Scalar)
+}
+
+/// Describes a value for a message, as in `{SoldOut: {missing: 2}}`.
+#[cfg(feature = "entities")]
+pub(crate) fn describe(bytes: &[u8]) -> String {
+    let join = |parts: Vec<String>| parts.join(", ");
+    match split(bytes) {
+        Parts::List(elements) => {
+            format!("[{}]", join(elements.into_iter().map(describe).collect()))
+        }
+        Parts::Map(entries) => {
+            let entry = |(key, value)| format!("{}: {}", describe(key), describe(value));
+            format!("{{{}}}", join(entries.into_iter().map(entry).collect()))
+        }
+        Parts::Scalar => {
+            let number = || rmp::decode::read_int::<i128, _>(&mut &*bytes).ok();
+            let flag = || rmp::decode::read_bool(&mut &*bytes).ok();
+            let text = name_of(bytes).map(str::to_owned);
+            let text = text.or_else(|| Some(number()?.to_string()));
+            text.or_else(|| Some(flag()?.to_string())).unwrap_or_else(|| "..".into())
+        }
+    }
 }
 
 /// Returns the version of a value, and its plain encoding.

@@ -6,6 +6,7 @@
 //! through other processes. To detect this, each call carries the list of processes that are
 //! waiting for it, and a call that would close a cycle fails at once.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem;
@@ -40,8 +41,8 @@ pub(crate) struct Caller {
 
 #[derive(Clone)]
 pub(crate) enum Aside {
-    /// The token lives as long as the attempt.
-    Job(Arc<()>),
+    /// Has the steps of the attempt, whose type only the entity layer knows.
+    Job(Arc<dyn Any + Send + Sync>),
     LaterReply,
 }
 

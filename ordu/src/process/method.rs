@@ -10,13 +10,11 @@ use futures_util::future::{BoxFuture, Either};
 use crate::call::Call;
 use crate::encoding::codec::Codec;
 use crate::encoding::message::{AnyData, Message, Value};
+use crate::encoding::parts::ERR;
 use crate::encoding::{Data, EncodingError, encode};
 use crate::node::decoder::take_on;
 use crate::process::handle::Handle;
 use crate::process::{Actor, Child};
-
-/// How the encoding of an `Err` begins.
-const ERR: &[u8] = b"\x81\xa3Err";
 
 /// A method of the process or entity `P`. The implementing type contains the arguments.
 pub trait Method<P: Actor>: Data {

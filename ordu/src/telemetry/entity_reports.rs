@@ -76,8 +76,9 @@ pub struct KindStats {
     pub failing: Vec<(Blob, String)>,
     /// The number of such entities. A shard counts up to 64.
     pub failing_count: usize,
-    /// The [stuck calls](StuckCall), followed by the jobs whose attempts have been running for more
-    /// than 10 s, each with the key of its entity. A node lists up to 400 for all kinds together.
+    /// The [stuck calls](StuckCall), followed by the jobs whose attempts have made no progress for
+    /// more than 10 s, each with the key of its entity. A node lists up to 400 for all kinds
+    /// together.
     pub stuck: Vec<(Blob, StuckCall)>,
     /// The number of such calls. A shard counts up to 64 stuck ones.
     pub stuck_count: usize,
@@ -134,7 +135,7 @@ impl KindStats {
 
 /// A timer, a message, a job or an `ask` that has failed, is paused, or has been due for more than
 /// 10 s, from [`Admin::stuck_calls`](crate::admin::Admin::stuck_calls). A job counts from its third
-/// failure. The later messages of a sender wait behind a stuck one.
+/// failure without a new step. The later messages of a sender wait behind a stuck one.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StuckCall {

@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::common::{NAMES, TIMEOUT, builder, free_address, now, runtime};
 
 const SECOND: Duration = Duration::from_secs(1);
-const CRASHES_MAX: usize = 10;
+
+/// A deadly job costs 8 crashes, and a deadly message or timer about 10.
+const CRASHES_MAX: usize = 12;
 
 /// The good messages are spread evenly over so many entities.
 const SHEETS: usize = 100;

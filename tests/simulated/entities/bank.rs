@@ -5,7 +5,7 @@ use std::time::Duration;
 use madsim::time::{sleep, timeout};
 use ordu::admin::copy_store;
 use ordu::store::{MemoryStore, Row, RowId, Store};
-use ordu_shards::CallRole;
+use ordu_shards::{CallRole, JobId, Step};
 use ordu_sim::seeds;
 use ordu_sim::shell::{Cluster, Log, simulate};
 use ordu_tests::workloads::accounts::{SETTLEMENT, rush};
@@ -140,10 +140,11 @@ async fn all_rows(store: &MemoryStore) -> Vec<(RowId, Row)> {
     store.export(None, usize::MAX).await.expect("it has no faults")
 }
 
-/// Returns the rows of messages and jobs. Beside the records, only they have a due time.
+/// Returns the rows of stored calls, and of the steps of jobs.
 async fn stored_calls(store: &MemoryStore) -> Vec<RowId> {
-    let rows = all_rows(store).await.into_iter();
-    rows.filter(|(id, _)| CallRole::of(&id.row).is_some()).map(|(id, _)| id).collect()
+    let step_prefix = Step::rows(JobId::new(0, 0)).start[0];
+    let ids = all_rows(store).await.into_iter().map(|(id, _)| id);
+    ids.filter(|id| CallRole::of(&id.row).is_some() || id.row.starts_with(&[step_prefix])).collect()
 }
 
 /// Two lives of Ann have sent three payments to the shop, and an outsider has sent one.

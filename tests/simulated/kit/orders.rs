@@ -44,7 +44,7 @@ impl Stock {
 #[derive(Default, Serialize, Deserialize)]
 struct Order {
     unit: Option<u64>,
-    steps: u32,
+    attempts: u32,
     is_paid: bool,
 }
 
@@ -63,16 +63,16 @@ impl Order {
 
     #[ordu(job)]
     async fn charge(seconds: u32, job: &Job<Self>) -> JobResult<()> {
-        job.handle().step().await?;
-        assert!(job.handle().forge().await?.is_err());
+        job.handle().count_attempt().every_attempt().await?;
+        assert!(job.handle().forge().every_attempt().await?.is_err());
         job.sleep(seconds * SECOND).await;
         job.env().lock().expect("no job panics").insert(job.key().to_text());
-        job.entity::<Stock>("all").deliver().idempotency_key(job.id()).await?;
+        job.entity::<Stock>("all").deliver().step("deliver").await?;
         Ok(())
     }
 
-    fn step(&mut self) {
-        self.steps += 1;
+    fn count_attempt(&mut self) {
+        self.attempts += 1;
     }
 
     /// Fails halfway, so neither the payment nor the delivery may count.

@@ -17,6 +17,13 @@ const CUSTOMERS: [&str; 4] = ["ann", "bob", "cyd", "dee"];
 /// The account that sends the payments of a rush.
 const WHOLESALER: &str = "wholesaler";
 
+/// The account whose jobs wire money between the others. It never closes, so it gets each outcome.
+const BROKER: &str = "broker";
+
+/// The broker books its fee once for each outcome, so the total also shows a wire that runs twice
+/// as a whole.
+const FEE: i64 = 1;
+
 /// What the shop needs for one payment.
 const SERVICE_TIME: Duration = Duration::from_millis(50);
 
@@ -127,7 +134,7 @@ impl Account {
         job.env().record(Event::Began(id));
         job.sleep(Duration::from_millis(id % 3_001)).await;
         if id.is_multiple_of(2) {
-            job.handle().endorse(id).await?;
+            job.handle().endorse(id).every_attempt().await?;
         }
         if id.is_multiple_of(3) && job.attempt() == 1 {
             return Err(JobError::Retry("on demand".into()));
@@ -160,6 +167,84 @@ impl Account {
             JobOutcome::Done(_) => self.transfer(&to, id, cx),
             JobOutcome::NeverBegan(_) => self.books.never_began.push(id),
             JobOutcome::Failed(_) | JobOutcome::InDoubt { .. } => (),
+        }
+    }
+
+    /// Half of the wires are cancelled, at any point of their work.
+    fn order_wire(&mut self, from: String, to: String, id: u64, cx: &mut Turn<Self>) {
+        let name = id.to_string();
+        let is_cancelled = id.is_multiple_of(2);
+        self.books.cheques.insert(id, Cheque { amount: 0, is_cancelled });
+        let job = cx.handle().wire(from.clone(), to, id).backoff(SERVICE_TIME, 4 * SERVICE_TIME);
+        let job = job.grace(Duration::from_millis(id % 11));
+        cx.start_job(&name, job, cx.handle().wired(from, id));
+        if is_cancelled {
+            cx.set_timer(&name, Duration::from_millis(id % 401), cx.handle().cancel_wire(id));
+        }
+    }
+
+    fn cancel_wire(&mut self, id: u64, cx: &mut Turn<Self>) {
+        cx.cancel_job(&id.to_string());
+    }
+
+    /// A saga, some of whose attempts fail after their writes.
+    #[ordu(job)]
+    async fn wire(from: String, to: String, id: u64, job: &Job<Self>) -> JobResult<()> {
+        job.env().record(Event::Began(id));
+        let payer = job.entity::<Self>(from);
+        let amount = amount_of(id);
+        payer.try_book(-amount - FEE).step("debit").await?;
+        if id.is_multiple_of(3) && job.attempt() == 1 {
+            return Err(JobError::Retry("on demand".into()));
+        }
+        let credit = job.entity::<Self>(to).try_book(amount).step("credit").await;
+        if credit.is_err() {
+            payer.book(amount + FEE).step("refund").await?;
+        }
+        if id % 5 < 2 && job.attempt() <= 2 {
+            return Err(JobError::Retry("on demand".into()));
+        }
+        credit
+    }
+
+    /// The delay lets a cancellation arrive while a write is on its way.
+    async fn book(&mut self, amount: i64, cx: &mut Turn<Self>) {
+        cx.sleep(SERVICE_TIME).await;
+        self.books.balance += amount;
+    }
+
+    /// Refuses at random, so a retry that ignored a recorded refusal would get another result.
+    async fn try_book(&mut self, amount: i64, cx: &mut Turn<Self>) -> Result<(), String> {
+        self.book(amount, cx).await;
+        if cx.env().below(5) == 0 { Err("on demand".into()) } else { Ok(()) }
+    }
+
+    /// Trusts the outcome, so the total is wrong if the outcome misreports a write.
+    #[ordu(reply)]
+    fn wired(&mut self, from: String, id: u64, outcome: JobOutcome<()>, cx: &mut Turn<Self>) {
+        let cheque = self.books.cheques.remove(&id);
+        let is_right = cheque.as_ref().is_some_and(|cheque| match &outcome {
+            JobOutcome::Done(()) | JobOutcome::Failed(_) => true,
+            JobOutcome::InDoubt { cause, .. } | JobOutcome::NeverBegan(cause) => {
+                cheque.is_cancelled && *cause == JobEnd::Cancelled
+            }
+        });
+        if !is_right {
+            self.books.mistakes.push(format!("wire {id} was {cheque:?}, and got {outcome:?}"));
+        }
+        self.books.wires += 1;
+        match outcome {
+            JobOutcome::Done(()) => self.books.balance += FEE,
+            JobOutcome::Failed(_) => (),
+            JobOutcome::NeverBegan(_) => self.books.never_began.push(id),
+            JobOutcome::InDoubt { steps, .. } => {
+                if steps.succeeded("credit") {
+                    self.books.balance += FEE;
+                } else if steps.succeeded("debit") && !steps.succeeded("refund") {
+                    self.books.undone_wires += 1;
+                    cx.send(account(cx.node(), &from).book(amount_of(id) + FEE));
+                }
+            }
         }
     }
 
@@ -250,7 +335,7 @@ async fn tip(node: &Node, from: &str, number: u64) -> Result<(), EntityError> {
 
 async fn read_bank(node: &Node) -> Result<Bank, EntityError> {
     let mut bank = archive(node).closed().timeout(RECOVERY).await?;
-    for key in CUSTOMERS.into_iter().chain([SHOP, WHOLESALER]) {
+    for key in CUSTOMERS.into_iter().chain([SHOP, WHOLESALER, BROKER]) {
         let books = account(node, key).books().timeout(RECOVERY).await?;
         bank.0.entry(key.to_owned()).or_default().push(books);
     }
@@ -326,11 +411,16 @@ impl Load {
         let from = account(node, CUSTOMERS[payer as usize]);
         let to = (if self.below(10) == 0 { SHOP } else { payee }).to_owned();
         let dice = self.below(1 << 48);
-        match self.below(12) {
+        match self.below(13) {
             0..4 => from.pay(to, dice).await.map(drop),
             4..8 => from.pay_for_receipt(to, dice).await,
             8..10 => from.write_cheque(to, dice).await,
             10 => from.cancel_cheque().await,
+            11 => {
+                // The broker also wires its own money.
+                let payer = if self.below(8) == 0 { BROKER } else { CUSTOMERS[payer as usize] };
+                account(node, BROKER).order_wire(payer.to_owned(), to, dice).await
+            }
             _ => from.close(to, dice).await,
         }
     }

@@ -27,7 +27,7 @@ pub struct Books {
     pub received: BTreeMap<String, Vec<Series>>,
     /// The numbers of the payments that wait for a receipt, by their receiver.
     pub asked: BTreeMap<String, VecDeque<u64>>,
-    /// The cheques whose jobs have no outcome yet. They hold money.
+    /// The cheques whose jobs have no outcome yet. They hold money. A wire has an empty cheque.
     pub cheques: BTreeMap<u64, Cheque>,
     /// The cheques whose outcome says that no attempt has begun.
     pub never_began: Vec<u64>,
@@ -35,6 +35,9 @@ pub struct Books {
     pub rush: u64,
     pub receipts: u64,
     pub outcomes: u64,
+    pub wires: u64,
+    /// The cancelled wires whose payer got its money back from the reply method.
+    pub undone_wires: u64,
     /// What a turn has seen, although Ordu promises the opposite.
     pub mistakes: Vec<String>,
 }
@@ -82,6 +85,8 @@ pub struct Turnover {
     payments: u64,
     receipts: u64,
     outcomes: u64,
+    wires: u64,
+    undone_wires: u64,
     deletions: usize,
 }
 
@@ -143,6 +148,8 @@ impl Turnover {
             self.payments += books.sent.values().sum::<u64>();
             self.receipts += books.receipts;
             self.outcomes += books.outcomes;
+            self.wires += books.wires;
+            self.undone_wires += books.undone_wires;
         }
     }
 }

@@ -91,13 +91,13 @@ pub enum NotRunCause {
         /// The called method.
         method: String,
     },
-    /// A job has called a method that can change another entity, without an idempotency key. Its
-    /// next attempt would make that change again.
+    /// A job has called a method that can change an entity, without saying whether its next attempt
+    /// should make that change again. The attempt fails too.
     #[error(
-        "a job can run twice, so `{method}` of a {kind:?} needs an idempotency key; add \
-         `.idempotency_key(job.id())`, or let the job's entity send it"
+        "a job can run twice, so its call of `{method}` on a {kind:?} needs `.step(name)` to take \
+         effect once, or `.every_attempt()`"
     )]
-    WriteWithoutKey {
+    UnmarkedWrite {
         /// The kind of the called entity.
         kind: String,
         /// The called method.

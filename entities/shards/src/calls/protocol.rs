@@ -1,5 +1,6 @@
 //! The requests and responses between a caller and a shard.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
@@ -11,6 +12,7 @@ use crate::rollback::RollbackCause;
 use crate::store::CommitId;
 use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::job::{JobAttempt, JobReport};
+use crate::stored_calls::step::{NewStep, StepWork};
 
 /// The largest reply of an entity. It leaves room in a message for the [`Response`] around it.
 pub const REPLY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64;
@@ -76,6 +78,9 @@ pub enum Action {
     /// Pause or resume the stored calls of the entity. [Tell](Response::Exists) whether that has
     /// changed anything.
     SetPaused(bool),
+    /// Add a step to the job of [`Request::attempt`], unless it has that step. The reply is the
+    /// step's [`StepState`](crate::StepState).
+    Step(Box<NewStep>),
 }
 
 /// What an operator does to a timer, a message, a job or an open `ask`.
@@ -87,7 +92,8 @@ pub enum Repair {
     /// Like `Restart`, with another encoded method and arguments.
     Correct(Blob),
     /// Removes the call. A job is cancelled instead, so that its entity learns the outcome. If a
-    /// message was an `ask`, that `ask` is paused on the entity that waits for the reply.
+    /// message was an `ask`, that `ask` is paused on the entity that waits for the reply. A second
+    /// discard of a job ends its wait for the replies to its writes.
     Discard,
 }
 
@@ -102,6 +108,10 @@ impl Action {
             Self::Edit(bytes)
             | Self::Report(_, JobReport::Finished(bytes))
             | Self::Repair(_, Repair::Correct(bytes)) => Some((bytes, None)),
+            Self::Step(step) => match &step.work {
+                StepWork::Done(result) => Some((result, None)),
+                StepWork::Write(_, call) => Some((&call.message, None)),
+            },
             Self::Exists
             | Self::Delete
             | Self::Report(..)

@@ -97,6 +97,8 @@ pub(crate) enum ReadPurpose {
     /// The timers that the messages of an inbox may have to wait for, with the sequence number of
     /// this lookup.
     Timers(u64),
+    /// A page of the steps of a job, with the sequence number of this lookup.
+    Steps(u64),
 }
 
 pub(crate) struct StoreClient {

@@ -87,7 +87,7 @@ pub(super) fn bytes_of(command: &CallCommand, own: &Key) -> usize {
                 own.bytes().len()
                     + job.name.len()
                     + job.call.message.len()
-                    + job.reply_to.message.len()
+                    + job.reply_to.as_ref().map_or(0, |reply_to| reply_to.message.len())
             }
             CallCommand::CancelTimer(name) | CallCommand::CancelJob(name) => {
                 own.bytes().len() + name.len()

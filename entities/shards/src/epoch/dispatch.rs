@@ -12,22 +12,23 @@ use ordu_core::messages::shedding::latest_start;
 use ordu_core::{Blob, Time};
 
 use crate::calls::dedup::DedupResult;
-use crate::calls::error::NotRunCause;
 use crate::calls::idempotency::IdempotencyKey;
-use crate::calls::protocol::{Action, EntityCallId, Request, Response};
-use crate::commits::store_client::ReadPurpose;
+use crate::calls::protocol::{Action, Request, Response};
+use crate::epoch::deletions::EXISTED;
 use crate::epoch::row_work::{damaged, invalid, is_current, lookup};
-use crate::epoch::transaction::{Draft, Screening};
+use crate::epoch::steps::Steps;
+use crate::epoch::transaction::Screening;
 use crate::epoch::{OwnRecord, Purpose, Running, RunningCall, ShardEpoch};
 use crate::interface::event::{EventKind, Routine};
 use crate::interface::{IncomingRequest, Output, Shell, Turn, TurnId, Work};
 use crate::ownership::release::{OldestTurn, Release};
 use crate::rollback::RollbackCause;
-use crate::rows::{DEADLINES, EntityGeneration, JOBS, Rows, SEND_IDS, idempotency_rows, with_tag};
-use crate::store::{DueRow, Key, ROW_KEY_BYTES_MAX, RowRange, Selection};
+use crate::rows::{EntityGeneration, Rows, SEND_IDS, idempotency_rows};
+use crate::store::{DueRow, Key, ROW_KEY_BYTES_MAX, RowRange};
 use crate::stored_calls::call::CallIdentity;
-use crate::stored_calls::message::{Exchange, SenderQueue, inbox_rows, is_message};
+use crate::stored_calls::message::{Exchange, inbox_rows, is_message};
 use crate::stored_calls::row::{CallRow, RoleData};
+use crate::stored_calls::step::{STEPS_MAX, step_row};
 use crate::stored_calls::timer::Timer;
 use crate::stored_calls::view::{CallRole, CallView};
 use crate::turns::activation::Activation;
@@ -36,11 +37,8 @@ use crate::turns::gate::{Held, Waiter};
 use crate::turns::idle::IdleEntity;
 use crate::turns::waiting_requests::{Content, Drain, Mail, Queued, REQUEST_BYTES};
 
-/// The reply that the dedup table keeps for the deletion of an entity that existed.
-const EXISTED: &[u8] = &[1];
-
 /// What an entity does next.
-enum Step {
+enum Next {
     /// It goes to sleep, with its stop hook if it has one.
     Sleep,
     /// It handles the mail with this sequence number.
@@ -83,6 +81,7 @@ impl<S: Shell> ShardEpoch<S> {
             Action::Delete => &self.deletions,
             Action::Send { .. }
             | Action::Report(..)
+            | Action::Step(_)
             | Action::Repair(..)
             | Action::SetPaused(_) => &self.row_work,
         };
@@ -112,6 +111,7 @@ impl<S: Shell> ShardEpoch<S> {
             }
             Action::Send { .. }
             | Action::Report(..)
+            | Action::Step(_)
             | Action::Repair(..)
             | Action::SetPaused(_) => self.enqueue_row_work(cx, key, Content::Request(queued)),
         }
@@ -149,26 +149,6 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Takes the due rows that need no permit, as far as the shard has capacity for them.
-    pub(super) fn begin_maintenance(&mut self, cx: &mut Context<'_, S>) {
-        while self.maintained_rows < cx.config.bounds.read_ahead
-            && let Some(DueRow { key, mut row, .. }) =
-                self.watched.pop_due(cx.wall).or_else(|| self.maintenance.pop_due(cx.wall))
-        {
-            if row.first() == Some(&DEADLINES) {
-                row = with_tag(JOBS, &row);
-            }
-            if *row == [SEND_IDS] || CallRole::of(&row).is_some() {
-                self.maintained_rows += 1;
-                self.pin(cx, &key, slice::from_ref(&row));
-                self.enqueue_row_work(cx, &key, Content::Inspection(row));
-            } else if !self.activations.get(&key).is_some_and(|entity| entity.is_cleaning()) {
-                self.maintained_rows += 1;
-                self.enqueue(cx, &key, cx.now, Content::Cleanup);
-            }
-        }
-    }
-
     pub(super) fn enqueue(
         &mut self,
         cx: &mut Context<'_, S>,
@@ -185,7 +165,12 @@ impl<S: Shell> ShardEpoch<S> {
         self.advance(cx, key);
     }
 
-    fn enqueue_row_work(&mut self, cx: &mut Context<'_, S>, key: &Key, content: Content<S>) {
+    pub(super) fn enqueue_row_work(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        content: Content<S>,
+    ) {
         self.row_work.push(
             cx.budget,
             key,
@@ -311,18 +296,18 @@ impl<S: Shell> ShardEpoch<S> {
 
     fn advance_turns(&mut self, cx: &mut Context<'_, S>, key: &Key) {
         loop {
-            match self.next_step(cx, key) {
-                Step::Sleep => self.sleep(cx, key),
-                Step::Dispatch { sequence_number } if self.load_first_mail(cx, key) => {
+            match self.decide_next(cx, key) {
+                Next::Sleep => self.sleep(cx, key),
+                Next::Dispatch { sequence_number } if self.load_first_mail(cx, key) => {
                     self.dispatch(cx, key, sequence_number)
                 }
-                Step::Deliver => self.deliver(cx, key),
-                Step::Rest => return self.rest(cx, key),
-                Step::Block => {
+                Next::Deliver if self.deliver(cx, key) => (),
+                Next::Rest => return self.rest(cx, key),
+                Next::Block => {
                     self.blocked.insert(key.clone());
                     return;
                 }
-                Step::Dispatch { .. } | Step::Wait => return,
+                Next::Dispatch { .. } | Next::Deliver | Next::Wait => return,
             }
         }
     }
@@ -351,11 +336,18 @@ impl<S: Shell> ShardEpoch<S> {
                 self.blocked.insert(key.clone());
                 return;
             }
+            let steps =
+                if let Content::Job(row) = &self.row_work.first(key).expect("it waits").content {
+                    self.steps_for_attempt(cx, key, &row.clone())
+                } else {
+                    Some(Ok(Vec::new()))
+                };
+            let Some(steps) = steps else { return };
             match self.row_work.remove(cx.budget, key, sequence_number) {
                 Some(Content::Request(queued)) => {
                     self.handle_row_request(cx, key, sequence_number, *queued)
                 }
-                Some(Content::Job(row)) => self.begin_due_job(cx, key, &row),
+                Some(Content::Job(row)) => self.begin_due_job(cx, key, &row, steps),
                 Some(Content::Inspection(row)) => self.inspect(cx, key, &row),
                 Some(Content::Timer | Content::Cleanup | Content::CleanupPage(_)) | None => {
                     unreachable!("this work needs the record")
@@ -414,7 +406,11 @@ impl<S: Shell> ShardEpoch<S> {
                 identity,
             ),
             Action::Report(attempt, report) => transaction.handle_report(attempt, report.clone()),
-            Action::Repair(row, repair) => transaction.repair(row, repair.clone()),
+            Action::Step(step) => {
+                let attempt = request.attempt.as_ref().expect("`rows_for` has checked that");
+                transaction.add_step(attempt, (**step).clone())
+            }
+            Action::Repair(row, repair) => transaction.repair(request.id, row, repair.clone()),
             Action::SetPaused(is_paused) => Ok(transaction.set_paused(*is_paused)),
             Action::Call { .. } | Action::Exists | Action::Delete | Action::Edit(_) => {
                 unreachable!("this request needs the record")
@@ -436,11 +432,11 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     /// Tries to start a due job. Its reserved permit is returned first, for the attempt to take.
-    fn begin_due_job(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob) {
+    fn begin_due_job(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob, steps: Steps) {
         self.starting_jobs -= 1;
         cx.kind.jobs().give_back(1);
         let mut transaction = self.transaction(cx, key);
-        let later = transaction.begin_due_job(row);
+        let later = transaction.begin_due_job(row, steps);
         transaction.stage();
         match later {
             Ok(later) => self.jobs.set(key, row, later),
@@ -448,128 +444,16 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    fn inspect(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob) {
-        self.maintained_rows -= 1;
-        let mut transaction = self.transaction(cx, key);
-        let (listed_row, later) = if **row == [SEND_IDS] {
-            (row.clone(), transaction.expire_send_ids())
-        } else {
-            (with_tag(DEADLINES, row), transaction.inspect(row))
-        };
-        transaction.stage();
-        match later {
-            Ok(None) => (),
-            Ok(later) => self.maintenance.set(key, &listed_row, later),
-            Err(_) => self.rescan_later(cx),
-        }
-    }
-
-    /// Lets the deletions of an entity join its mailbox, once the earlier messages have run.
-    fn advance_deletions(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        while let Some(&Mail { sequence_number, since, .. }) = self.deletions.first(key)
-            && self.own.is_read()
-            && self.refusal().is_none()
-        {
-            match self.deletion(key).drain.clone() {
-                Drain::Reading => return,
-                Drain::Before(end) => {
-                    self.deletion(key).drain = Drain::Reading;
-                    let range = RowRange { end, ..inbox_rows() };
-                    let rows = Selection::Range {
-                        range,
-                        is_reversed: true,
-                        limit: cx.config.bounds.inbox_page,
-                    };
-                    self.read(cx, key, rows, ReadPurpose::Deletion(sequence_number));
-                }
-                Drain::Awaiting(message) if !self.load_row(cx, key, &message) => return,
-                Drain::Awaiting(message) if self.pinned.get(key, &message).is_none() => {
-                    let deletion = self.deletion(key);
-                    deletion.rows.pop();
-                    deletion.drain = Drain::Before(SenderQueue::of(&message).start());
-                    self.pinned.unpin(key, &message);
-                }
-                Drain::Awaiting(message) => {
-                    if !self.own.is_paused(key) && self.stuck.blocker_of(key, &message).is_none() {
-                        return;
-                    }
-                    let response = self.blocked_deletion(key, &message);
-                    if let Some(Content::Request(queued)) =
-                        self.deletions.remove(cx.budget, key, sequence_number)
-                    {
-                        self.unpin(key, &queued.rows);
-                        cx.outputs.respond(queued.arrival.caller, response);
-                    }
-                }
-                Drain::Done => {
-                    let deletion =
-                        self.deletions.remove(cx.budget, key, sequence_number).expect("it waits");
-                    self.enqueue(cx, key, since, deletion);
-                }
-            }
-        }
-    }
-
-    /// Handles a page of the backward inbox scan, in which an entity's first pending deletion looks
-    /// for the next message that it must wait for.
-    pub(super) fn handle_last_messages(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: Rows) {
-        let own = Some(self.name_of(key));
-        let mut drain = rows.rest.map_or(Drain::Done, |rest| Drain::Before(rest.end));
-        for (row, bytes) in rows.found {
-            // The deletion drops the entity's messages to itself, and replies to it.
-            match CallRow::decode(&row, &bytes).as_ref().map(CallRow::envelope) {
-                Ok(envelope) if envelope.sender == own => {
-                    if let Drain::Before(end) = &mut drain {
-                        *end = SenderQueue::of(&row).start().min(end.clone());
-                    }
-                    continue;
-                }
-                Ok(envelope) if envelope.generation.is_some() => continue,
-                Ok(_) | Err(_) => {
-                    self.pinned.pin(key, &row);
-                    self.deletion(key).rows.push(row.clone());
-                    self.inboxes.hint(key);
-                    drain = Drain::Awaiting(row);
-                }
-            }
-            break;
-        }
-        self.deletion(key).drain = drain;
-        self.advance_deletions(cx, key);
-    }
-
-    fn deletion(&mut self, key: &Key) -> &mut Queued<S> {
-        self.deletions.first_request(key).expect("a deletion waits")
-    }
-
-    /// Tells the caller of a deletion which message keeps `awaited` from running.
-    fn blocked_deletion(&self, key: &Key, awaited: &Blob) -> Response {
-        let itself = || {
-            let bytes =
-                self.pinned.is_known(key, awaited).then(|| self.pinned.get(key, awaited))??;
-            Some(CallView::decode(self.name_of(key), awaited.clone(), bytes))
-        };
-        let Some(blocker) = self.stuck.blocker_of(key, awaited).cloned().or_else(itself) else {
-            return Response::TooLate;
-        };
-        let reason =
-            if self.own.is_paused(key) { "an operator has paused it" } else { blocker.reason() };
-        Response::NotRun(NotRunCause::DeletionBlocked {
-            id: blocker.id_text(),
-            reason: format!("{blocker}: {reason}"),
-        })
-    }
-
-    fn next_step(&self, cx: &mut Context<'_, S>, key: &Key) -> Step {
-        let Some(entity) = self.activations.get(key) else { return Step::Wait };
+    fn decide_next(&self, cx: &mut Context<'_, S>, key: &Key) -> Next {
+        let Some(entity) = self.activations.get(key) else { return Next::Wait };
         if entity.is_running() {
-            return Step::Wait;
+            return Next::Wait;
         }
         if entity.wants_to_sleep() {
-            return Step::Sleep;
+            return Next::Sleep;
         }
         if !self.commits.is_confirmed(entity.recorded_in()) {
-            return Step::Block;
+            return Next::Block;
         }
         let reads_timers = self.timer_read(key).is_some();
         let has_message = self.inboxes.first(key).is_some() && !reads_timers;
@@ -577,19 +461,19 @@ impl<S: Shell> ShardEpoch<S> {
         let next = match mail {
             Some(mail) => Some((
                 mail.content.method(),
-                Step::Dispatch { sequence_number: mail.sequence_number },
+                Next::Dispatch { sequence_number: mail.sequence_number },
             )),
-            None => has_message.then_some((Some(Routine::Message), Step::Deliver)),
+            None => has_message.then_some((Some(Routine::Message), Next::Deliver)),
         };
         let is_closed = self.release.as_ref().is_some_and(Release::is_closed);
         let owes_stop_hook = entity.is_awake() && cx.kind.config().has_stop_hook;
         match next {
-            Some(_) if entity.is_loading() => Step::Wait,
-            Some((routine, step)) if self.admits(cx, routine, entity.is_awake()) => step,
-            _ if is_closed && owes_stop_hook => Step::Sleep,
-            Some(_) => Step::Block,
-            None if reads_timers => Step::Wait,
-            None => Step::Rest,
+            Some(_) if entity.is_loading() => Next::Wait,
+            Some((routine, next)) if self.admits(cx, routine, entity.is_awake()) => next,
+            _ if is_closed && owes_stop_hook => Next::Sleep,
+            Some(_) => Next::Block,
+            None if reads_timers => Next::Wait,
+            None => Next::Rest,
         }
     }
 
@@ -711,6 +595,7 @@ impl<S: Shell> ShardEpoch<S> {
             }
             Action::Send { .. }
             | Action::Report(..)
+            | Action::Step(_)
             | Action::Repair(..)
             | Action::SetPaused(_) => unreachable!("this request needs no record"),
         };
@@ -753,8 +638,9 @@ impl<S: Shell> ShardEpoch<S> {
         })
     }
 
-    /// Handles the first message of an entity, or wakes the entity for it.
-    fn deliver(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+    /// Handles the first message of an entity, or wakes the entity for it. Returns `false` if the
+    /// message waits for rows of its job.
+    fn deliver(&mut self, cx: &mut Context<'_, S>, key: &Key) -> bool {
         let entity = &self.activations[key];
         let (row, message) = self.inboxes.first(key).expect("the entity has a message");
         let envelope = message.envelope();
@@ -763,35 +649,54 @@ impl<S: Shell> ShardEpoch<S> {
                 || matches!(envelope.exchange, Exchange::NoReply { .. })
         });
         if runs_no_code {
-            return self.drop_message(cx, key);
+            self.drop_message(cx, key);
+        } else if !message.is_ready(cx.wall) {
+            self.inboxes.pop(key, false, cx.inbox_bytes);
+        } else if let Exchange::WriteReply(write) = &envelope.exchange {
+            return self.deliver_write_reply(cx, key, (**write).clone());
+        } else if self.holds_calls_of(key) {
+            self.inboxes.defer(key, cx.inbox_bytes);
+        } else if let Some(reason) = entity.damage().cloned() {
+            self.fail_message(cx, key, &RollbackCause::Undecodable { reason });
+        } else {
+            return self.run_message(cx, key, row.clone(), message.clone());
         }
-        if !message.is_ready(cx.wall) {
-            return drop(self.inboxes.pop(key, false, cx.inbox_bytes));
-        }
-        if self.own.is_paused(key) {
-            return self.inboxes.defer(key, cx.inbox_bytes);
-        }
-        if let Some(reason) = entity.damage().cloned() {
-            return self.fail_message(cx, key, &RollbackCause::Undecodable { reason });
-        }
-        let row = row.clone();
-        let mut message = message.clone();
+        true
+    }
+
+    /// The part of [`Self::deliver`] for a message that needs a turn.
+    fn run_message(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        row: Blob,
+        mut message: CallRow,
+    ) -> bool {
         if self.yield_to_timers(cx, key, message.created) {
-            return;
+            return true;
         }
         match self.transaction(cx, key).screen(&row, &mut message) {
-            Screening::Skip => drop(self.inboxes.pop(key, false, cx.inbox_bytes)),
+            Screening::OnHold => self.inboxes.defer(key, cx.inbox_bytes),
+            Screening::Paused => drop(self.inboxes.pop(key, false, cx.inbox_bytes)),
             Screening::After(sequence) => {
                 *self.inboxes.first_mut(key) = message;
                 self.activation(key).set_recorded_in(sequence);
             }
             Screening::Now if !self.activation(key).is_awake() => self.wake(cx, key, None, None),
-            Screening::Now => {
-                let work = Work::Message(Box::new(message.delivery(row)));
-                let turn = self.begin_turn(cx, key, Purpose::Message, work);
-                cx.outputs.push(Output::Run(turn));
-            }
+            Screening::Now => match self.steps_for_message(cx, key, &row, &message) {
+                None => return false,
+                Some(Ok(steps)) => {
+                    let work = Work::Message(Box::new(message.delivery(row, steps)));
+                    let turn = self.begin_turn(cx, key, Purpose::Message, work);
+                    cx.outputs.push(Output::Run(turn));
+                }
+                Some(Err(reason)) => {
+                    let reason = format!("the row of a step: {reason}");
+                    self.fail_message(cx, key, &RollbackCause::Undecodable { reason });
+                }
+            },
         }
+        true
     }
 
     /// A request that has not had to wait is always admitted, however slow recent turns were. That
@@ -803,30 +708,6 @@ impl<S: Shell> ShardEpoch<S> {
         }
         let turn = entity.service_times().recent(at, Routine::Method(method));
         latest_start(at, deadline, turn.saturating_add(self.commits.typical_latency()))
-    }
-
-    fn delete(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        call: EntityCallId,
-        waiter: Waiter<S>,
-    ) {
-        let entity = self.activation(key);
-        cx.outputs.drop_value(entity.take_value());
-        let record = entity.record_mut();
-        let generation = record.generation();
-        let existed = record.delete(cx.wall);
-        let reply = if existed { Blob::from(EXISTED) } else { Blob::default() };
-        record.calls_mut().insert(cx.wall, call, generation, Some(reply), &cx.config.bounds);
-        record.plan_reply_removal(cx.wall);
-        let sequence = self.write_record(cx, key, Draft::default());
-        for reply in self.subscribers.handle_change(key, |_| true) {
-            self.commits.hold(reply);
-        }
-        let epoch = self.epoch();
-        self.report_step(cx, Some(key), EventKind::DeletionStaged { call, epoch, sequence });
-        self.answer(cx, key, waiter, Response::Exists(existed));
     }
 
     fn dispatch_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, sequence_number: u64) {
@@ -866,7 +747,7 @@ impl<S: Shell> ShardEpoch<S> {
             return None;
         };
         let timer = timer.filter(|timer| {
-            matches!(timer.role, RoleData::Timer { .. }) && !self.own.is_paused(key)
+            matches!(timer.role, RoleData::Timer { .. }) && !self.holds_calls_of(key)
         })?;
         // A turn can have set the timer to a later time, which is due too, but not yet cleared.
         if !timer.is_ready(cx.wall) || !self.due_timers.is_cleared(key, timer.ready_at) {
@@ -947,6 +828,10 @@ fn rows_for(
             rows.extend(attempt.map(|_| Blob::default()));
         }
         Action::Report(reporter, _) => attempt = Some(reporter),
+        Action::Step(step) if attempt.is_some() && step.number < STEPS_MAX => {
+            rows.push(step_row(step.job, step.number))
+        }
+        Action::Step(_) => return Err(invalid("a step needs an attempt, and a number".into())),
         Action::Repair(row, _) if role_of(row).is_some() => rows.push(row.clone()),
         Action::Repair(..) => return Err(Response::Exists(false)),
         Action::Call { .. }

@@ -1,17 +1,31 @@
 //! One epoch of one shard on this node. When the epoch ends, all its entities are dropped from
 //! memory.
 //!
-//! This file handles the epoch's life cycle and the store's responses. `dispatch` begins turns, and
-//! `staging` ends them. `order` decides between timers and messages, and `commands` works out
-//! what a turn does to stored calls. All writes pass through a `transaction`, and `row_work` has
-//! those that need no turn. `growth` decides which turns a full store refuses.
+//! This file handles the epoch's life cycle and the store's responses. The others are:
+//!
+//! | file | concern |
+//! |---|---|
+//! | `dispatch`, `staging` | begins turns; ends them |
+//! | `order` | decides between timers and messages |
+//! | `commands`, `growth` | what a turn does to stored calls; whether a full store refuses it |
+//! | `transaction` | the one path of all writes |
+//! | `row_work`, `jobs` | the transactions that need no turn; those of jobs |
+//! | `steps` | reads the steps of jobs |
+//! | `deletions` | lets a deletion wait for earlier messages |
+//! | `maintenance` | cleanup, deadlines and lost attempts |
+//! | `reports` | what operators see |
 
 mod commands;
+mod deletions;
 mod dispatch;
 mod growth;
+mod jobs;
+mod maintenance;
 mod order;
+mod reports;
 mod row_work;
 mod staging;
+mod steps;
 mod transaction;
 
 use alloc::boxed::Box;
@@ -30,14 +44,14 @@ use crate::calls::protocol::{EntityCallId, Response};
 use crate::commits::commit_queue::CommitQueue;
 use crate::commits::pinned_rows::PinnedRows;
 use crate::commits::store_client::{Completion, EpochId, PendingRead, ReadPurpose, Scan};
+use crate::epoch::maintenance::Maintenance;
+use crate::epoch::steps::StepReads;
 use crate::epoch::transaction::{Draft, Transaction};
-use crate::interface::event::{
-    AbortCause, EntityStatus, EventKind, KindReport, LargeEntity, MailboxView, Report, Routine,
-};
+use crate::interface::event::{AbortCause, EventKind, Routine};
 use crate::interface::{Control, EntityId, Finished, Output, Shell, TurnId};
 use crate::ownership::history::{HistoryCheck, ObservedCommits};
 use crate::ownership::release::Release;
-use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
+use crate::records::entity_record::EntityRecord;
 use crate::records::largest::Largest;
 use crate::records::shard_record::{LiveShardRecord, ShardRecord};
 use crate::rows::{DEADLINES, JOBS, MESSAGES, Rows, SEND_IDS, TIMERS};
@@ -49,13 +63,12 @@ use crate::stored_calls::message::{EntityName, is_message};
 use crate::stored_calls::queue::{Queue, is_entity_of};
 use crate::stored_calls::row::CallRow;
 use crate::stored_calls::scanner::Scanner;
-use crate::stored_calls::stuck::{LATE, LISTED_MAX, StuckCalls};
+use crate::stored_calls::stuck::StuckCalls;
 use crate::stored_calls::suspects::{Failover, Suspects};
-use crate::stored_calls::view::{CallRole, CallView};
+use crate::stored_calls::view::CallRole;
 use crate::turns::activation::Activation;
 use crate::turns::context::Context;
 use crate::turns::gate::{Abandoned, Held, Waiter};
-use crate::turns::kind::KindState;
 use crate::turns::read_gate::ReadGate;
 use crate::turns::subscribers::WaitingSubscribers;
 use crate::turns::waiting_requests::{Content, Mailboxes};
@@ -66,9 +79,6 @@ pub(crate) const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(1);
 /// How long a shard that is being released waits for a store operation. It then gives up, because
 /// the next owner may have a better connection.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// Entities of at least this size are reported as close to the limit.
-const LARGE_BYTES: usize = ENTITY_BYTES_MAX / 4 * 3;
 
 pub(crate) struct ShardEpoch<S: Shell> {
     id: EpochId,
@@ -99,14 +109,12 @@ pub(crate) struct ShardEpoch<S: Shell> {
     reads: ReadGate<S>,
     timers: Scanner,
     jobs: Scanner,
-    maintenance: Scanner,
-    watched: Scanner,
+    maintenance: Maintenance,
     due_timers: DueTimers,
     inboxes: Inboxes,
+    step_reads: StepReads,
     /// How many jobs have a permit, and wait for their rows.
     starting_jobs: usize,
-    /// How many rows from `maintenance` and `watched` are being handled.
-    maintained_rows: usize,
     stuck: StuckCalls,
     suspects: Suspects,
     opened_at: Time,
@@ -249,12 +257,11 @@ impl<S: Shell> ShardEpoch<S> {
             reads: ReadGate::new(),
             timers: Scanner::new(Queue::Timers, bounds.due_page),
             jobs: Scanner::new(Queue::Jobs, bounds.due_page),
-            maintenance: Scanner::new(Queue::Maintenance, bounds.due_page),
-            watched: Scanner::new(Queue::Watched, bounds.due_page),
+            maintenance: Maintenance::new(bounds.due_page),
             due_timers: DueTimers::new(bounds.due_page),
             inboxes: Inboxes::new(bounds),
+            step_reads: StepReads::default(),
             starting_jobs: 0,
-            maintained_rows: 0,
             stuck: StuckCalls::default(),
             suspects: Suspects::new(failover),
             opened_at: opens_at,
@@ -317,15 +324,16 @@ impl<S: Shell> ShardEpoch<S> {
             }
         };
         let shard = &self.shard;
-        scan(Scan::Queue(Queue::Maintenance), self.maintenance.poll_query(cx.wall, shard));
-        scan(Scan::Queue(Queue::Watched), self.watched.poll_query(cx.wall, shard));
+        for (queue, query) in self.maintenance.poll_queries(cx.wall, shard) {
+            scan(Scan::Queue(queue), query);
+        }
         if self.own.are_all_paused() {
             return;
         }
         while self.due_timers.has_capacity()
             && let Some(timer) = self.timers.pop_due(cx.wall)
         {
-            if CallRole::of(&timer.row) == Some(CallRole::Timer) && !self.own.is_paused(&timer.key)
+            if CallRole::of(&timer.row) == Some(CallRole::Timer) && !self.holds_calls_of(&timer.key)
             {
                 self.due_timers.add(timer);
             }
@@ -339,6 +347,11 @@ impl<S: Shell> ShardEpoch<S> {
         self.read_inboxes(cx);
     }
 
+    /// Returns whether the timers and messages of an entity must stay in the store for now.
+    fn holds_calls_of(&self, key: &Key) -> bool {
+        self.own.is_paused(key) || self.suspects.is_on_hold(key)
+    }
+
     /// Looks again for the stored calls that the shard has skipped.
     fn rescan(&mut self) {
         self.timers.restart();
@@ -348,10 +361,10 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Schedules a rescan to retry a damaged row, which an upgrade or an operator may fix.
     fn rescan_later(&mut self, cx: &Context<'_, S>) {
-        for scanner in [&mut self.timers, &mut self.jobs, &mut self.maintenance, &mut self.watched]
-        {
-            scanner.rescan(cx.wall.saturating_add(BACKOFF.max));
-        }
+        let at = cx.wall.saturating_add(BACKOFF.max);
+        self.timers.rescan(at);
+        self.jobs.rescan(at);
+        self.maintenance.rescan(at);
     }
 
     pub(crate) fn handle_probation_end(&mut self) {
@@ -432,7 +445,8 @@ impl<S: Shell> ShardEpoch<S> {
             | ReadPurpose::Subscriber(_)
             | ReadPurpose::Cleanup
             | ReadPurpose::Inbox
-            | ReadPurpose::Timers(_) => self.commits.unconfirmed(key, &rows),
+            | ReadPurpose::Timers(_)
+            | ReadPurpose::Steps(_) => self.commits.unconfirmed(key, &rows),
         };
         let is_known = matches!(rows, Selection::One(_)) && !unconfirmed.is_empty();
         let read = Read { shard: self.shard.clone(), key: key.clone(), rows };
@@ -470,6 +484,7 @@ impl<S: Shell> ShardEpoch<S> {
             }
             ReadPurpose::Deletion(sequence_number) => self.deletions.contains(key, sequence_number),
             ReadPurpose::Timers(lookup) => self.timer_read(key) == Some(lookup),
+            ReadPurpose::Steps(lookup) => self.step_reads.waits_for(key, lookup),
             ReadPurpose::Turn { turn, .. } => self.is_running(turn),
             ReadPurpose::Subscriber(turn) => self.subscribers.is_reading(turn),
         }
@@ -547,8 +562,9 @@ impl<S: Shell> ShardEpoch<S> {
         match scan {
             Scan::Queue(Queue::Timers) => self.timers.handle_page(page, &self.shard),
             Scan::Queue(Queue::Jobs) => self.jobs.handle_page(page, &self.shard),
-            Scan::Queue(Queue::Maintenance) => self.maintenance.handle_page(page, &self.shard),
-            Scan::Queue(Queue::Watched) => self.watched.handle_page(page, &self.shard),
+            Scan::Queue(queue @ (Queue::Maintenance | Queue::Watched)) => {
+                self.maintenance.handle_page(queue, page, &self.shard)
+            }
             Scan::Queue(Queue::Messages) => self.inboxes.handle_page(page, &self.shard),
             Scan::Backlog(key) => self.due_timers.handle_page(&key, page),
         }
@@ -561,7 +577,7 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     pub(crate) fn handle_lost_member(&mut self) {
-        self.watched.rescan(WallTime::default());
+        self.maintenance.rescan_watched();
     }
 
     /// Takes what the store has `found` for the read with `sequence_number`.
@@ -588,6 +604,7 @@ impl<S: Shell> ShardEpoch<S> {
             }
             ReadPurpose::Deletion(_) => self.handle_last_messages(cx, &key, rows),
             ReadPurpose::Timers(lookup) => self.handle_timer_rows(cx, &key, lookup, rows),
+            ReadPurpose::Steps(lookup) => self.handle_step_rows(cx, &key, lookup, rows),
             ReadPurpose::Turn { turn, number } => {
                 cx.outputs.push(Output::Rows { turn, number, rows })
             }
@@ -840,8 +857,9 @@ impl<S: Shell> ShardEpoch<S> {
         let is_running =
             |key: &_| self.activations.get(key).is_some_and(|found| found.is_running());
         self.inboxes.keep_house(cx.now, is_running);
+        self.step_reads.keep_house();
         if self.stuck.keep_house(cx.wall) {
-            self.watched.rescan(WallTime::default());
+            self.maintenance.rescan_watched();
         }
         for (key, row) in self.suspects.survivors(cx.now) {
             // The probation of a timer or a message lasts as long as its turn.
@@ -1019,94 +1037,6 @@ impl<S: Shell> ShardEpoch<S> {
         let why = Abandoned { now: cx.now, shard: &self.shard, loss, may_have_committed };
         for held in outputs {
             held.abandon(&why, cx.outputs);
-        }
-    }
-
-    pub(crate) fn mailboxes(&self, now: Time) -> impl Iterator<Item = MailboxView> {
-        self.mailboxes.lengths().map(move |(key, length, since)| MailboxView {
-            shard: self.shard.clone(),
-            key: key.bytes().clone(),
-            length,
-            waited: now.since(since),
-        })
-    }
-
-    pub(crate) fn add_to(&self, report: &mut Report, wall: WallTime) {
-        report.halted.extend(self.is_halted().then(|| self.shard.clone()));
-        report.awake += self.activations.len();
-        report.pinned_rows += self.pinned.len();
-        report.stuck.extend(self.stuck_calls(wall));
-        report.message_delay = report.message_delay.max(self.message_delay(wall));
-        if let OwnRecord::Known(own) = &self.own {
-            report.receivers.extend_from_slice(own.receivers());
-            let entities = own.pauses().entities.iter().map(|key| Some(key.bytes().clone()));
-            let paused = entities.chain(own.pauses().all.then_some(None));
-            report.paused.extend(paused.map(|key| (self.shard.shared_kind(), key)));
-        }
-        for (key, bytes) in self.largest.iter().filter(|(_, bytes)| LARGE_BYTES < *bytes) {
-            if report.largest.as_ref().is_none_or(|largest| largest.bytes < bytes) {
-                let shard = self.shard.clone();
-                report.largest = Some(LargeEntity { shard, key: key.bytes().clone(), bytes });
-            }
-        }
-    }
-
-    pub(crate) fn add_to_kind(&self, report: &mut KindReport, wall: WallTime) {
-        report.shards += 1;
-        report.awake += self.activations.len();
-        report.waiting += self.mailboxes.lengths().map(|(_, length, _)| length).sum::<usize>();
-        report.message_delay = report.message_delay.max(self.message_delay(wall));
-        report.largest.extend(self.largest.iter().map(|(key, bytes)| (key.bytes().clone(), bytes)));
-        let stuck = Vec::from_iter(self.stuck_calls(wall));
-        report.has_unlisted_calls |= stuck.len() == LISTED_MAX;
-        report.stuck.extend(stuck);
-        if let OwnRecord::Known(own) = &self.own {
-            report.paused.extend(own.pauses().entities.iter().map(|key| key.bytes().clone()));
-            report.paused_shards += usize::from(own.pauses().all);
-        }
-    }
-
-    /// Returns the calls that have failed or are paused, and then those that are late.
-    fn stuck_calls(&self, wall: WallTime) -> impl Iterator<Item = CallView> {
-        let is_late = move |key: &Key, row: &Blob, due: WallTime| {
-            LATE < wall.since(due) && !self.own.is_paused(key) && !self.stuck.contains(key, row)
-        };
-        let listed = self.due_timers.firsts().chain(self.jobs.entries());
-        let listed = listed
-            .filter(move |found| {
-                is_late(&found.key, &found.row, found.due.at) && CallRole::of(&found.row).is_some()
-            })
-            .map(|found| {
-                CallView::unread(self.name_of(&found.key), found.row.clone(), found.due.at)
-            });
-        let messages = self
-            .inboxes
-            .firsts()
-            .filter(move |(key, (row, message))| is_late(key, row, message.created))
-            .map(|(key, (row, message))| {
-                CallView::new(self.name_of(key), row.clone(), message).without_arguments()
-            });
-        self.stuck.iter().cloned().chain(messages).chain(listed).take(LISTED_MAX)
-    }
-
-    fn message_delay(&self, wall: WallTime) -> Duration {
-        let sound = self.inboxes.firsts().filter(|(_, (_, message))| message.last_error.is_none());
-        sound.map(|(_, (_, message))| wall.since(message.created)).max().unwrap_or_default()
-    }
-
-    pub(crate) fn presence(&self, now: Time, kind: &KindState, key: &Key) -> EntityStatus {
-        let turn = self.running.values().find(|turn| turn.key == *key).map(|turn| {
-            let routine = turn.purpose.routine();
-            let method = kind.method_name(routine).map(|name| format!("the method {name:?}"));
-            (method.unwrap_or_else(|| routine.to_string()), now.since(turn.began))
-        });
-        let mailbox = self.mailboxes.lengths().find(|(other, ..)| *other == key);
-        EntityStatus {
-            is_awake: turn.is_some() || self.activations.get(key).is_some_and(|own| own.is_awake()),
-            turn,
-            waiting: mailbox.map_or(0, |(_, length, _)| length),
-            running_call: self.running_row(key).cloned(),
-            is_paused: self.own.is_paused(key),
         }
     }
 

@@ -4,13 +4,15 @@
 //! an order that was paid in time does not expire, however long both calls had to wait. A message
 //! comes when its row is created, by its sender's clock, but counts only once it is committed. A
 //! call that fails or is paused holds back nothing but the later messages of its sender, and a
-//! timer that is retried takes its place by the time of the retry. A call that waits for a
-//! probation (`stored_calls/suspects.rs`) counts as failing.
+//! timer that is retried takes its place by the time of the retry. While a call waits for a
+//! probation (`stored_calls/suspects.rs`), all timers and messages of its entity wait.
 //!
 //! Timers and messages are in different queues of the store, so each must look for the other:
 //!
 //! * **A due timer** waits for a scan of its inbox. That scan runs the earlier messages, and leaves
-//!   the others in the store. One scan clears all timers that were due when it began.
+//!   the others in the store. One scan clears all timers that were due when it began. The shard's
+//!   regular poll counts as a scan of all the inboxes that it has found empty, so a backlog of
+//!   timers costs no further reads.
 //! * **A message** looks among the due timers in memory, which costs no read. Only if the scanner
 //!   has fallen behind does it read the timers of its entity. It could wait for the scanner
 //!   instead, but then a burst of timers would delay the messages of all other entities.
@@ -41,12 +43,13 @@ impl<S: Shell> ShardEpoch<S> {
             }
             while let Some((key, request)) = self.due_timers.poll_inbox_request() {
                 match request {
-                    InboxRequest::Scan => self.inboxes.scan_for_timer(&key),
+                    InboxRequest::Scan(due) => self.inboxes.scan_for_timer(&key, due),
                     InboxRequest::Resume => self.inboxes.hint(&key),
                 }
             }
-            while let Some((key, rows)) =
-                self.inboxes.poll_read(cx.wall, |key| self.own.is_paused(key))
+            while let Some((key, rows)) = self
+                .inboxes
+                .poll_read(cx.wall, |key| self.own.is_paused(key) || self.suspects.is_on_hold(key))
             {
                 self.read(cx, &key, rows, ReadPurpose::Inbox);
             }
@@ -72,8 +75,7 @@ impl<S: Shell> ShardEpoch<S> {
             let may_have_timer = record.used().timers
                 && (!self.timers.has_handed_out(key, came)
                     || self.due_timers.has_skipped_by(key, came));
-            // A timer that waits for a probation stays due, so a lookup would find it forever.
-            if !may_have_timer || self.suspects.has_deferred() {
+            if !may_have_timer {
                 return false;
             }
             let Some(lookup) = self.inboxes.timer_lookup(key) else {

@@ -1,16 +1,15 @@
 //! The transactions that write only rows, and therefore wait for no turn: a message from outside,
-//! the start and the report of a job, and the repairs of operators.
+//! the inspection of a stored call, and the repairs of operators. `jobs` has those of jobs.
 
 use alloc::format;
 use alloc::string::String;
 
-use ordu_core::wire::encode;
 use ordu_core::{Blob, WallTime};
 
 use crate::calls::dedup::{DedupResult, DedupTable};
 use crate::calls::error::NotRunCause;
 use crate::calls::idempotency::IdempotencyKey;
-use crate::calls::protocol::{Repair, Request, Response};
+use crate::calls::protocol::{EntityCallId, Repair, Request, Response};
 use crate::commits::pinned_rows::PinnedRows;
 use crate::epoch::transaction::Transaction;
 use crate::interface::Shell;
@@ -20,7 +19,8 @@ use crate::rollback::RollbackCause;
 use crate::rows::{DEADLINES, EntityGeneration, SEND_IDS, decode_row, encode_row, with_tag};
 use crate::store::{Due, Key, Row};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
-use crate::stored_calls::job::{JobAttempt, JobReport, JobVerdict};
+use crate::stored_calls::job::{JobAttempt, JobVerdict};
+use crate::stored_calls::job_outcome::JobEnd;
 use crate::stored_calls::message::{Exchange, MessageHeader};
 use crate::stored_calls::queue::Queue;
 use crate::stored_calls::row::{CallRow, RoleData, Stage};
@@ -101,16 +101,6 @@ impl<S: Shell> Transaction<'_, '_, S> {
         Ok(None)
     }
 
-    /// Begins an attempt of a job if it may. If the job is not due yet, returns when it is.
-    pub(super) fn begin_due_job(&mut self, row: &Blob) -> Result<Option<Due>, String> {
-        let Some(call) = self.get(row)? else { return Ok(None) };
-        if !self.may_begin_job(&call) {
-            return Ok(call.due().filter(|due| self.cx.wall < due.at));
-        }
-        self.settle_job(row, call, None);
-        Ok(None)
-    }
-
     /// Looks at a call that is paused or running, or has a deadline. Returns a deadline that has
     /// not passed yet.
     pub(super) fn inspect(&mut self, row: &Blob) -> Result<Option<Due>, String> {
@@ -120,7 +110,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         let deadline = job.policy.deadline.filter(|_| job.end.is_none());
         match call.run() {
             Some(run) if self.cx.outputs.attempts().is_gone(run.attempt.runner) => {
-                call.count_crash(self.cx.wall)
+                self.count_crash(row, &mut call)
             }
             Some(run) if run.losses != self.own.losses() => {
                 call.abandon();
@@ -144,24 +134,12 @@ impl<S: Shell> Transaction<'_, '_, S> {
         self.end_probation(row);
     }
 
-    pub(super) fn handle_report(
+    pub(super) fn repair(
         &mut self,
-        attempt: &JobAttempt,
-        report: JobReport,
+        request: EntityCallId,
+        row: &Blob,
+        repair: Repair,
     ) -> Result<Response, String> {
-        let mut verdict = JobVerdict::Superseded;
-        if let Some(before) = self.get(&attempt.job)? {
-            verdict = before.verdict(attempt.id);
-            let mut call = before.clone();
-            let result = call.handle_report(self.cx.wall, self.cx.random, attempt.id, report);
-            if call != before {
-                self.settle_job(&attempt.job, call, result);
-            }
-        }
-        Ok(Response::Reply(encode(&verdict).into()))
-    }
-
-    pub(super) fn repair(&mut self, row: &Blob, repair: Repair) -> Result<Response, String> {
         let mut call = match self.get(row) {
             Ok(Some(call)) => call,
             Ok(None) => return Ok(Response::Exists(false)),
@@ -180,7 +158,13 @@ impl<S: Shell> Transaction<'_, '_, S> {
                     "its reply would still run; discard its message on {receiver} first"
                 )));
             }
-            (Repair::Discard, _) => self.discard(row, call),
+            (_, RoleData::Message(MessageHeader { exchange: Exchange::WriteReply(_), .. })) => {
+                return Ok(invalid(
+                    "this is the result of a job's step, which runs no code; repair the job instead"
+                        .into(),
+                ));
+            }
+            (Repair::Discard, _) => self.discard(request, row, call),
             (Repair::Correct(message), RoleData::Ask(_)) if call.stage == Stage::Paused => {
                 // The operator supplies the reply that the receiver will never send.
                 let envelope = self.envelope(Some(EntityGeneration::split(row).0));
@@ -201,6 +185,15 @@ impl<S: Shell> Transaction<'_, '_, S> {
             (_, RoleData::Job(job)) if job.end.is_some() => {
                 return Ok(invalid(
                     "the job was cancelled or has timed out, so it cannot run again".into(),
+                ));
+            }
+            (Repair::Correct(_), RoleData::Message(message))
+                if message.job_with_steps().is_some() =>
+            {
+                return Ok(invalid(
+                    "this outcome brings the steps of its job, which a correction would lose; fix \
+                     the reply method and restart the message, or discard it"
+                        .into(),
                 ));
             }
             (Repair::Restart, _) => self.restart(row, call),
@@ -225,9 +218,19 @@ impl<S: Shell> Transaction<'_, '_, S> {
         }
     }
 
-    fn discard(&mut self, row: &Blob, mut call: CallRow) {
+    fn discard(&mut self, request: EntityCallId, row: &Blob, mut call: CallRow) {
         match &mut call.role {
-            RoleData::Job(_) => {
+            RoleData::Job(job) => {
+                // The outcome is exact only if it waits for the writes, so the operator must ask
+                // twice. A retry of the first request is not enough.
+                let request = (request.origin, request.number);
+                if *job.discarded_by.get_or_insert(request) != request && job.awaits_writes() {
+                    job.steps.waiting.clear();
+                }
+                // The operator knows of any failure, so there is no need to keep the job.
+                if job.reply_to.is_none() {
+                    job.end = Some(JobEnd::Cancelled);
+                }
                 if let Some(successor) = call.cancel_job() {
                     self.post_cancellation(EntityGeneration::split(row).0, successor);
                 }

@@ -24,8 +24,8 @@ use crate::interface::{
 use crate::records::cleanup::Clocks;
 use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
 use crate::rollback::RollbackCause;
-use crate::rows::{RowChanges, Rows, TURN_BYTES_MAX};
-use crate::store::{Key, Row, RowRange};
+use crate::rows::{RowChanges, TURN_BYTES_MAX};
+use crate::store::{Key, Row};
 use crate::stored_calls::call::CallIdentity;
 use crate::stored_calls::message::Exchange;
 use crate::stored_calls::row::RoleData;
@@ -166,8 +166,7 @@ impl<S: Shell> ShardEpoch<S> {
             Purpose::Timer(timer, _) => timer.call.ignores_error,
             Purpose::Message => {
                 let (_, message) = self.inboxes.first(&running.key).expect("its message stays");
-                message.call.ignores_error
-                    || matches!(message.envelope().exchange, Exchange::Question { .. })
+                message.call.ignores_error || message.envelope().wants_reply()
             }
             Purpose::Start { .. } | Purpose::Stop => false,
         }
@@ -512,7 +511,13 @@ impl<S: Shell> ShardEpoch<S> {
         let envelope = message.envelope();
         let is_stale = envelope.is_stale(self.activation(key).record().generation());
         let mut transaction = self.transaction(cx, key);
-        transaction.write(row, None);
+        if let Exchange::Write(_) = envelope.exchange {
+            // The job outlasts the deletion, and must learn that its write will not run.
+            transaction.remove_message(row, message.clone(), None);
+        } else {
+            transaction.write(row, None);
+            transaction.remove_steps_of_outcome(envelope);
+        }
         if !is_stale {
             transaction.pause_ask(&message);
         }
@@ -559,7 +564,12 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Removes a record that has no state and no rows left to clean up. The shard record takes over
     /// its low watermark and generation, and is therefore staged first (rule 4).
-    fn remove_record(&mut self, cx: &mut Context<'_, S>, key: &Key, draft: Draft<S>) -> u64 {
+    pub(super) fn remove_record(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        draft: Draft<S>,
+    ) -> u64 {
         let record = self.activations[key].record();
         assert!(!record.exists(), "only a deletion removes a state");
         assert_eq!(
@@ -595,66 +605,7 @@ impl<S: Shell> ShardEpoch<S> {
         sequence
     }
 
-    /// Begins a step of the cleanup. The entity runs turns while the step reads its page.
-    pub(super) fn begin_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        let Some(record) = self.activations[key].sound_record() else {
-            self.rescan_later(cx);
-            return self.end_maintenance(key);
-        };
-        if record.due().is_none_or(|due| cx.wall < due.at) {
-            self.maintenance.set(key, &Blob::default(), record.due());
-            return self.end_maintenance(key);
-        }
-        if record.cleanup().due().is_none() {
-            self.remove_record(cx, key, Draft::default());
-            return self.end_maintenance(key);
-        }
-        let now = self.clocks(cx);
-        let record = self.activation(key).record_mut();
-        let current = record.generation();
-        let retention = cx.kind.config().idempotency_retention;
-        let rows =
-            record.cleanup_mut().begin_step(now, current, retention, cx.config.bounds.cleanup_page);
-        let first_kept = record.cleanup().first_kept();
-        record.calls_mut().forget_replies(first_kept);
-        match rows {
-            Some(rows) => self.read(cx, key, rows, ReadPurpose::Cleanup),
-            None => self.end_cleanup(cx, key, Draft::default()),
-        }
-    }
-
-    pub(super) fn handle_cleanup_rows(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        range: &RowRange,
-        rows: Rows,
-    ) {
-        let now = self.clocks(cx);
-        let writes = self.activation(key).record_mut().cleanup_mut().handle_rows(now, range, rows);
-        let mut transaction = self.transaction(cx, key);
-        for (row, content) in writes {
-            transaction.write(row, content);
-        }
-        let draft = transaction.draft;
-        self.end_cleanup(cx, key, draft);
-    }
-
-    /// Ends a cleanup step. The next step is only scheduled once this one has committed, so the
-    /// cleanup cannot outpace the store.
-    fn end_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key, draft: Draft<S>) {
-        let now = self.clocks(cx);
-        self.activation(key).record_mut().cleanup_mut().end_step(now);
-        self.write_record(cx, key, draft);
-        self.end_maintenance(key);
-    }
-
-    fn end_maintenance(&mut self, key: &Key) {
-        self.activation(key).set_cleaning(false);
-        self.maintained_rows -= 1;
-    }
-
-    fn clocks(&mut self, cx: &Context<'_, S>) -> Clocks {
+    pub(super) fn clocks(&mut self, cx: &Context<'_, S>) -> Clocks {
         Clocks { wall: cx.wall, shard: self.own.known().clock(cx.now) }
     }
 

@@ -1,9 +1,10 @@
 //! Collects writes for one entity that must commit together, and stages them.
 //!
 //! Every write of an entity passes through here, so the pinned rows, the list of stuck calls and
-//! the probations always match the rows. `row_work` has the transactions that need no turn.
+//! the probations always match the rows. `row_work` has the transactions that need no turn,
+//! and `jobs` has those of jobs.
 
-use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -14,24 +15,23 @@ use crate::commits::commit_queue::{CommitQueue, WriteSet};
 use crate::commits::pinned_rows::PinnedRows;
 use crate::commits::store_client::EpochId;
 use crate::epoch::commands::Plan;
-use crate::interface::{JobStep, Shell};
+use crate::interface::Shell;
+use crate::interface::event::EventKind;
 use crate::records::shard_record::LiveShardRecord;
-use crate::rows::{ASKS, DEADLINES, EntityGeneration, with_tag};
+use crate::rows::{ASKS, EntityGeneration};
 use crate::store::{Row, RowId, Shard};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
-use crate::stored_calls::job::{AttemptId, JobAttempt, JobRun, NewJob};
-use crate::stored_calls::job_outcome::{JobEnd, UnfinishedJob};
+use crate::stored_calls::job::AttemptId;
 use crate::stored_calls::message::{
     Argument, EntityName, Exchange, Message, MessageHeader, MessageStamp,
 };
-use crate::stored_calls::queue::Queue;
 use crate::stored_calls::row::{CallRow, RoleData, Run, Stage};
+use crate::stored_calls::step::StepState;
 use crate::stored_calls::stuck::StuckCalls;
 use crate::stored_calls::suspects::{FAILOVERS_BEFORE_RECORDING, Failover, Suspects};
 use crate::stored_calls::view::CallView;
 use crate::turns::context::Context;
 use crate::turns::gate::Held;
-use crate::turns::job_attempts::AttemptLabel;
 
 #[must_use = "nothing is written before `stage`"]
 pub(super) struct Transaction<'a, 'c, S: Shell> {
@@ -64,8 +64,9 @@ pub(super) enum Screening {
     Now,
     /// The store must first confirm the commit with this sequence.
     After(u64),
-    /// The call is paused, or waits for a probation.
-    Skip,
+    Paused,
+    /// The call waits for a probation, and its entity is on hold.
+    OnHold,
 }
 
 impl<S: Shell> Transaction<'_, '_, S> {
@@ -124,7 +125,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         call.map(Some)
     }
 
-    fn end_attempt(&mut self, row: &Blob) {
+    pub(super) fn end_attempt(&mut self, row: &Blob) {
         self.pinned.uncache(&self.entity.key, row);
         self.end_probation(row);
     }
@@ -241,15 +242,16 @@ impl<S: Shell> Transaction<'_, '_, S> {
         stamp
     }
 
-    /// Removes a message (rule 6), and continues its `ask`. `reply` is `None` if no turn has run.
+    /// Removes a message (rule 6), and answers its sender. `reply` is `None` if no turn has run.
     pub(super) fn remove_message(&mut self, row: Blob, message: CallRow, reply: Option<Blob>) {
         self.write(row, None);
+        self.remove_steps_of_outcome(message.envelope());
         let RoleData::Message(MessageHeader { sender: Some(sender), exchange, .. }) = message.role
         else {
             return;
         };
         match exchange {
-            Exchange::OneWay => (),
+            Exchange::OneWay | Exchange::WriteReply(_) => (),
             Exchange::Question { ask, reply_to } => {
                 let mut envelope = self.envelope(Some(EntityGeneration::split(&ask).0));
                 envelope.exchange = if reply.is_some() {
@@ -261,113 +263,45 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 self.post(sender, message.identity.derive("reply"), reply_to, envelope);
             }
             Exchange::Reply { ask } | Exchange::NoReply { ask } => self.write(ask, None),
-        }
-    }
-
-    /// Writes a job after a change, and does all that follows from it: posts its outcome, stops
-    /// its attempt, or begins the next one.
-    pub(super) fn settle_job(&mut self, row: &Blob, mut call: CallRow, result: Option<Blob>) {
-        let end = call.check_limits(self.cx.wall);
-        let id = call.identity.job_id();
-        let run = call.run();
-        let job = call.job_mut();
-        if let Some(deadline) = job.policy.deadline {
-            let due = Some(Queue::Maintenance.at(deadline));
-            let is_open = end.is_none() && result.is_none();
-            self.write(
-                with_tag(DEADLINES, row),
-                is_open.then(|| Row { due, ..Row::plain(Blob::default()) }),
-            );
-        }
-        if let Some(run) = run {
-            if job.is_restarting {
-                self.hold(Held::News(run.attempt, JobStep::Check));
-            } else if end.is_some() {
-                self.hold(Held::News(run.attempt, JobStep::Stop));
+            Exchange::Write(mut write) => {
+                write.step.state = reply.map_or(StepState::Dropped, StepState::Finished);
+                let job_row = write.job_row.clone();
+                let method = format!("reply to {}", message.call.method);
+                // It names no generation, because a job outlasts the deletion of its entity.
+                let envelope =
+                    MessageHeader { exchange: Exchange::WriteReply(write), ..self.envelope(None) };
+                self.post_from(
+                    Some(EntityGeneration::split(&job_row).1),
+                    sender,
+                    message.identity.derive("reply"),
+                    EncodedCall { method, ..EncodedCall::default() },
+                    envelope,
+                );
             }
-            return self.put(row, &call);
-        }
-        self.end_attempt(row);
-        let unfinished = end.map(|cause| UnfinishedJob { id, has_begun: job.has_begun, cause });
-        let Some(outcome) = result.map(Argument::Encoded).or(unfinished.map(Argument::Unfinished))
-        else {
-            if self.may_begin_job(&call) {
-                self.begin_job(row, &mut call);
-            }
-            return self.put(row, &call);
-        };
-        let reply_to = job.reply_to.clone();
-        let successor = job.successor.take();
-        self.post_outcome(EntityGeneration::split(row), call.identity, reply_to, outcome);
-        match successor {
-            Some((next, identity)) => {
-                self.settle_job(row, CallRow::new_job(self.cx.wall, identity, next), None)
-            }
-            None => self.write(row.clone(), None),
         }
     }
 
-    pub(super) fn may_begin_job(&mut self, call: &CallRow) -> bool {
-        call.is_ready(self.cx.wall)
-            && self.cx.kind.config().has_code
-            && !self.own.pauses().contains(&self.entity.key)
-            && self.cx.outputs.attempts().may_begin()
-            && self.cx.kind.jobs().has_capacity()
-            && (call.crashes.count() == 0
-                || self.suspects.has_capacity(self.cx.outputs.probations(), call.crashes))
-    }
-
-    fn begin_job(&mut self, row: &Blob, call: &mut CallRow) {
-        let cx = &mut *self.cx;
-        cx.kind.jobs().take();
-        let label = AttemptLabel {
-            entity: self.entity.clone(),
-            row: row.clone(),
-            attempts: call.attempts.saturating_add(1),
-            since: cx.wall,
-        };
-        let id =
-            cx.outputs.attempts_mut().claim(cx.sequencer.next(), cx.kind_index, self.epoch, label);
-        call.begin(self.run(id));
-        if 0 < call.crashes.count() {
-            self.admit(row, call);
+    /// Counts a crash against the recorded attempt of `call`, which may pause it.
+    pub(super) fn count_crash(&mut self, row: &Blob, call: &mut CallRow) {
+        call.count_crash(self.cx.wall);
+        if call.stage == Stage::Paused {
+            self.report_pause(row, call);
         }
-        let policy = call.job_mut().policy;
-        let run = JobRun {
-            id: call.identity.job_id(),
-            name: String::from_utf8_lossy(EntityGeneration::split(row).1).into(),
-            call: call.call.clone(),
-            attempt: call.attempts,
-            timeout: policy.attempt_timeout,
-            grace: policy.grace,
-        };
-        // Cache the row, so that the attempt's calls and reports need no read from the store.
-        self.pinned.cache(&self.entity.key, row);
-        let attempt = JobAttempt { id, job: row.clone() };
-        self.hold(Held::Attempt(attempt, self.entity.key.clone(), Box::new(run)));
     }
 
-    /// Posts the outcome of a job that has never had a row.
-    pub(super) fn post_cancellation(
-        &mut self,
-        generation: EntityGeneration,
-        (job, identity): (NewJob, CallIdentity),
-    ) {
-        let end =
-            UnfinishedJob { id: identity.job_id(), has_begun: false, cause: JobEnd::Cancelled };
-        let name = job.name.as_bytes();
-        self.post_outcome((generation, name), identity, job.reply_to, Argument::Unfinished(end));
+    pub(super) fn report_pause(&mut self, row: &Blob, call: &CallRow) {
+        let view = CallView::new(self.entity.clone(), row.clone(), call);
+        let event = EventKind::CallPaused(format!("{view}: {}", view.reason()));
+        self.cx.outputs.report(self.cx.now, self.shard, Some(&self.entity.key), event);
     }
 
-    fn post_outcome(
-        &mut self,
-        (generation, name): (EntityGeneration, &[u8]),
-        job: CallIdentity,
-        reply_to: EncodedCall,
-        outcome: Argument,
-    ) {
-        let envelope = MessageHeader { argument: Some(outcome), ..self.envelope(Some(generation)) };
-        self.post_from(Some(name), self.entity.clone(), job.derive("reply"), reply_to, envelope);
+    /// Returns whether the node has room for the probation of `call`. If not, lists it as stuck.
+    pub(super) fn has_room_for(&mut self, row: &Blob, call: &CallRow) -> bool {
+        let has_room = self.suspects.has_capacity(self.cx.outputs.probations(), call.crashes);
+        if !has_room {
+            self.stuck.hold_back(&self.entity, row, call);
+        }
+        has_room
     }
 
     /// Decides whether a due timer or message may run, and records its attempt if it may have
@@ -379,7 +313,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         let earlier_run = call.run();
         match earlier_run {
             Some(run) if self.cx.outputs.attempts().is_up(run.attempt.runner) => call.abandon(),
-            Some(_) => call.count_crash(self.cx.wall),
+            Some(_) => self.count_crash(row, call),
             None => (),
         }
         let is_inherited = self.suspects.is_inherited(call.ready_at);
@@ -394,14 +328,17 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 Screening::After(counted_in)
             };
         }
-        if call.stage == Stage::Paused
-            || !self.suspects.has_capacity(self.cx.outputs.probations(), call.crashes)
-        {
-            if earlier_run.is_some() {
-                self.put(row, call);
-            }
+        if earlier_run.is_some() {
+            self.put(row, call);
+        }
+        if call.stage == Stage::Paused {
             self.stage();
-            return Screening::Skip;
+            return Screening::Paused;
+        }
+        if !self.has_room_for(row, call) {
+            self.suspects.put_on_hold(&self.entity.key);
+            self.stage();
+            return Screening::OnHold;
         }
         let attempt = AttemptId {
             runner: self.cx.outputs.attempts().own(),
@@ -428,11 +365,11 @@ impl<S: Shell> Transaction<'_, '_, S> {
         }
     }
 
-    fn run(&self, attempt: AttemptId) -> Run {
+    pub(super) fn run(&self, attempt: AttemptId) -> Run {
         Run { attempt, since: self.cx.wall, losses: self.own.losses() }
     }
 
-    fn admit(&mut self, row: &Blob, call: &CallRow) {
+    pub(super) fn admit(&mut self, row: &Blob, call: &CallRow) {
         let id = (self.entity.key.clone(), row.clone());
         self.suspects.admit(self.cx.outputs.probations(), self.cx.now, id, call.crashes);
     }

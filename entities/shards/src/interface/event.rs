@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::calls::protocol::EntityCallId;
 use crate::rollback::RollbackCause;
 use crate::store::Shard;
+use crate::stored_calls::job::AttemptId;
 use crate::stored_calls::view::CallView;
 
 /// Something that has happened in a shard.
@@ -92,6 +93,8 @@ pub enum EventKind {
     EffectLost(AbortCause),
     /// The record cannot be decoded, for this reason.
     RecordDamaged(String),
+    /// A stored call was paused, and needs an operator. The text names it, and gives the reason.
+    CallPaused(String),
     /// The store has lost commits of the shard, so it serves nothing.
     Halted,
     /// An operator has accepted the loss of commits, so the shard serves again.
@@ -162,6 +165,7 @@ impl fmt::Display for EventKind {
             Self::TurnLost(loss) => write!(f, "a turn is cut off: {loss}"),
             Self::ReplyLost(loss) => write!(f, "a later reply is dropped: {loss}"),
             Self::EffectLost(loss) => write!(f, "a message is dropped: {loss}"),
+            Self::CallPaused(call) => write!(f, "has paused the {call}"),
             Self::Halted => f.write_str("halted, because the store has lost commits"),
             Self::LossAccepted => f.write_str("an operator has accepted the loss of commits"),
             Self::RecordDamaged(reason) => write!(f, "cannot decode {reason}"),
@@ -272,7 +276,7 @@ pub struct KindReport {
     pub has_unlisted_calls: bool,
     /// The other jobs whose attempt on this node has been running for more than 10 s. Only an
     /// operator can tell whether such a job hangs, so it does not count as stuck.
-    pub long_jobs: Vec<CallView>,
+    pub long_jobs: Vec<(AttemptId, CallView)>,
     /// The keys of the entities that an operator has paused one by one.
     pub paused: Vec<Blob>,
     /// The shards that are paused as a whole.

@@ -23,6 +23,7 @@ use crate::store::{
 };
 use crate::stored_calls::job::{AttemptId, JobRun, NewJob};
 use crate::stored_calls::message::{Delivery, Message};
+use crate::stored_calls::step::StepState;
 use crate::stored_calls::timer::Timer;
 
 /// The shell's own types, which the machine stores but treats as opaque. Each caller, value and
@@ -220,7 +221,7 @@ pub enum Input<S: Shell> {
         /// The ids of the other nodes that are up, as each of them passes in `own`.
         up: Vec<u64>,
     },
-    /// Answers [`JobStep::Run`] and [`JobStep::Withdraw`], once the entity has the report.
+    /// Answers [`JobCommand::Run`] and [`JobCommand::Withdraw`], once the entity has the report.
     JobEnded(AttemptId),
     /// The node is shutting down, so it starts no more job attempts. Its shards keep serving.
     Leave,
@@ -348,7 +349,7 @@ pub enum Output<S: Shell> {
     /// Otherwise only an owner that keeps its shard notices a loss.
     Confirmed(Shard, CommitId),
     /// Do this for an attempt of a job.
-    Job(AttemptId, JobStep),
+    Job(AttemptId, JobCommand),
     /// Run an operation of the store, and report [`Input::Stored`] by its deadline.
     Store(Attempt),
     /// Drop the value of an entity.
@@ -364,7 +365,7 @@ pub enum Output<S: Shell> {
 /// What a shell does for an attempt. It sends each [report](crate::JobReport) as a request to the
 /// entity, and retries the last one until it gets a response.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum JobStep {
+pub enum JobCommand {
     /// Run the job with this [id](crate::JobAttempt::job), report its end, and then pass
     /// [`Input::JobEnded`].
     Run(EntityId, Blob, Box<JobRun>),
@@ -374,6 +375,9 @@ pub enum JobStep {
     Stop,
     /// Report that the attempt runs, and follow the [verdict](crate::JobVerdict).
     Check,
+    /// The write with this number has ended. Only an attempt on the node of its shard is told so.
+    /// The others repeat their [request](crate::Action::Step).
+    WriteEnded(u16, StepState),
 }
 
 /// One run of a method or hook. The turn owns the entity's value while it runs.

@@ -38,8 +38,8 @@ pub(crate) struct DueTimers {
 }
 
 pub(crate) enum InboxRequest {
-    /// The first timer waits for [`DueTimers::handle_scan`].
-    Scan,
+    /// The first timer, which has this due time, waits for [`DueTimers::handle_scan`].
+    Scan(WallTime),
     /// The last timer has fired, so the messages that it has held back may run.
     Resume,
 }
@@ -139,9 +139,10 @@ impl DueTimers {
     /// Lets the first timer of an entity wait for a permit, or before that for its inbox.
     fn schedule_first(&mut self, key: Key) {
         let backlog = self.backlog(&key);
-        backlog.awaits_scan = backlog.cleared < backlog.timers[0].entry.due.at;
+        let due = backlog.timers[0].entry.due.at;
+        backlog.awaits_scan = backlog.cleared < due;
         if backlog.awaits_scan {
-            self.inbox_requests.push_back((key, InboxRequest::Scan));
+            self.inbox_requests.push_back((key, InboxRequest::Scan(due)));
         } else {
             self.ready.push_back(key);
         }
@@ -165,7 +166,7 @@ impl DueTimers {
         let was_behind = mem::replace(&mut backlog.is_behind, is_behind);
         self.behind = self.behind + usize::from(is_behind) - usize::from(was_behind);
         if is_behind {
-            self.inbox_requests.push_back((key, InboxRequest::Scan));
+            self.inbox_requests.push_back((key, InboxRequest::Scan(due)));
         } else {
             self.ready.push_back(key);
         }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use ordu_core::internal::Map;
+use ordu_core::internal::{Map, Set};
 use ordu_core::{Blob, Time, WallTime};
 
 use crate::bounds::Bounds;
@@ -46,6 +46,9 @@ pub(crate) struct Inboxes {
     polled: usize,
     scanner: Scanner,
     poll: Poll,
+    /// When the last poll that has found few entities began, and those entities. All other inboxes
+    /// were empty at that time.
+    last_poll: Option<(WallTime, Set<Key>)>,
     bounds: Bounds,
 }
 
@@ -83,8 +86,10 @@ enum Stage {
 #[derive(Default)]
 struct Poll {
     has_ended: bool,
-    /// The entities that this round has found.
+    began: Option<WallTime>,
+    /// The number of entities that this round has found, and up to a page of their keys.
     found: usize,
+    keys: Set<Key>,
     /// The periods of housekeeping until the next round.
     rest: usize,
     /// Whether the next round must start at once, because there are messages that no inbox reads.
@@ -103,6 +108,7 @@ impl Inboxes {
             polled: 0,
             scanner: Scanner::new(Queue::Messages, bounds.due_page),
             poll: Poll::default(),
+            last_poll: None,
             bounds,
         }
     }
@@ -116,9 +122,16 @@ impl Inboxes {
         }
     }
 
-    /// Scans an inbox for a timer that is due.
-    pub(crate) fn scan_for_timer(&mut self, key: &Key) {
+    /// Scans an inbox for a timer that was `due` at that time, unless a later poll found it empty.
+    pub(crate) fn scan_for_timer(&mut self, key: &Key, due: WallTime) {
         let is_new = !self.is_open(key);
+        if let Some((began, keys)) = &self.last_poll
+            && due <= *began
+            && is_new
+            && !keys.contains(key)
+        {
+            return self.scans.push_back((key.clone(), Some(*began)));
+        }
         let open = self.open_inbox(key, false);
         open.is_awaited = true;
         open.inbox.hint();
@@ -188,6 +201,9 @@ impl Inboxes {
             && let Some(found) = self.scanner.pop_due(now)
         {
             self.poll.found += 1;
+            if self.poll.found <= self.bounds.due_page {
+                self.poll.keys.insert(found.key.clone());
+            }
             // Do not hint an inbox that is already open. With many inboxes open, the hint would
             // trigger the next poll immediately.
             self.open_inbox(&found.key, true);
@@ -197,11 +213,15 @@ impl Inboxes {
             let rest = if has_backlog { REST_MAX } else { self.poll.found / ENTITIES_PER_REST };
             self.poll.rest = rest.clamp(1, REST_MAX);
             self.poll.has_ended = true;
+            if self.poll.found <= self.bounds.due_page {
+                self.last_poll = self.poll.began.zip(Some(mem::take(&mut self.poll.keys)));
+            }
         }
         if self.poll.has_ended && (self.poll.rest == 0 || self.poll.is_wanted) {
             self.poll = Poll::default();
             self.scanner.rescan(now);
         }
+        self.poll.began.get_or_insert(now);
         self.scanner.poll_query(now, shard)
     }
 

@@ -11,6 +11,7 @@
 //! turn.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use ordu_core::{Backoff, Blob, WallTime};
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job_outcome::{JobEnd, JobId};
+use crate::stored_calls::step::{Step, StepSummary};
 
 /// The backoff of every stored call that fails, unless a job has its own.
 pub(crate) const BACKOFF: Backoff =
@@ -77,7 +79,8 @@ pub struct NewJob {
     /// The code of the job.
     pub call: EncodedCall,
     /// What the entity runs with the outcome as its [last argument](crate::Delivery::argument).
-    pub reply_to: EncodedCall,
+    /// Without it, a job that fails for good is kept as a paused call, for operators.
+    pub reply_to: Option<EncodedCall>,
     /// How often the job runs, and for how long.
     pub policy: JobPolicy,
 }
@@ -91,12 +94,17 @@ pub enum JobReport {
     Finished(Blob),
     /// The attempt has failed for this reason.
     Failed(String),
+    /// The attempt wants the next one to begin after this delay, for this reason.
+    Postponed(Duration, String),
     /// The attempt has ended without a result, because its node has asked it to stop.
     Stopped,
     /// No code has run, because this node cannot run the job for this reason.
     Refused(String),
     /// No code has run.
     Withdrawn,
+    /// The entity has refused a call of the attempt. If it still waits for this attempt, it was
+    /// deleted, which cancels the job.
+    Obsolete,
     /// The job cannot deliver a result, for this reason. Another attempt would not help.
     Broken(String),
 }
@@ -127,23 +135,41 @@ pub struct JobRun {
     pub attempt: u32,
     /// After this time without progress, the shell drops the attempt, and reports a failure.
     pub timeout: Duration,
-    /// How long the attempt may run on after [`JobStep::Stop`](crate::JobStep::Stop).
+    /// How long the attempt may run on after [`JobCommand::Stop`](crate::JobCommand::Stop).
     pub grace: Duration,
+    /// The steps of the earlier attempts.
+    pub steps: Vec<Step>,
+    /// Whether the entity gets the outcome. If not, the shell reports a final error as
+    /// [`JobReport::Broken`].
+    pub has_reply_method: bool,
 }
 
 /// The part of a row that only a job has.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Job {
-    pub(crate) reply_to: EncodedCall,
+    pub(crate) reply_to: Option<EncodedCall>,
     pub(crate) policy: JobPolicy,
+    pub(crate) steps: StepSummary,
+    /// When the job last made progress, or ended a wait that it had asked for.
+    pub(crate) healthy_at: WallTime,
     /// Whether an attempt has ended that may have run code.
     pub(crate) has_begun: bool,
     /// The last attempt that has counted as a crash.
     pub(crate) lost: Option<AttemptId>,
     /// Whether an operator has restarted the job, so that the running attempt must end.
     pub(crate) is_restarting: bool,
+    /// The origin and the number of the first request by which an operator has discarded the job.
+    pub(crate) discarded_by: Option<(u64, u64)>,
     /// Why no further attempt begins.
     pub(crate) end: Option<JobEnd>,
     /// A new job with the same name, which waits for this one to end so that they never overlap.
     pub(crate) successor: Option<(NewJob, CallIdentity)>,
+}
+
+impl Job {
+    /// Returns whether only its writes keep the job from ending. Its outcome says which steps have
+    /// finished, so that the entity can undo exactly those.
+    pub(crate) fn awaits_writes(&self) -> bool {
+        self.end.is_some() && !self.steps.waiting.is_empty()
+    }
 }

@@ -4,9 +4,11 @@ use alloc::string::{String, ToString};
 use core::fmt;
 
 use ordu_core::Name;
+use ordu_core::internal::hash128;
 use serde::{Deserialize, Serialize};
 
-/// Identifies a job in all its attempts. It looks like a random UUID.
+/// Identifies a job, or [one of its steps](Self::step_key), in all attempts. It looks like a random
+/// UUID.
 #[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct JobId(u64, u64);
 
@@ -15,6 +17,17 @@ impl JobId {
     pub fn new(high: u64, low: u64) -> Self {
         // These bits mark a UUID of version 4.
         Self(high & !0xf000 | 0x4000, low >> 2 | 1 << 63)
+    }
+
+    /// Returns the idempotency key of this job's step `name`, whether or not that step has run.
+    #[must_use]
+    pub fn step_key(&self, name: &str) -> Self {
+        let hash = hash128(&[&self.to_bytes(), name.as_bytes()].concat());
+        Self::new((hash >> 64) as u64, hash as u64)
+    }
+
+    pub(crate) fn to_bytes(self) -> [u8; 16] {
+        (u128::from(self.0) << 64 | u128::from(self.1)).to_be_bytes()
     }
 }
 
@@ -49,6 +62,8 @@ pub struct UnfinishedJob {
     pub has_begun: bool,
     /// Why it has ended.
     pub cause: JobEnd,
+    /// All its steps have lower numbers. Their rows stay until the entity has the outcome.
+    pub(crate) step_bound: u16,
 }
 
 /// Why a job has ended without a result.
@@ -67,10 +82,10 @@ pub enum JobEnd {
         /// Why the last attempt has ended.
         error: String,
     },
-    /// Its result cannot be stored.
+    /// Its result or one of its steps cannot be stored.
     #[error("{reason}")]
     Broken {
-        /// What is wrong with the result.
+        /// What is wrong.
         reason: String,
     },
 }

@@ -1,8 +1,10 @@
 //! Messages between entities. A message is a row that belongs to its receiver. The sending turn's
 //! commit inserts the row, and the handling turn's commit removes it.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec;
+use alloc::vec::Vec;
 use core::fmt;
 
 use ordu_core::internal::hash64;
@@ -13,6 +15,7 @@ use crate::rows::{EntityGeneration, MESSAGES};
 use crate::store::{Key, RowRange};
 use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::job_outcome::UnfinishedJob;
+use crate::stored_calls::step::{Step, StepWrite};
 
 /// The length of a [`MessageStamp`] at the end of the key of a row.
 const STAMP_BYTES: usize = 16;
@@ -55,6 +58,8 @@ pub struct Delivery {
     pub argument: Option<Argument>,
     /// Whether the sender gets the reply of the turn.
     pub wants_reply: bool,
+    /// The steps of the job, if the argument is [`Argument::Unfinished`].
+    pub steps: Vec<Step>,
 }
 
 /// What an entity learns about its own message or job.
@@ -97,7 +102,8 @@ pub(crate) struct MessageHeader {
     pub(crate) key_expiry: Option<WallTime>,
 }
 
-/// The part that a message plays in an `ask`. Each `ask` is the key of a row of the asking entity.
+/// The part that a message plays in an `ask` or in the write of a job. Each `ask` is the key of a
+/// row of the asking entity.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Exchange {
     #[default]
@@ -113,9 +119,23 @@ pub(crate) enum Exchange {
     NoReply {
         ask: Blob,
     },
+    Write(Box<StepWrite>),
+    /// This message runs no code, but finishes the step.
+    WriteReply(Box<StepWrite>),
 }
 
 impl MessageHeader {
+    /// Returns whether the sender gets the reply of the turn, even if that is an `Err`.
+    pub(crate) fn wants_reply(&self) -> bool {
+        matches!(self.exchange, Exchange::Question { .. } | Exchange::Write(_))
+    }
+
+    /// Returns the job whose outcome this is, if that job has left steps behind.
+    pub(crate) fn job_with_steps(&self) -> Option<&UnfinishedJob> {
+        let Some(Argument::Unfinished(job)) = &self.argument else { return None };
+        (0 < job.step_bound).then_some(job)
+    }
+
     /// Returns the key of the row of this message. The sender's job with the name `job` has a queue
     /// of its own.
     pub(crate) fn row(&self, job: Option<&[u8]>, stamp: MessageStamp) -> Blob {

@@ -18,6 +18,7 @@ pub(crate) mod message;
 pub(crate) mod queue;
 pub(crate) mod row;
 pub(crate) mod scanner;
+pub(crate) mod step;
 pub(crate) mod stuck;
 pub(crate) mod suspects;
 pub(crate) mod timer;

@@ -14,6 +14,7 @@
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use ordu_core::internal::Random;
 use ordu_core::{Blob, WallTime};
@@ -24,8 +25,9 @@ use crate::store::{Due, Row};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job::{AttemptId, BACKOFF, Job, JobReport, JobVerdict, NewJob};
 use crate::stored_calls::job_outcome::JobEnd;
-use crate::stored_calls::message::{Delivery, EntityName, Exchange, MessageHeader};
+use crate::stored_calls::message::{Delivery, EntityName, MessageHeader};
 use crate::stored_calls::queue::Queue;
+use crate::stored_calls::step::{Step, StepSummary};
 use crate::stored_calls::suspects::Crashes;
 use crate::stored_calls::timer::Repeat;
 
@@ -102,9 +104,12 @@ impl CallRow {
         let job = Job {
             reply_to,
             policy,
+            steps: StepSummary::default(),
+            healthy_at: now,
             has_begun: false,
             lost: None,
             is_restarting: false,
+            discarded_by: None,
             end: None,
             successor: None,
         };
@@ -138,6 +143,9 @@ impl CallRow {
             (_, Stage::Paused) | (RoleData::Job(_), Stage::Running(_)) => {
                 Queue::Watched.at(WallTime::default())
             }
+            (RoleData::Job(job), _) if job.awaits_writes() => {
+                Queue::Watched.at(WallTime::default())
+            }
             (RoleData::Timer { .. }, _) => Queue::Timers.at(self.ready_at),
             (RoleData::Job(_), _) => Queue::Jobs.at(self.ready_at),
             (RoleData::Ask(_), _) => return None,
@@ -150,6 +158,7 @@ impl CallRow {
             (RoleData::Ask(_), _) | (_, Stage::Paused) | (RoleData::Job(_), Stage::Running(_)) => {
                 false
             }
+            (RoleData::Job(job), _) if job.awaits_writes() => false,
             // A backoff beyond the maximum can only come from a wrong clock. Treat it as expired,
             // because this message blocks the later ones from its sender.
             (RoleData::Message(_), Stage::BackingOff) => {
@@ -198,6 +207,7 @@ impl CallRow {
         if let RoleData::Job(job) = &mut self.role {
             job.has_begun = true;
             job.is_restarting = false;
+            job.steps.has_grown = false;
         }
     }
 
@@ -248,10 +258,31 @@ impl CallRow {
         envelope
     }
 
-    pub(crate) fn delivery(&self, id: Blob) -> Delivery {
-        let MessageHeader { argument, exchange, .. } = self.envelope();
-        let wants_reply = matches!(exchange, Exchange::Question { .. });
-        Delivery { id, call: self.call.clone(), argument: argument.clone(), wants_reply }
+    pub(crate) fn delivery(&self, id: Blob, steps: Vec<Step>) -> Delivery {
+        let envelope = self.envelope();
+        let (argument, wants_reply) = (envelope.argument.clone(), envelope.wants_reply());
+        Delivery { id, call: self.call.clone(), argument, wants_reply, steps }
+    }
+
+    /// Adds a step to a job. That is progress, so its earlier failures are forgotten. Its crashes
+    /// are not, because other steps can finish beside one that kills the process.
+    pub(crate) fn add_step(&mut self, step: &Step) {
+        self.job_mut().steps.add(step);
+        self.failures = 0;
+    }
+
+    pub(crate) fn has_steps(&self) -> bool {
+        matches!(&self.role, RoleData::Job(job) if 0 < job.steps.bound)
+    }
+
+    /// Turns a job that has failed for good into one that an operator can restart.
+    pub(crate) fn pause_failed_job(&mut self, cause: &JobEnd) {
+        self.pause(format!("it has no reply method, and has ended because {cause}"));
+        let job = self.job_mut();
+        job.end = None;
+        job.policy.deadline = None;
+        // A late report of that attempt would end the pause.
+        job.lost = None;
     }
 
     pub(crate) fn job_mut(&mut self) -> &mut Job {
@@ -299,6 +330,9 @@ impl CallRow {
             self.job_mut().has_begun = true;
             self.crashes = Crashes::default();
         }
+        if core::mem::take(&mut self.job_mut().steps.has_grown) {
+            self.job_mut().healthy_at = now;
+        }
         let is_restarting = core::mem::take(&mut self.job_mut().is_restarting);
         match report {
             JobReport::Finished(result) => return Some(result),
@@ -306,7 +340,18 @@ impl CallRow {
             JobReport::Failed(error) | JobReport::Refused(error) => {
                 self.back_off(now, random, error)
             }
+            JobReport::Postponed(delay, reason) => {
+                // Without the minimum, a service that answers "retry after 0 s" would be flooded.
+                self.ready_at = now.saturating_add(delay.max(self.job_mut().policy.backoff.min));
+                self.job_mut().healthy_at = self.ready_at;
+                self.stage = Stage::BackingOff;
+                self.failures = 0;
+                self.last_error = Some(reason);
+            }
             JobReport::Stopped => self.last_error = Some("its node has stopped it".into()),
+            JobReport::Obsolete => self.job_mut().end = Some(JobEnd::Cancelled),
+            // A job may well give up with an error when it is cancelled.
+            JobReport::Broken(_) if self.job_mut().end == Some(JobEnd::Cancelled) => (),
             JobReport::Broken(reason) => self.job_mut().end = Some(JobEnd::Broken { reason }),
             JobReport::Running | JobReport::Withdrawn => (),
         }

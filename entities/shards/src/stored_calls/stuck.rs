@@ -1,5 +1,6 @@
 //! The stored calls of a shard that fail or are paused, for the health report.
 
+use alloc::format;
 use core::mem;
 use core::time::Duration;
 
@@ -20,7 +21,7 @@ pub(crate) const LISTED_MAX: usize = 64;
 pub(crate) const LATE: Duration = Duration::from_secs(10);
 
 /// Outside services fail now and then, so a job counts as stuck only after this many failures. If
-/// the job is already old, for example because its first attempt hung, one failure is enough.
+/// it has made no progress for long, for example because an attempt hung, one failure is enough.
 const JOB_FAILURES: u32 = 3;
 
 #[derive(Default)]
@@ -32,14 +33,24 @@ pub(crate) struct StuckCalls {
 impl StuckCalls {
     /// Adds a call to the list or removes it, after its row was read or written.
     pub(crate) fn update(&mut self, entity: &EntityName, row: &Blob, call: &CallRow) {
-        let is_young = call.ready_at.since(call.created) < BACKOFF.max;
-        let failures =
-            if matches!(call.role, RoleData::Job(_)) && is_young { JOB_FAILURES } else { 1 };
+        let was_healthy_lately = matches!(&call.role,
+            RoleData::Job(job) if call.ready_at.since(job.healthy_at) < BACKOFF.max);
+        let failures = if was_healthy_lately { JOB_FAILURES } else { 1 };
         if call.stage == Stage::Paused || failures <= call.failures || call.crashes.is_suspect() {
             self.insert(CallView::new(entity.clone(), row.clone(), call));
         } else {
             self.remove(&entity.key, row);
         }
+    }
+
+    /// Lists a call that cannot run because its node has no room for its probation.
+    pub(crate) fn hold_back(&mut self, entity: &EntityName, row: &Blob, call: &CallRow) {
+        let last_error = Some(format!(
+            "{} nodes have died while it ran, so it waits for a probation, while others show \
+             that they did not cause that",
+            call.crashes.count()
+        ));
+        self.insert(CallView { last_error, ..CallView::new(entity.clone(), row.clone(), call) });
     }
 
     pub(crate) fn insert(&mut self, view: CallView) {
@@ -114,7 +125,7 @@ mod tests {
         let job = NewJob {
             name: "j".into(),
             call: EncodedCall::default(),
-            reply_to: EncodedCall::default(),
+            reply_to: None,
             policy: JobPolicy::default(),
         };
         let new =

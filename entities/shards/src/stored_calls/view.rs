@@ -49,8 +49,10 @@ pub struct CallView {
     pub last_error: Option<String>,
     /// The id that each attempt of a job sees.
     pub job_id: Option<JobId>,
-    /// Whether a job is cancelled or too late, and only waits for the end of its attempt.
+    /// Whether a job is cancelled or too late, and only waits for its attempt or its writes.
     pub is_ending: bool,
+    /// Whether a job has [steps](crate::Step::rows).
+    pub has_steps: bool,
 }
 
 /// The sorts of stored calls.
@@ -156,6 +158,7 @@ impl CallView {
             last_error: None,
             job_id: None,
             is_ending: false,
+            has_steps: false,
         }
     }
 
@@ -186,6 +189,7 @@ impl CallView {
             RoleData::Job(job) => {
                 view.job_id = Some(row.identity.job_id());
                 view.is_ending = job.end.is_some();
+                view.has_steps = row.has_steps();
             }
             RoleData::Ask(receiver) => view.peer = Some(receiver.clone()),
         }

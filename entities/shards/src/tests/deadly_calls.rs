@@ -6,6 +6,8 @@ use crate::tests::model::{Do, JobCode, code, push, tell};
 use crate::tests::world::{Fate, World, config};
 use crate::{CallRole, CallState, Repair, Response};
 
+const HOUR_MS: u64 = 3_600_000;
+
 fn order(role: CallRole, key: u64, is_deadly: bool, takes_ms: u64) -> Do {
     let work = if is_deadly { code([Do::Push(1), Do::Kill]) } else { push(1).taking(takes_ms) };
     match role {
@@ -19,7 +21,7 @@ fn order(role: CallRole, key: u64, is_deadly: bool, takes_ms: u64) -> Do {
 
 #[test]
 fn deadly_call_is_paused_and_all_bystanders_finish() {
-    for (role, kills) in [(CallRole::Message, 8), (CallRole::Timer, 8), (CallRole::Job, 6)] {
+    for (role, kills) in [(CallRole::Message, 10), (CallRole::Timer, 10), (CallRole::Job, 8)] {
         for (shards, bystanders) in [(1, 0), (1, 12), (4, 90)] {
             let mut world = World::new(&config(1), 1, shards);
             world.is_broken = true;
@@ -65,6 +67,54 @@ fn long_job_is_not_blamed_for_a_series_of_deadly_calls() {
     assert_eq!(world.tokens(1), [1]);
     let stuck = Vec::from_iter(world.report().stuck.iter().map(|call| (call.role, call.state)));
     assert_eq!(stuck, [(CallRole::Timer, CallState::Paused); 3]);
+}
+
+/// Starts `count` jobs that would run for an hour, and kills their node `crashes` times.
+fn innocent_jobs(count: u64, crashes: usize) -> World {
+    let mut world = World::with(|config| config.kinds[0].max_concurrent_jobs = 2_000);
+    (0..count)
+        .for_each(|key| drop(world.call(key, &code([order(CallRole::Job, key, false, HOUR_MS)]))));
+    for _ in 0..crashes {
+        world.restart();
+        world.pass(5_000);
+    }
+    world
+}
+
+#[test]
+fn innocent_jobs_regain_their_concurrency_in_a_time_that_hardly_depends_on_their_number() {
+    for (count, crashes, limit_s) in [(60, 4, 40), (60, 7, 60), (1_000, 4, 60), (1_000, 7, 90)] {
+        let mut world = innocent_jobs(count, crashes);
+        world.pass(limit_s * 1_000);
+        assert_eq!(world.running_jobs() as u64, count, "after {crashes} crashes");
+        assert_eq!(world.report().stuck, []);
+    }
+}
+
+#[test]
+fn each_job_that_waits_for_a_probation_is_listed() {
+    let world = innocent_jobs(60, 4);
+    let stuck = world.report().stuck;
+    let waiting = stuck.iter().filter(|call| call.reason().contains("waits for a probation"));
+    assert!(world.running_jobs() < 60);
+    assert_eq!(waiting.count(), 60 - world.running_jobs());
+}
+
+#[test]
+fn deadline_does_not_overtake_a_message_that_waits_for_a_probation() {
+    let mut world = World::simple();
+    world.call(0, &code([order(CallRole::Job, 0, false, HOUR_MS)]));
+    // The job is in each crash, and so ends up alone. The message is recorded only later.
+    for crash in 0..6 {
+        if crash == 3 {
+            world.call(1, &code([tell(1, push(1).taking(4_000)), Do::Arm(0, 8_000, push(2))]));
+        }
+        world.restart();
+        world.pass(2_000);
+    }
+    assert!(world.report().stuck.iter().any(|call| call.reason().contains("probation")));
+    world.pass(40_000);
+    assert_eq!(world.tokens(1), [1, 2]);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use proptest::prelude::*;
 use crate::bounds::Bounds;
 use crate::rows::SEND_IDS;
 use crate::store::Shard;
-use crate::tests::model::{Do, JobCode, Transition, ask, carry, code, push, read, tell};
+use crate::tests::model::{Do, JobCode, StepCode, Transition, ask, carry, code, push, read, tell};
 use crate::tests::world::{self, Fate, World, action, config, key_of, keyed, ms};
 use crate::{
     Action, CallRole, CallState, CallView, Control, Input, JobPolicy, Repair, Repeat, Report,
@@ -159,14 +159,23 @@ fn order(depth: u32) -> BoxedStrategy<Do> {
         grace: ms(200),
         ..JobPolicy::default()
     });
-    let job = (duration(), 0..3_u32, policy, turn.clone());
-    let job = job.prop_map(|(takes_ms, failures, policy, on_outcome)| JobCode {
-        takes_ms,
-        failures,
-        policy,
-        on_outcome,
-        is_deadly: false,
-    });
+    let step = prop_oneof![
+        2 => duration().prop_map(StepCode::Work),
+        3 => (0..KEYS, turn.clone()).prop_map(|(key, turn)| StepCode::Write(key, turn)),
+        1 => (0..KEYS).prop_map(|key| StepCode::Write(key, code([Do::Push(DELIVERED), Do::Err]))),
+    ];
+    let steps = (prop::collection::vec(step, 0..4), prop::bool::weighted(0.2));
+    let job = (duration(), 0..3_u32, policy, turn.clone(), steps);
+    let job =
+        job.prop_map(|(takes_ms, failures, policy, on_outcome, (steps, is_silent))| JobCode {
+            takes_ms,
+            failures,
+            policy,
+            on_outcome,
+            is_deadly: false,
+            steps,
+            has_no_reply_method: is_silent,
+        });
     let start = (0..3_u64, job).prop_map(|(name, job)| Do::Start(name, job));
     let timer = (SHARED_TIMERS, duration(), turn.clone());
     let periodic = (SHARED_TIMERS, duration(), 1..3_u64).prop_map(|(name, delay, seconds)| {
@@ -350,7 +359,11 @@ fn repair(world: &World, seed: u64) -> Option<(u64, Action)> {
 /// Deals with the calls that would never end by themselves. Only health may reveal a paused one.
 fn operate(world: &mut World) {
     for call in world.report().stuck.iter().filter(|call| call.state == CallState::Paused) {
-        let repair = if call.role == CallRole::Ask { correction(call) } else { Repair::Restart };
+        let repair = match call.role {
+            CallRole::Ask => correction(call),
+            CallRole::Job if call.name.contains("failed") => Repair::Discard,
+            CallRole::Job | CallRole::Timer | CallRole::Message => Repair::Restart,
+        };
         world.repair(call, repair);
     }
 }

@@ -17,9 +17,10 @@ use crate::store::Key;
 use crate::stored_calls::call::CallIdentity;
 use crate::stored_calls::message::{MessageHeader, MessageStamp};
 use crate::stored_calls::row::CallRow;
+use crate::stored_calls::step::step_row;
 use crate::{
     ClockReading, EntityGeneration, EntityName, EntityRecord, FeedReply, JobId, JobVerdict,
-    ShardRecord,
+    ShardRecord, Step, StepState,
 };
 
 /// Returns `bytes`. Checks that `decode` accepts them, and refuses them in the next format.
@@ -48,6 +49,7 @@ fn golden_rows_keep_their_bytes_and_refuse_a_later_format() {
     samples.add_variants("idempotency key", |call: &KeyedCall| {
         versioned(&encode_row(call), KeyedCall::decode)
     });
+    samples.add_variants("step", |step: &Step| versioned(&step.encode().bytes, Step::decode));
     let state = PackedState::encode("jar", 3, "new".into(), Some("old".into()), usize::MAX);
     samples.add("state in two versions", &versioned(&state, PackedState::decode));
     samples.assert_golden("rows-1.txt");
@@ -68,6 +70,7 @@ fn golden_messages_and_jobs_keep_their_keys_and_due_times() {
     samples.add("ask", &generation.row(ASKS, stamp.to_bytes()));
     samples.add("ids of sends", &[SEND_IDS]);
     samples.add("large reply", &reply_row(1, 2));
+    samples.add("step", &step_row(JobId::new(1, 2), 3));
     let mut places = BTreeSet::new();
     let calls = variants::<CallRow>(Numbers::Rising);
     for (call, _) in &calls {
@@ -95,12 +98,14 @@ fn golden_messages_and_jobs_keep_their_keys_and_due_times() {
 fn golden_id_of_a_job_keeps_its_text() {
     let id = JobId::new(0x0123_4567_89ab_cdef, 0xfedc_ba98_7654_3210);
     assert_eq!(id.to_string(), "01234567-89ab-4def-bfb7-2ea61d950c84");
+    assert_eq!(id.step_key("pay").to_string(), "eccf635e-2e33-4a28-9130-eae9f6145661");
 }
 
 #[test]
 fn golden_replies_of_the_machine_keep_their_bytes() {
     let mut samples = Samples::default();
     samples.add_variants("verdict", encode::<JobVerdict>);
+    samples.add_variants("step", encode::<StepState>);
     samples.add_variants("feed", |reply: &FeedReply| reply.encode().to_vec());
     samples.add_variants("clock", encode::<ClockReading>);
     samples.assert_golden("protocol-1/entity-replies.txt");

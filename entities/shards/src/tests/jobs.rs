@@ -260,14 +260,14 @@ fn operator_and_report_wait_for_no_turn() {
 fn job_that_keeps_killing_its_node_is_paused_until_it_is_cancelled() {
     let mut world = World::simple();
     world.call(0, &start(job(999_000)));
-    for _ in 0..6 {
+    for _ in 0..8 {
         assert_eq!(world.running_jobs(), 1);
         world.restart();
         world.pass(0);
     }
     world.pass(100_000);
     let job = world.view(CallRole::Job);
-    assert_eq!((job.state, world.attempts.len()), (CallState::Paused, 6));
+    assert_eq!((job.state, world.attempts.len()), (CallState::Paused, 8));
     world.call(0, &cancel());
     assert_eq!(endings(&mut world), [Ending::InDoubt(CANCELLED)]);
 }
@@ -277,12 +277,12 @@ fn attempt_that_outlasts_its_probation_ends_a_row_of_crashes() {
     for (probation_ms, running) in [(9_000, 0), (11_000, 1)] {
         let mut world = World::simple();
         world.call(0, &start(job(60_000)));
-        for lasts in [0, 0, 0, 0, 0, probation_ms] {
+        for lasts in [0, 0, 0, 0, 0, 0, 0, probation_ms] {
             world.pass(lasts);
             world.restart();
         }
         world.pass(0);
-        assert_eq!(world.running_jobs(), running, "the sixth crash in a row pauses the job");
+        assert_eq!(world.running_jobs(), running, "the eighth crash in a row pauses the job");
     }
 }
 

@@ -22,6 +22,7 @@ mod overload;
 mod records;
 mod rows;
 mod runners;
+mod steps;
 mod stored_calls;
 mod stores;
 mod timers;

@@ -12,7 +12,9 @@ use ordu_core::{Blob, CallFailure, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::rollback::RollbackCause;
-use crate::rows::{DEADLINES, JOBS, MESSAGES, SEND_IDS, TIMERS, idempotency_rows, reply_row};
+use crate::rows::{
+    DEADLINES, JOBS, MESSAGES, SEND_IDS, STEPS, TIMERS, idempotency_rows, reply_row,
+};
 use crate::store::{
     Commit, Due, DueQuery, DueRow, Fence, Key, Operation, OperationResult, Page, Read, Row, RowId,
     RowRange, Selection, Shard,
@@ -34,7 +36,15 @@ pub(super) struct Model;
 /// Has the index of a call, or of an attempt.
 pub(super) enum Caller {
     Call(usize),
-    Report { attempt: usize, is_last: bool },
+    Report {
+        attempt: usize,
+        is_last: bool,
+    },
+    /// The request for the step of an attempt with this number.
+    Step {
+        attempt: usize,
+        number: u16,
+    },
 }
 
 impl Shell for Model {
@@ -158,6 +168,18 @@ pub(super) struct JobCode {
     pub(super) on_outcome: Code,
     /// Whether it kills the process while the world is broken.
     pub(super) is_deadly: bool,
+    /// All begin at once. An attempt that succeeds waits for them, and one that fails does not.
+    pub(super) steps: Vec<StepCode>,
+    pub(super) has_no_reply_method: bool,
+}
+
+/// A step of a job. Its name is its index.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum StepCode {
+    /// Records the id of its attempt after this time.
+    Work(u64),
+    /// Calls the entity with this key.
+    Write(u64, Code),
 }
 
 pub(super) fn tell(key: u64, code: Code) -> Do {
@@ -279,7 +301,7 @@ impl Code {
                 Do::Start(name, job) => turn.commands.push(CallCommand::StartJob(NewJob {
                     name: name.to_string(),
                     call: EncodedCall { message: encode(job).into(), ..EncodedCall::default() },
-                    reply_to: stored(&job.on_outcome),
+                    reply_to: (!job.has_no_reply_method).then(|| stored(&job.on_outcome)),
                     policy: job.policy,
                 })),
                 Do::Cancel(name) => turn.commands.push(CallCommand::CancelJob(name.to_string())),
@@ -469,6 +491,9 @@ impl ModelStore {
         if id.row[0] == JOBS {
             self.calls.write_job(&id.row, &row.bytes);
         }
+        if id.row[0] == STEPS {
+            self.calls.write_step(&id.row, &row.bytes);
+        }
         self.due.extend(row.due.map(|due| (place.clone(), due)));
         self.rows.insert(place, row.bytes.clone());
     }
@@ -479,8 +504,9 @@ impl ModelStore {
             // A send writes its idempotency key, and the record learns of it with the message.
             let has_message = self.rows_in(entity, &inbox_rows()).next().is_some();
             for (row, _) in self.rows_in(entity, &all) {
-                let needs_no_record = matches!(row[0], MESSAGES | JOBS | DEADLINES | SEND_IDS)
-                    || has_message && idempotency_rows().contains(&row);
+                let needs_no_record =
+                    matches!(row[0], MESSAGES | JOBS | DEADLINES | SEND_IDS | STEPS)
+                        || has_message && idempotency_rows().contains(&row);
                 assert!(needs_no_record, "the row {row:?} outlasts its record");
             }
             return assert_eq!(self.tokens(entity), []);

@@ -97,7 +97,7 @@ fn job_that_runs_long_is_reported_without_counting_as_stuck() {
     assert_eq!(world.kind_report().long_jobs, []);
     world.pass(2_000);
     let report = world.kind_report();
-    let [job] = &report.long_jobs[..] else { panic!("{report:?}") };
+    let [(_, job)] = &report.long_jobs[..] else { panic!("{report:?}") };
     assert_eq!((&job.id, job.attempts), (&world.view(CallRole::Job).id, 1));
     assert_eq!(report.stuck, []);
     world.pass(10_000);

@@ -211,20 +211,32 @@ fn timer_rests_if_the_clock_goes_back_during_its_scan() {
 }
 
 #[test]
+fn timer_that_keeps_setting_itself_for_the_past_starves_no_message() {
+    let mut world = World::simple();
+    world.set_fate(Fate::Answer(5, 5));
+    let round = |rest, _| code([Do::Push(1), Do::ArmAt(1, 0, rest)]).taking(20);
+    world.call(0, &(0..20).fold(read(), round));
+    world.call(1, &code([tell(0, push(2))]));
+    world.settle();
+    let place = world.tokens(0).iter().position(|token| *token == 2);
+    assert!(place.is_some_and(|place| place < 10), "{:?}", world.tokens(0));
+}
+
+#[test]
 fn burst_of_timers_delays_no_message_of_another_entity() {
     // The timers wait for their permits, or only for the store.
     for (permits, takes_ms) in [(20, 1_000), (1_000, 0)] {
         let mut world = World::with(|config| config.kinds[0].max_concurrent_timers = permits);
         world.call(0, &code([Do::Arm(1, 3_600_000, read())]));
-        for key in 1..1_000 {
+        for key in 1..2_000 {
             world.call(key, &code([Do::Arm(1, 1_000, read().taking(takes_ms))]));
         }
         world.set_fate(Fate::Answer(5, 5));
         world.pass(1_020);
-        world.call(1_000, &code([tell(0, push(1))]));
+        world.call(2_000, &code([tell(0, push(1))]));
         world.pass(100);
         assert_eq!(world.tokens(0), [1]);
-        assert!(runs_of(&world, Routine::Timer).len() < 500, "the burst goes on");
+        assert!(runs_of(&world, Routine::Timer).len() < 1_500, "the burst goes on");
     }
 }
 

@@ -1,20 +1,23 @@
 //! The part of the world that runs the attempts of jobs, and knows the members.
 
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use ordu_core::internal::decode_state;
 use ordu_core::wire::encode;
 use ordu_core::{Blob, Name};
 
-use crate::store::CommitId;
-use crate::tests::model::{Caller, JobCode};
+use crate::store::{CommitId, Key};
+use crate::tests::model::{Caller, JobCode, StepCode, stored};
 use crate::tests::world::{STORE_ID, Step, World, ms};
 use crate::{
-    Action, AttemptId, EntityId, IncomingRequest, Input, JobAttempt, JobReport, JobRun, JobStep,
-    JobVerdict, Request, Response,
+    Action, AttemptId, EntityId, EntityName, IncomingRequest, Input, JobAttempt, JobCommand,
+    JobReport, JobRun, JobVerdict, NewStep, Request, Response, StepState, StepWork,
 };
 
 const REPORT_BACKOFF_MS: u64 = 100;
+const STEP_BACKOFF_MS: u64 = 400;
 
 /// Times are in milliseconds.
 pub(super) struct RunnerAttempt {
@@ -31,6 +34,10 @@ pub(super) struct RunnerAttempt {
     pub(super) is_over: bool,
     /// The entity refuses a report with a lower number.
     low_watermark: u64,
+    /// The steps whose results it does not have yet.
+    open_steps: BTreeMap<u16, NewStep>,
+    /// The result that waits for those steps.
+    result: Option<JobReport>,
 }
 
 impl World {
@@ -53,10 +60,10 @@ impl World {
         self.attempts.iter().filter(runs).count()
     }
 
-    pub(super) fn carry_out_job(&mut self, node: usize, id: AttemptId, step: JobStep) {
+    pub(super) fn carry_out_job(&mut self, node: usize, id: AttemptId, step: JobCommand) {
         let index = self.attempts.iter().rposition(|attempt| attempt.name.id == id);
         match step {
-            JobStep::Run(entity, job, run) => {
+            JobCommand::Run(entity, job, run) => {
                 assert_eq!(index, None, "an attempt begins once");
                 let code: JobCode = decode_state(&run.call.message).unwrap();
                 if self.refuses_jobs {
@@ -72,15 +79,83 @@ impl World {
                     report = JobReport::Failed("on demand".into());
                 }
                 let index = self.add_attempt(node, JobAttempt { id, job }, entity, Some(*run));
+                self.begin_steps(index, &code.steps);
                 self.schedule(code.takes_ms, Step::EndAttempt(index, report));
             }
-            JobStep::Withdraw(entity, job) => {
+            JobCommand::Withdraw(entity, job) => {
                 assert_eq!(index, None, "an attempt that has begun is withdrawn");
                 let index = self.add_attempt(node, JobAttempt { id, job }, entity, None);
                 self.end_attempt(index, JobReport::Withdrawn);
             }
-            JobStep::Stop => self.stop_attempt(index.unwrap()),
-            JobStep::Check => self.schedule(0, Step::Report(index.unwrap(), JobReport::Running)),
+            JobCommand::Stop => self.stop_attempt(index.unwrap()),
+            JobCommand::Check => self.schedule(0, Step::Report(index.unwrap(), JobReport::Running)),
+            JobCommand::WriteEnded(number, state) => self.end_step(index.unwrap(), number, &state),
+        }
+    }
+
+    /// Begins the steps that have no result yet. Each attempt would give them another.
+    fn begin_steps(&mut self, index: usize, steps: &[StepCode]) {
+        let run = self.attempts[index].run.clone().unwrap();
+        let mut new_numbers = run.steps.last().map_or(0, |step| step.number + 1)..;
+        for (name, code) in steps.iter().enumerate() {
+            let name = name.to_string();
+            let number = match run.steps.iter().find(|step| step.name == name) {
+                Some(step) if step.state != StepState::Waiting => continue,
+                Some(step) => step.number,
+                None => new_numbers.next().unwrap(),
+            };
+            let (takes_ms, work) = match code {
+                StepCode::Work(takes_ms) => {
+                    (*takes_ms, StepWork::Done(encode(&self.attempts[index].name.id).into()))
+                }
+                StepCode::Write(key, code) => {
+                    let mut call = stored(code);
+                    self.give_number(&mut call);
+                    let to = EntityName { kind: "k0".into(), key: Key::new(key.to_string()) };
+                    (0, StepWork::Write(to, call))
+                }
+            };
+            let step = NewStep { job: run.id, number, name, work };
+            self.attempts[index].open_steps.insert(number, step);
+            self.schedule(takes_ms, Step::AskForResult(index, number));
+        }
+    }
+
+    /// A request that is on its way can still arrive after its attempt has ended.
+    pub(super) fn send_step(&mut self, index: usize, number: u16) {
+        let attempt = &self.attempts[index];
+        if let Some(step) = attempt.open_steps.get(&number) {
+            let (action, name) = (Action::Step(step.clone().into()), Some(attempt.name.clone()));
+            if !self.send_as_attempt(index, action, name, Caller::Step { attempt: index, number }) {
+                self.handle_step_response(index, number, &Response::NotOwner);
+            }
+        }
+    }
+
+    pub(super) fn handle_step_response(&mut self, index: usize, number: u16, response: &Response) {
+        let is_lost = self.loses_verdicts && self.random.below(4) == 0;
+        if *response == Response::Superseded {
+            return self.end_attempt(index, JobReport::Stopped);
+        }
+        if let (Response::Reply(state), false) = (response, is_lost) {
+            self.end_step(index, number, &decode_state(state).unwrap());
+        }
+        let attempt = &self.attempts[index];
+        if !attempt.is_over && attempt.report == JobReport::Running {
+            self.schedule(STEP_BACKOFF_MS, Step::AskForResult(index, number));
+        }
+    }
+
+    fn end_step(&mut self, index: usize, number: u16, state: &StepState) {
+        if *state == StepState::Waiting {
+            return;
+        }
+        let attempt = &mut self.attempts[index];
+        if let Some(step) = attempt.open_steps.remove(&number) {
+            self.store.calls.check_step(step.job, &step.name, state);
+        }
+        if let Some(result) = attempt.result.take() {
+            self.end_attempt(index, result);
         }
     }
 
@@ -102,6 +177,8 @@ impl World {
             report: JobReport::Running,
             is_over: false,
             low_watermark: 0,
+            open_steps: BTreeMap::new(),
+            result: None,
         });
         self.attempts.len() - 1
     }
@@ -121,25 +198,39 @@ impl World {
             return;
         }
         if let JobReport::Finished(result) = &report {
+            if !attempt.open_steps.is_empty() {
+                attempt.result = Some(report);
+                return;
+            }
             self.store.calls.add_result(attempt.run.as_ref().unwrap(), result.clone());
         }
         attempt.report = report.clone();
         self.schedule(0, Step::Report(index, report));
     }
 
-    /// Sends a report to any node that believes that it owns the entity.
     pub(super) fn send_report(&mut self, index: usize, report: JobReport) {
-        let RunnerAttempt { ref name, ref entity, is_over, low_watermark, .. } =
-            self.attempts[index];
-        if is_over {
-            return;
-        }
-        let entity = entity.clone();
-        let attempt = name.clone();
+        let attempt = &self.attempts[index];
         let is_last = report != JobReport::Running;
+        let action = Action::Report(attempt.name.clone(), report);
+        let caller = Caller::Report { attempt: index, is_last };
+        if !attempt.is_over && !self.send_as_attempt(index, action, None, caller) {
+            self.handle_verdict(index, is_last, &Response::NotOwner);
+        }
+    }
+
+    /// Sends a request to any node that believes that it owns the entity, if there is one.
+    fn send_as_attempt(
+        &mut self,
+        index: usize,
+        action: Action,
+        attempt: Option<JobAttempt>,
+        caller: Caller,
+    ) -> bool {
+        let RunnerAttempt { ref entity, low_watermark, .. } = self.attempts[index];
+        let entity = entity.clone();
         let owners = self.owners(&entity.shard);
         if owners.is_empty() {
-            return self.handle_verdict(index, is_last, &Response::NotOwner);
+            return false;
         }
         let (node, shard) = owners[self.random.below(owners.len() as u64) as usize];
         let wall = self.clock(0).wall();
@@ -147,7 +238,6 @@ impl World {
         let id = call_ids.open(1, &entity.key, wall, low_watermark);
         call_ids.close(&entity.key, id);
         let key = Name::new(Blob::clone(entity.key.bytes())).unwrap();
-        let action = Action::Report(attempt, report);
         let arrival = IncomingRequest {
             fingerprint: None,
             request: Request {
@@ -155,16 +245,17 @@ impl World {
                 key,
                 id,
                 action,
-                attempt: None,
+                attempt,
                 seen: CommitId::default(),
             },
             method: u16::MAX,
             at: self.now,
             deadline: self.now + ms(3_000),
-            caller: Caller::Report { attempt: index, is_last },
+            caller,
             context: (),
         };
         self.input(node, Input::Request(shard, arrival));
+        true
     }
 
     pub(super) fn handle_verdict(&mut self, index: usize, is_last: bool, response: &Response) {

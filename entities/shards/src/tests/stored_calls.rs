@@ -3,7 +3,7 @@
 //! The world gives each message and job a number, in place of the name of its method.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use ordu_core::{Blob, WallTime};
@@ -14,7 +14,7 @@ use crate::stored_calls::row::{CallRow, RoleData};
 use crate::tests::model::Model;
 use crate::{
     Argument, AttemptId, CallCommand, CallRole, Delivery, EncodedCall, EntityGeneration, EntityId,
-    JobEnd, JobId, JobRun, Message, Repair, Repeat, Shell, Timer,
+    JobEnd, JobId, JobRun, Message, Repair, Repeat, Shell, Step, StepState, Timer,
 };
 
 /// The sender, if it is an entity, and the receiver.
@@ -65,6 +65,16 @@ struct Job {
     ending: Option<Ending>,
 }
 
+/// The message of a job's step.
+#[derive(Clone, Debug)]
+struct Write {
+    number: u64,
+    /// Set once it has taken effect.
+    reply: Option<Blob>,
+    /// Whether the outcome of its job has said that it never will.
+    is_denied: bool,
+}
+
 #[derive(Clone, Default)]
 pub(super) struct StoredCalls {
     sender_queues: BTreeMap<Lane, VecDeque<Letter>>,
@@ -78,8 +88,13 @@ pub(super) struct StoredCalls {
     /// The messages that an operator wants to discard.
     unwanted: BTreeSet<u64>,
     jobs: BTreeMap<u64, Job>,
-    /// The attempts that a committed row has named.
-    named: BTreeSet<AttemptId>,
+    /// The attempts that a committed row has named, each with the steps that its job had by then.
+    named: BTreeMap<AttemptId, Vec<String>>,
+    /// All steps that the store has ever had, by their rows.
+    steps: BTreeMap<Blob, Step>,
+    writes: BTreeMap<(JobId, String), Write>,
+    /// The entities on which an operator may have ended a job's wait for its writes.
+    discarded_jobs: BTreeSet<EntityId>,
     /// The messages that an operator wants to correct.
     corrected: BTreeSet<u64>,
     /// By the number of each reply: the number of its question, and the life that has asked.
@@ -113,6 +128,11 @@ impl StoredCalls {
             let accepts_error = delivery.wants_reply || delivery.call.ignores_error;
             assert!(accepts_error || !traffic.has_erred, "nobody sees the error of a message");
             reply = self.handle(entity, delivery);
+            let number = number_of(&delivery.call);
+            if let Some(write) = self.writes.values_mut().find(|write| write.number == number) {
+                assert!(!write.is_denied, "write {number} runs, and its job's outcome denies that");
+                write.reply = Some(traffic.reply.clone());
+            }
         }
         if let Some((timer, at)) = &traffic.fired {
             assert!(timer.call.ignores_error || !traffic.has_erred, "a timer hides its error");
@@ -127,7 +147,8 @@ impl StoredCalls {
                 CallCommand::CancelTimer(name) => drop(self.timers_of(entity).remove(name)),
                 CallCommand::StartJob(new) => {
                     let entity = entity.clone();
-                    let job = Job { entity, life, id: None, results: Vec::new(), ending: None };
+                    let ending = new.reply_to.is_none().then_some(Ending::Done);
+                    let job = Job { entity, life, id: None, results: Vec::new(), ending };
                     self.jobs.insert(number_of(&new.call), job);
                 }
                 CallCommand::CancelJob(_) => (),
@@ -232,6 +253,9 @@ impl StoredCalls {
         let number = number_of(&delivery.call);
         if self.jobs.contains_key(&number) {
             self.end_job(entity, number, delivery.argument.as_ref());
+            if let Some(Argument::Unfinished(job)) = &delivery.argument {
+                self.check_finished_steps(entity, job.id, &delivery.steps);
+            }
             return None;
         }
         let sender_queue =
@@ -285,9 +309,49 @@ impl StoredCalls {
         self.endings.push(ending);
     }
 
+    /// Checks that the outcome of a job has all its steps, and is exact about its writes.
+    fn check_finished_steps(&mut self, entity: &EntityId, job: JobId, steps: &[Step]) {
+        assert_eq!(Vec::from_iter(self.steps_of(job).cloned()), steps);
+        if self.discarded_jobs.contains(entity) {
+            return;
+        }
+        for ((_, name), write) in self.writes.iter_mut().filter(|((id, _), _)| *id == job) {
+            let state = write.reply.clone().map_or(StepState::Dropped, StepState::Finished);
+            assert_eq!(steps.iter().find(|step| step.name == *name).unwrap().state, state);
+            write.is_denied = write.reply.is_none();
+        }
+    }
+
+    fn steps_of(&self, job: JobId) -> impl Iterator<Item = &Step> {
+        let rows = Step::rows(job);
+        self.steps.range(rows.start..rows.end).map(|(_, step)| step)
+    }
+
+    pub(super) fn write_step(&mut self, row: &Blob, bytes: &[u8]) {
+        let step = Step::decode(bytes).unwrap();
+        if let Some(old) = self.steps.insert(row.clone(), step.clone()) {
+            assert_eq!((old.name, old.state), (step.name, StepState::Waiting), "a step changes");
+        }
+    }
+
+    /// Checks what an attempt has learnt about one of its steps.
+    pub(super) fn check_step(&self, job: JobId, name: &str, state: &StepState) {
+        let stored = Vec::from_iter(self.steps_of(job).filter(|step| step.name == name));
+        assert!(stored.len() <= 1, "two steps have one name: {stored:?}");
+        match self.writes.get(&(job, name.into())) {
+            Some(Write { reply, .. }) => {
+                assert_eq!(*state, reply.clone().map_or(StepState::Dropped, StepState::Finished))
+            }
+            None => assert_eq!(*state, stored[0].state),
+        }
+    }
+
     /// Follows the write of a message. With `exists`, the store has that row.
     pub(super) fn write_row(&mut self, to: &EntityId, id: &RowId, bytes: &[u8], exists: bool) {
         let message = CallRow::decode(&id.row, bytes).unwrap();
+        if let Exchange::WriteReply(_) = message.envelope().exchange {
+            return;
+        }
         let number = number_of(&message.call);
         if let Some(earlier) = self.rows.insert(id.clone(), number) {
             assert_eq!(earlier, number, "two messages have one id");
@@ -297,6 +361,16 @@ impl StoredCalls {
             self.push((None, to.clone()), Letter { number, ..Letter::default() });
         }
         let exchange = &message.envelope().exchange;
+        if let Exchange::Write(write) = exchange {
+            let new = Write { number, reply: None, is_denied: false };
+            let earlier = self.writes.insert((write.job, write.step.name.clone()), new);
+            assert!(earlier.is_none(), "a job stores {write:?} twice");
+            let job = self.jobs.values().find(|job| job.id == Some(write.job)).unwrap();
+            let life = (job.entity == *to).then_some(job.life);
+            // Each job is a sender of its own.
+            let sender = EntityId { key: Key::new(write.job.to_string()), shard: to.shard.clone() };
+            self.push((Some(sender), to.clone()), Letter { number, life, ..Letter::default() });
+        }
         if let Some(&(question, life)) = self.asks.get(&number)
             && !matches!(exchange, Exchange::Reply { .. })
         {
@@ -328,20 +402,30 @@ impl StoredCalls {
             Repair::Correct(_) => self.corrected.extend(message),
             Repair::Discard => self.unwanted.extend(message),
         }
+        if CallRole::of(row) == Some(CallRole::Job) && *repair == Repair::Discard {
+            self.discarded_jobs.insert(entity.clone());
+        }
         if CallRole::of(row) == Some(CallRole::Timer) {
             self.repaired_timers.insert((entity.clone(), name_in(row)));
         }
     }
 
     pub(super) fn write_job(&mut self, row: &[u8], bytes: &[u8]) {
-        self.named.extend(CallRow::decode(row, bytes).unwrap().run().map(|run| run.attempt));
+        let call = CallRow::decode(row, bytes).unwrap();
+        let steps = self.steps_of(call.identity.job_id()).map(|step| step.name.clone()).collect();
+        if let Some(run) = call.run() {
+            self.named.entry(run.attempt).or_insert(steps);
+        }
     }
 
     pub(super) fn begin_attempt(&mut self, attempt: AttemptId, run: &JobRun) {
-        assert!(
-            self.named.contains(&attempt),
-            "{attempt:?} begins before the commit that names it"
-        );
+        let steps = self.named.get(&attempt).expect("it begins before the commit that names it");
+        for name in steps {
+            assert!(run.steps.iter().any(|step| step.name == *name), "an attempt lacks {name}");
+        }
+        for step in run.steps.iter().filter(|step| step.state != StepState::Waiting) {
+            self.check_step(run.id, &step.name, &step.state);
+        }
         let job = self.jobs.get_mut(&number_of(&run.call)).expect("no committed turn started it");
         assert!(!matches!(job.ending, Some(Ending::NeverBegan(_))), "{job:?} begins after all");
         assert_eq!(*job.id.get_or_insert(run.id), run.id, "a job changes its id");

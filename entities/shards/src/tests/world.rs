@@ -11,7 +11,7 @@ use ordu_core::internal::{Random, decode_state};
 use ordu_core::wire::encode;
 use ordu_core::{Blob, Name, Time};
 
-use crate::rows::DEADLINES;
+use crate::rows::{DEADLINES, STEPS};
 use crate::store::{Attempt, CommitId, Failure, Key, Operation, Shard};
 use crate::tests::model::{
     Caller, Code, Model, ModelStore, Tokens, Transition, all_of, mirror, pack, stored, tokens_in,
@@ -95,6 +95,8 @@ pub(super) enum Step {
     /// The code of the attempt of a job returns, or is dropped.
     EndAttempt(usize, JobReport),
     Report(usize, JobReport),
+    /// An attempt asks for its step with this number.
+    AskForResult(usize, u16),
     /// Code kills this node, which then restarts with its shards.
     Kill(usize),
     Restart(usize, Vec<Shard>),
@@ -328,6 +330,7 @@ impl World {
             | Step::Hint(..)
             | Step::EndAttempt(..)
             | Step::Report(..)
+            | Step::AskForResult(..)
             | Step::Restart(..) => true,
         });
         self.running.retain(|(owner, _), turn| {
@@ -370,6 +373,7 @@ impl World {
             self.pass(250);
         }
         assert!(self.store.due.keys().all(|(_, row)| row[0] != DEADLINES), "a deadline remains");
+        assert!(self.store.rows.keys().all(|(_, row)| row[0] != STEPS), "a step remains");
     }
 
     /// Returns the first stored call with this role.
@@ -429,7 +433,7 @@ impl World {
         self.last_number
     }
 
-    fn give_number(&mut self, call: &mut EncodedCall) -> u64 {
+    pub(super) fn give_number(&mut self, call: &mut EncodedCall) -> u64 {
         self.store.calls.last_number += 1;
         let number = self.store.calls.last_number;
         call.method = number.to_string();
@@ -605,6 +609,7 @@ impl World {
                 }
             }
             Step::EndAttempt(attempt, report) => self.end_attempt(attempt, report),
+            Step::AskForResult(attempt, number) => self.send_step(attempt, number),
             Step::Report(attempt, report) => self.send_report(attempt, report),
             Step::Kill(node) => {
                 let owned = self.owned.keys().filter(|(owner, _)| *owner == node);
@@ -694,6 +699,9 @@ impl World {
             // Like a turn that blocks its thread, a cancelled turn still reports its end.
             Output::Cancel(_) => (),
             Output::Respond(Caller::Call(call), response) => self.respond(node, call, response),
+            Output::Respond(Caller::Step { attempt, number }, response) => {
+                self.handle_step_response(attempt, number, &response)
+            }
             Output::Respond(Caller::Report { attempt, is_last }, response) => {
                 self.handle_verdict(attempt, is_last, &response);
             }
@@ -799,7 +807,9 @@ impl World {
                 }
                 CallCommand::StartJob(job) => {
                     self.give_number(&mut job.call);
-                    job.reply_to.method.clone_from(&job.call.method);
+                    if let Some(reply_to) = &mut job.reply_to {
+                        reply_to.method.clone_from(&job.call.method);
+                    }
                 }
                 CallCommand::SetTimer(_)
                 | CallCommand::CancelTimer(_)

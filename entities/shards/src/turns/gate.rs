@@ -7,7 +7,7 @@ use ordu_core::Time;
 
 use crate::calls::protocol::Response;
 use crate::interface::event::{AbortCause, EventKind};
-use crate::interface::{EntityId, JobStep, Output, Shell, TurnId};
+use crate::interface::{EntityId, JobCommand, Output, Shell, TurnId};
 use crate::store::{Key, Shard};
 use crate::stored_calls::job::{AttemptId, JobAttempt, JobRun};
 use crate::turns::context::Outputs;
@@ -31,11 +31,11 @@ pub(crate) enum Held<S: Shell> {
     Turn(Key),
     /// The start of an attempt of a job of this entity.
     Attempt(JobAttempt, Key, Box<JobRun>),
-    /// Tells a job attempt to stop, or to check back with its entity.
-    News(AttemptId, JobStep),
+    /// Tells a job attempt to stop, to check back with its entity, or that a write has ended.
+    News(AttemptId, JobCommand),
     /// The end of a probation with this many shares. Until its commit, a crash would still count
     /// against that call, so the next suspect must wait.
-    ProbationEnd(usize),
+    ProbationEnd(u64),
 }
 
 impl<S: Shell> Held<S> {
@@ -49,7 +49,7 @@ impl<S: Shell> Held<S> {
             Self::Calls(turn) => outputs.push(Output::CallsAllowed(turn)),
             Self::LaterReply(turn) => outputs.push(Output::AwaitReply(turn)),
             Self::Turn(_) => (),
-            Self::ProbationEnd(shares) => outputs.probations().end(shares),
+            Self::ProbationEnd(shares) => outputs.probations().pass(shares),
             Self::Attempt(JobAttempt { id, job }, key, run) => {
                 let entity = EntityId { key, shard: shard.clone() };
                 let step = outputs.attempts_mut().begin(id, entity, job, run);
@@ -89,7 +89,7 @@ impl<S: Shell> Held<S> {
             // it for as long as this node is up.
             Self::Attempt(JobAttempt { id, job }, key, _) => {
                 let entity = EntityId { key, shard: shard.clone() };
-                outputs.push(Output::Job(id, JobStep::Withdraw(entity, job)));
+                outputs.push(Output::Job(id, JobCommand::Withdraw(entity, job)));
             }
             // Ending the epoch already cancels these turns, and makes attempts poll their entities.
             Self::Calls(_) | Self::LaterReply(_) | Self::News(..) => (),

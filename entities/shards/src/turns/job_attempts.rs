@@ -8,7 +8,7 @@ use ordu_core::internal::{Map, Set};
 use ordu_core::{Blob, WallTime};
 
 use crate::commits::store_client::EpochId;
-use crate::interface::{EntityId, JobStep};
+use crate::interface::{EntityId, JobCommand};
 use crate::stored_calls::job::{AttemptId, JobRun};
 use crate::stored_calls::message::EntityName;
 use crate::stored_calls::stuck::LATE;
@@ -98,12 +98,12 @@ impl Attempts {
         entity: EntityId,
         job: Blob,
         run: Box<JobRun>,
-    ) -> JobStep {
+    ) -> JobCommand {
         if self.is_leaving {
-            return JobStep::Withdraw(entity, job);
+            return JobCommand::Withdraw(entity, job);
         }
         self.local.get_mut(&id).expect("the attempt is claimed").is_running = true;
-        JobStep::Run(entity, job, run)
+        JobCommand::Run(entity, job, run)
     }
 
     pub(crate) fn is_running(&self, id: AttemptId) -> bool {
@@ -116,15 +116,19 @@ impl Attempts {
     }
 
     /// Returns the jobs whose attempts have been running for long, each with the index of its kind.
-    pub(crate) fn long_jobs(&self, now: WallTime) -> impl Iterator<Item = (usize, CallView)> {
-        let long = self.local.values().filter(move |attempt| LATE < now.since(attempt.label.since));
-        long.map(|LocalAttempt { kind, label, .. }| {
+    pub(crate) fn long_jobs(
+        &self,
+        now: WallTime,
+    ) -> impl Iterator<Item = (usize, AttemptId, CallView)> {
+        let long =
+            self.local.iter().filter(move |(_, attempt)| LATE < now.since(attempt.label.since));
+        long.map(|(id, LocalAttempt { kind, label, .. })| {
             let view = CallView {
                 state: CallState::Running { since: label.since },
                 attempts: label.attempts,
                 ..CallView::unread(label.entity.clone(), label.row.clone(), label.since)
             };
-            (*kind, view)
+            (*kind, *id, view)
         })
     }
 

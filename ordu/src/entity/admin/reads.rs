@@ -4,10 +4,12 @@ use std::cmp::Reverse;
 
 use ordu_core::internal::{Map, Sort as _};
 use ordu_core::{Blob, Name, NameError, WallTime};
-use ordu_shards::{CallRole, CallView, EntityName, Queue, Rows};
+use ordu_shards::{CallRole, CallView, EntityName, JobId, Queue, Rows, Step};
 
 use crate::encoding::encode;
-use crate::entity::admin::stored::{StoredCall, StoredEntity, StoredEntry, StoredState};
+use crate::entity::admin::stored::{
+    StoredCall, StoredEntity, StoredEntry, StoredState, StoredStep,
+};
 use crate::entity::admin::{EntityAdmin, Result};
 use crate::entity::collections::entry_number;
 use crate::entity::collections::stored::StoredCollection;
@@ -148,6 +150,19 @@ impl EntityAdmin {
             rest = page.rest;
         }
         Ok(calls)
+    }
+
+    /// Returns the steps of a [job](StoredCall::job_id) of the entity `key`, in the order in which
+    /// they were first stored. A job that has ended has none. Their results can total 16 MiB.
+    pub async fn steps(&self, key: &Name, job: JobId) -> Result<Vec<StoredStep>> {
+        let mut steps = Vec::new();
+        let mut rest = Some(Step::rows(job));
+        while let Some(range) = rest {
+            let page = self.read_range(key, range, PAGE_MAX).await?;
+            steps.extend(page.found.iter().map(|(_, bytes)| StoredStep::decode(bytes)));
+            rest = page.rest;
+        }
+        Ok(steps)
     }
 
     pub(super) async fn stored_call(&self, key: &Name, id: &str) -> Result<Option<StoredCall>> {

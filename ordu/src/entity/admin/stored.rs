@@ -5,7 +5,8 @@ use std::time::Duration;
 use ordu_core::wire::PackedState;
 use ordu_core::{Blob, Name, WallTime, wire};
 use ordu_shards::{
-    Argument, CallRole, CallState, CallView, EntityGeneration, EntityRecord, JobId, Repeat, Timer,
+    Argument, CallRole, CallState, CallView, EntityGeneration, EntityRecord, JobId, Repeat, Step,
+    StepState, Timer,
 };
 
 use crate::encoding::message::parts_of;
@@ -107,8 +108,22 @@ pub struct StoredCall {
     pub timer: Option<StoredTimer>,
     /// The id that each attempt of a job sees.
     pub job_id: Option<JobId>,
-    /// Whether a job is cancelled or too late, and only waits for the end of its attempt.
+    /// Whether a job is cancelled or too late, and only waits for its attempt or its writes.
     pub is_ending: bool,
+    /// Whether a job has [steps](super::EntityAdmin::steps).
+    pub has_steps: bool,
+}
+
+/// A step of a job.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct StoredStep {
+    /// Its name within the job.
+    pub name: String,
+    /// A `Result`, or the reply to a write; `None` if that write waits or was discarded.
+    pub result: Option<Blob>,
+    /// The kind and the key of the entity that a write calls.
+    pub receiver: Option<(String, Blob)>,
 }
 
 /// An entry of a map or a log.
@@ -234,7 +249,7 @@ impl StoredCall {
     pub(super) fn new(view: CallView) -> Self {
         // `nil` stands for the reply that an `ask` lacks.
         let missing = (view.role == CallRole::Ask).then(|| Argument::Encoded([NIL[0]].into()));
-        let message = with_argument(&view.call, view.argument.as_ref().or(missing.as_ref()));
+        let message = with_argument(&view.call, view.argument.as_ref().or(missing.as_ref()), &[]);
         let arguments =
             parts_of(&message).map_or_else(|| [NIL[0]].into(), |(_, arguments)| arguments);
         let call = MethodCall { method: view.call.method.clone(), arguments };
@@ -261,6 +276,22 @@ impl StoredCall {
             timer,
             job_id: view.job_id,
             is_ending: view.is_ending,
+            has_steps: view.has_steps,
+        }
+    }
+}
+
+impl StoredStep {
+    pub(super) fn decode(bytes: &[u8]) -> Self {
+        match Step::decode(bytes) {
+            Ok(Step { name, receiver, state, .. }) => Self {
+                name,
+                result: if let StepState::Finished(result) = state { Some(result) } else { None },
+                receiver: receiver.map(|to| (to.kind.to_string(), to.key.bytes().clone())),
+            },
+            Err(reason) => {
+                Self { name: format!("(damaged: {reason})"), result: None, receiver: None }
+            }
         }
     }
 }

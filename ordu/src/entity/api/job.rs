@@ -1,7 +1,9 @@
 //! The context that a job runs in.
 
 use std::fmt;
+use std::future::pending;
 use std::marker::PhantomData;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +18,9 @@ use crate::encoding::message::{AnyData, Message, Value};
 use crate::encoding::{Data, EncodingError};
 use crate::entity::api::Entity;
 use crate::entity::api::handle::EntityHandle;
-use crate::entity::api::job_call::{JobCall, JobOutput};
+use crate::entity::api::job_call::{JobCall, JobError, JobOutput, JobResult};
 use crate::entity::call::fence::JobFence;
+use crate::entity::call::journal::{Begun, Journal};
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::decoder::take_on;
@@ -30,8 +33,8 @@ use crate::process::context::Clock;
 /// seconds or hours without blocking calls.
 ///
 /// **A job can run more than once.** After an error, a panic, a crash or a deploy, it starts again
-/// from the beginning. Pass its [id](Self::id) as an idempotency key to any service that it
-/// changes, and save its progress in [its entity](Self::handle).
+/// from the beginning. Put each effect into a [step](Self::step), which later attempts skip. A job
+/// with a single effect can simply pass its [id](Self::id) to the service as an idempotency key.
 pub struct Job<E> {
     scope: JobScope,
     entity: PhantomData<fn() -> E>,
@@ -45,6 +48,7 @@ pub(crate) struct JobScope {
     pub(crate) key: Name,
     pub(crate) run: JobRun,
     pub(crate) fence: Arc<JobFence>,
+    pub(crate) journal: Arc<Journal>,
     pub(crate) notices: Arc<JobNotices>,
 }
 
@@ -86,6 +90,77 @@ impl<E: Entity> Job<E> {
         self.scope.run.id
     }
 
+    /// Runs `work` as the step `name`, and records its result. Later attempts get that result
+    /// without running the work.
+    ///
+    /// `work` receives an idempotency key for outside services, which is the same in every attempt.
+    /// It needs one, because a crash between the work and the record repeats the work.
+    ///
+    /// Steps are found by name, so they can run concurrently, and a release can add or reorder
+    /// them. To call an entity, use [`EntityCall::step`](crate::EntityCall::step) instead.
+    ///
+    /// ```
+    /// use ordu::{Job, JobId, JobResult, OrFail};
+    ///
+    /// # async fn book(_: &str, _: JobId) -> std::io::Result<Result<u64, String>> { Ok(Ok(1)) }
+    /// # async fn cancel(_: u64) -> std::io::Result<()> { Ok(()) }
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Trip;
+    /// #[ordu::entity(kind = "trip")]
+    /// impl Trip {
+    ///     #[ordu(job)]
+    ///     async fn arrange(job: &Job<Self>) -> JobResult<u64> {
+    ///         let flight = job.step("flight", async |key| book("flight", key).await?.or_fail()).await?;
+    ///         let hotel = job.step("hotel", async |key| book("hotel", key).await?.or_fail()).await;
+    ///         if hotel.is_err() {
+    ///             job.step("cancel flight", async |_| Ok(cancel(flight).await?)).await?;
+    ///         }
+    ///         hotel
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// A step costs one read and one commit, and counts as [progress](Self::progress). A job can
+    /// have 4,096 steps, with names of up to 256 bytes, results of up to 512 KiB each, and 16 MiB
+    /// of results in all. Beyond that, it ends with [`JobEnd::Broken`](crate::JobEnd::Broken).
+    ///
+    /// # Errors
+    ///
+    /// Returns only [final](JobError::Final) errors, which are recorded like results. After any
+    /// other error, the step does not return: the attempt lets its other running steps finish, and
+    /// is then retried. The same happens if an attempt uses a name twice, or cannot decode a
+    /// recorded result. The job then counts as stuck until a release fixes that.
+    ///
+    /// # Cancel safety
+    ///
+    /// A step that is dropped during its work is not recorded, and can be run again.
+    pub async fn step<T: Data, X: Data, F: Future<Output = JobResult<T, X>>>(
+        &self,
+        name: impl AsRef<str>,
+        work: impl FnOnce(JobId) -> F,
+    ) -> JobResult<T, X> {
+        let name = name.as_ref();
+        let journal = &self.scope.journal;
+        let result = async {
+            let mut step = match journal.begin(name)? {
+                Begun::Recorded(result) => return journal.decode(name, &result),
+                Begun::New(step) => step,
+            };
+            let result = match step.run(pin!(work(self.id().step_key(name)))).await {
+                Ok(value) => Ok(value),
+                Err(error) => Err(error.into_final(&format!("step {name:?}: "))?),
+            };
+            let encoded = step.encode(&result)?;
+            step.record(encoded).await.map(|()| result)
+        };
+        let report = match result.await {
+            Ok(result) => return result.map_err(JobError::Final),
+            Err(report) => report,
+        };
+        journal.park(report).await;
+        pending().await
+    }
+
     /// Returns the name that the turn has given to the job.
     pub fn name(&self) -> &str {
         &self.scope.run.name
@@ -112,8 +187,8 @@ impl<E: Entity> Job<E> {
         &self.scope.node
     }
 
-    /// Returns a handle to the entity of the job, to store progress or to read it. An awaited call
-    /// needs no idempotency key, because a later attempt sees its effect.
+    /// Returns a handle to the entity of the job. As with [`entity`](Self::entity), a call that can
+    /// change it must be marked.
     ///
     /// If a newer attempt has started or the entity has been deleted, the call is rejected and this
     /// attempt ends.
@@ -122,8 +197,9 @@ impl<E: Entity> Job<E> {
         handle.fenced(Arc::clone(&self.scope.fence)).into()
     }
 
-    /// Returns a handle to the entity `key` of any kind. A call that can change it needs an
-    /// [idempotency key](crate::EntityCall::idempotency_key).
+    /// Returns a handle to the entity `key` of any kind. A call that can change it must be a
+    /// [step](crate::EntityCall::step), or be meant for
+    /// [every attempt](crate::EntityCall::every_attempt).
     pub fn entity<T: Entity>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> T::Handle {
         EntityHandle::new(self.node(), Name::new(key)).into()
     }
@@ -138,21 +214,16 @@ impl<E: Entity> Job<E> {
     pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         let clock = self.clock();
         let fence = Arc::clone(&self.scope.fence);
-        let step = (self.scope.run.timeout / 2).max(Duration::from_millis(1));
         let end = clock.now() + duration;
         Box::pin(async move {
-            loop {
-                fence.note_progress();
-                clock.sleep(step.min(end.since(clock.now()))).await;
-                if end <= clock.now() {
-                    return fence.note_progress();
-                }
-            }
+            let _waiting = fence.wait_on_purpose();
+            clock.sleep(end.since(clock.now())).await;
         })
     }
 
     /// Restarts the [timeout of this attempt](JobCall::attempt_timeout). It writes nothing, so call
-    /// it after each step of a long job. A completed call to [its entity](Self::handle) counts too.
+    /// it regularly in long work. A finished [step](Self::step) and a completed call to
+    /// [its entity](Self::handle) count too.
     pub fn progress(&self) {
         self.scope.fence.note_progress();
     }
@@ -218,8 +289,10 @@ impl<E: Entity> EntityHandle<E> {
     }
 }
 
-/// An attempt that has its arguments. It returns the outcome, or the reason for another attempt.
-pub(crate) type JobFuture<'a> = future::BoxFuture<'a, Result<Box<dyn AnyData>, String>>;
+/// An attempt that has its arguments. Its result and its final error are both outcomes.
+pub(crate) type JobFuture<'a> = future::BoxFuture<'a, JobResult<AnyOutcome, AnyOutcome>>;
+
+type AnyOutcome = Box<dyn AnyData>;
 
 type Begin<E> = for<'a> fn(Value, &'a Job<E>) -> Result<JobFuture<'a>, EncodingError>;
 
@@ -236,7 +309,9 @@ impl<E: Entity> JobHandler<E> {
         let begin: Begin<E> = |arguments, job| {
             let arguments: M = take_on(job.node(), arguments)?;
             Ok(Box::pin(async move {
-                Ok(Box::new(arguments.run(job).await.into_outcome()?) as Box<dyn AnyData>)
+                let erase = |outcome| Box::new(outcome) as AnyOutcome;
+                let outcome = arguments.run(job).await.into_outcome();
+                outcome.map(erase).map_err(|error| error.map_final(erase))
             }))
         };
         Self { name: M::NAME, begin, arguments: Codec::of::<M>() }

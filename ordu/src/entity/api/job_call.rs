@@ -8,11 +8,13 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use ordu_core::{Backoff, Name, NameError, WallTime};
-use ordu_shards::{EncodedCall, JobEnd, JobId, JobPolicy, UnfinishedJob};
+use ordu_shards::{EncodedCall, JobEnd, JobId, JobPolicy, JobReport, Step, UnfinishedJob};
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
 use crate::encoding::message::Message;
+use crate::entity::api::finished_steps::FinishedSteps;
+use crate::entity::execution::turn::shortened;
 use crate::node::Node;
 use crate::node::decoder::encode_for_store;
 use crate::telemetry::spans::current_trace;
@@ -27,8 +29,34 @@ pub type JobResult<T, E = String> = Result<T, JobError<E>>;
 pub enum JobError<E = String> {
     /// The job is retried after a backoff. If it keeps failing, the health report shows this text.
     Retry(String),
+    /// The job is retried after this delay, as a `Retry-After` header demands, but no sooner than
+    /// after its [first backoff](JobCall::backoff). The attempt counts towards
+    /// [`max_attempts`](JobCall::max_attempts), but the job is not reported as stuck.
+    RetryAfter(Duration, String),
     /// The job ends with [`JobOutcome::Failed`].
     Final(E),
+}
+
+impl<E> JobError<E> {
+    /// Converts a final error, for a step whose error type differs from that of its job.
+    pub fn map_final<F>(self, convert: impl FnOnce(E) -> F) -> JobError<F> {
+        match self {
+            Self::Retry(reason) => JobError::Retry(reason),
+            Self::RetryAfter(delay, reason) => JobError::RetryAfter(delay, reason),
+            Self::Final(error) => JobError::Final(convert(error)),
+        }
+    }
+
+    /// Returns the final error, or else the report that asks for a retry. `context` precedes its
+    /// reason.
+    pub(crate) fn into_final(self, context: &str) -> Result<E, JobReport> {
+        let text = |reason| shortened(&format!("{context}{reason}"));
+        match self {
+            Self::Retry(reason) => Err(JobReport::Failed(text(reason))),
+            Self::RetryAfter(delay, reason) => Err(JobReport::Postponed(delay, text(reason))),
+            Self::Final(error) => Ok(error),
+        }
+    }
 }
 
 impl<E, T: Into<Box<dyn Error + Send + Sync>>> From<T> for JobError<E> {
@@ -98,19 +126,26 @@ pub enum JobOutcome<T, E = String> {
     /// No code of the job has run, and none will.
     NeverBegan(JobEnd),
     /// The job was started, but no attempt returned a result, so **it may or may not have had an
-    /// effect.** A request that it sent may even arrive later. To compensate, use the job's id, for
-    /// example to cancel the payment with that idempotency key.
+    /// effect.** A request that it sent may even arrive later. To compensate, start a job that
+    /// undoes its `steps`, or that cancels the payment with the job's or a step's idempotency key.
     InDoubt {
         /// What [`Job::id`](crate::Job::id) has returned in each attempt.
         id: JobId,
         /// Why the job is not retried.
         cause: JobEnd,
+        /// The steps that have finished.
+        steps: FinishedSteps,
     },
 }
 
-impl<T, E> From<UnfinishedJob> for JobOutcome<T, E> {
-    fn from(UnfinishedJob { id, has_begun, cause, .. }: UnfinishedJob) -> Self {
-        if has_begun { Self::InDoubt { id, cause } } else { Self::NeverBegan(cause) }
+impl<T, E> JobOutcome<T, E> {
+    pub(crate) fn unfinished(job: &UnfinishedJob, steps: &[Step]) -> Self {
+        let cause = job.cause.clone();
+        if job.has_begun {
+            Self::InDoubt { id: job.id, cause, steps: FinishedSteps::new(steps) }
+        } else {
+            Self::NeverBegan(cause)
+        }
     }
 }
 
@@ -123,24 +158,20 @@ pub trait JobOutput: Send + 'static {
     /// What the entity receives.
     type Outcome: Data;
 
-    /// Returns the outcome, or the reason for another attempt.
+    /// Returns the outcome of a job that has succeeded.
     ///
     /// # Errors
     ///
-    /// Fails if the job must run again.
-    fn into_outcome(self) -> Result<Self::Outcome, String>;
+    /// Fails if the job must run again, or with the outcome of a job that has failed for good.
+    fn into_outcome(self) -> JobResult<Self::Outcome, Self::Outcome>;
 }
 
 #[diagnostic::do_not_recommend]
 impl<T: Data, E: Data> JobOutput for JobResult<T, E> {
     type Outcome = JobOutcome<T, E>;
 
-    fn into_outcome(self) -> Result<Self::Outcome, String> {
-        match self {
-            Ok(result) => Ok(JobOutcome::Done(result)),
-            Err(JobError::Final(error)) => Ok(JobOutcome::Failed(error)),
-            Err(JobError::Retry(reason)) => Err(reason),
-        }
+    fn into_outcome(self) -> JobResult<Self::Outcome, Self::Outcome> {
+        self.map(JobOutcome::Done).map_err(|error| error.map_final(JobOutcome::Failed))
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod commit;
 pub(crate) mod config;
 pub(crate) mod feed;
+pub(crate) mod finished_steps;
 pub(crate) mod handle;
 pub(crate) mod job;
 pub(crate) mod job_call;

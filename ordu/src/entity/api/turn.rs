@@ -203,6 +203,10 @@ impl<E: Entity> Turn<E> {
     /// meantime, the entity keeps handling calls, and can sleep or move. If the entity is deleted,
     /// the job keeps running, but can no longer call it or report its outcome.
     ///
+    /// Pass `None` for `reply_to` if the entity does not need the outcome. If that job fails for
+    /// good or runs out of time or attempts, it is kept as a paused job named `NAME (failed ID)`,
+    /// which health reports until an operator restarts or discards it.
+    ///
     /// Use `name` to [cancel](Self::cancel_job) the job. If an unfinished job already has that
     /// name, this turn is rolled back, unless that job has been cancelled, in which case the new
     /// one waits for it to end. The turn is also rolled back if it is the start hook, or if the
@@ -236,10 +240,16 @@ impl<E: Entity> Turn<E> {
     ///     }
     /// }
     /// ```
-    pub fn start_job<O>(&mut self, name: &str, job: JobCall<E, O>, reply_to: ReplyTo<E, O>) {
+    pub fn start_job<O>(
+        &mut self,
+        name: &str,
+        job: JobCall<E, O>,
+        reply_to: impl Into<Option<ReplyTo<E, O>>>,
+    ) {
         let command = job.into_stored(&self.node, &self.key, || self.wall_time()).and_then(
             |(call, policy)| {
-                let reply_to = reply_to.into_stored(&self.node, &self.key)?;
+                let reply_to = reply_to.into().map(|to| to.into_stored(&self.node, &self.key));
+                let reply_to = reply_to.transpose()?;
                 Ok(CallCommand::StartJob(NewJob { name: name.to_owned(), call, reply_to, policy }))
             },
         );

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +10,15 @@ use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, Name, NameError, RequestError};
 use ordu_shards::{
-    self as machine, Action, EncodedCall, EntityError, EntityName, NotRunCause, UnknownCause,
+    self as machine, Action, EncodedCall, EntityError, EntityName, JobReport, NotRunCause,
+    UnknownCause,
 };
 
 use crate::call::options::CallOptions;
 use crate::call::simulate;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
+use crate::entity::api::job_call::{JobError, JobResult};
 use crate::entity::call::fence::{CallOrigin, JobFence, check_write};
 use crate::entity::call::route::{self, Query};
 use crate::entity::store::Key;
@@ -31,7 +34,8 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 /// A call of a method of the entity `E`, with the reply `R`. Await it for the reply, or
 /// [`send`](Self::send) it. Within a turn, you can only await read-only methods. Pass other calls
 /// to [`Turn::send`](crate::Turn::send), [`Turn::ask`](crate::Turn::ask) or a
-/// [timer](crate::Turn::set_timer).
+/// [timer](crate::Turn::set_timer). Within a job, mark a call that can change an entity as a
+/// [`step`](Self::step), or with [`every_attempt`](Self::every_attempt).
 ///
 /// If the method returns `Ok`, or no `Result` at all, its turn has committed. If it returns `Err`,
 /// the turn was rolled back, and the caller gets that error as the reply. The call survives a crash
@@ -41,8 +45,15 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 /// The encoded arguments and the encoded reply can each have 1,020 KiB.
 #[must_use = "nothing happens before it is awaited, or passed to `Turn::send`"]
 pub struct EntityCall<E, R> {
+    call: PlainCall<R>,
+    kind: PhantomData<fn() -> E>,
+}
+
+/// An [`EntityCall`] with any reply `R`. It only exists so that `step` can treat a `Result`
+/// differently from other replies.
+pub struct PlainCall<R> {
     untyped: UntypedEntityCall,
-    types: PhantomData<fn() -> (E, R)>,
+    reply: PhantomData<fn() -> R>,
 }
 
 /// The part that is compiled once for all kinds and replies.
@@ -55,6 +66,7 @@ struct UntypedEntityCall {
     idempotency_key: Option<Result<Name, NameError>>,
     only_reads: bool,
     ignores_error: bool,
+    is_for_every_attempt: bool,
     origin: CallOrigin,
     fence: Option<Arc<JobFence>>,
 }
@@ -76,14 +88,14 @@ impl<E, R> EntityCall<E, R> {
         guards: Guards<'_>,
     ) -> Self {
         let untyped = UntypedEntityCall::new(node, kind, key, message, guards);
-        Self { untyped, types: PhantomData }
+        Self { call: PlainCall { untyped, reply: PhantomData }, kind: PhantomData }
     }
 
     /// Sets how long to wait for the reply. Default: 5 s, or 60 s in a job. Within a method that is
     /// handling a call, the default is capped at that call's [deadline](crate::Turn::deadline).
     /// Messages and timers never expire, so a turn that gives them a timeout is rolled back.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.untyped.timeout = Some(timeout);
+        self.call.untyped.timeout = Some(timeout);
         self
     }
 
@@ -101,7 +113,7 @@ impl<E, R> EntityCall<E, R> {
     /// and an extra row. If the reply was [`Later`](crate::Later), or was removed when the entity
     /// was deleted, a retry fails with [`UnknownCause::ReplyLost`], and does not run.
     pub fn idempotency_key(mut self, key: impl TryInto<Name, Error: Into<NameError>>) -> Self {
-        self.untyped.idempotency_key = Some(Name::new(key));
+        self.call.untyped.idempotency_key = Some(Name::new(key));
         self
     }
 
@@ -110,7 +122,17 @@ impl<E, R> EntityCall<E, R> {
     ///
     /// An awaited call and an `ask` get the error as their reply, so they refuse this option.
     pub fn ignore_error(mut self) -> Self {
-        self.untyped.ignores_error = true;
+        self.call.untyped.ignores_error = true;
+        self
+    }
+
+    /// Lets a job make this write again in every attempt, as for a token that it streams. To make a
+    /// write once, use [`step`](Self::step). Outside a job, this has no effect.
+    ///
+    /// If the call is made through [`Job::handle`](crate::Job::handle), the entity accepts it only
+    /// from the current attempt.
+    pub fn every_attempt(mut self) -> Self {
+        self.call.untyped.is_for_every_attempt = true;
         self
     }
 
@@ -123,28 +145,91 @@ impl<E, R> EntityCall<E, R> {
     /// the same ways as an awaited call, and an [idempotency key](Self::idempotency_key) makes it
     /// safe to retry.
     pub fn send(self) -> BoxFuture<Result<(), EntityError>> {
-        self.untyped.start(true, |call| Box::pin(call.store()))
+        self.call.untyped.start(true, |call| Box::pin(call.store()))
     }
 
     pub(crate) fn key(&self) -> Result<Name, NameError> {
-        self.untyped.key.clone()
+        self.call.untyped.key.clone()
     }
 
     pub(crate) fn into_message(self) -> Message {
-        self.untyped.message
+        self.call.untyped.message
     }
 
     /// Returns the stored call, if it goes to the entity `own`.
     pub(crate) fn into_timer(self, own: &Name) -> Result<EncodedCall, String> {
-        if self.untyped.key.as_ref() != Ok(own) {
+        if self.call.untyped.key.as_ref() != Ok(own) {
             return Err("a timer can only call its own entity; use `cx.handle()`".into());
         }
-        self.untyped.for_turn()
+        self.call.untyped.for_turn()
     }
 
     /// Returns the message that a turn commits.
     pub(crate) fn into_stored(self) -> Result<machine::Message, String> {
-        self.untyped.into_stored()
+        self.call.untyped.into_stored()
+    }
+}
+
+impl<E, T: Data, X: Data> EntityCall<E, Result<T, X>> {
+    /// Makes this call the step `name` of the current [job](crate::Job). **It takes effect exactly
+    /// once**, however often and however late the job is retried. Later attempts get the recorded
+    /// reply, even if they pass other arguments.
+    ///
+    /// An `Err` of the method is recorded too, and is returned as [`JobError::Final`], so `?` ends
+    /// the job. For a method that returns no `Result`, see [`PlainCall::step`].
+    ///
+    /// The call is stored as a message, and costs four commits. It has no timeout: while the
+    /// receiver is paused or its turn keeps failing, the job waits, and health shows that message.
+    /// The rules for names and the limits are those of [`Job::step`](crate::Job::step).
+    ///
+    /// # Cancel safety
+    ///
+    /// A call that has begun may take effect even if its future is dropped. So dropping it fails the
+    /// attempt, and the next attempt gets the reply. Don't put it under a timeout or in `select!`,
+    /// and run concurrent writes with `join` instead of `try_join`.
+    ///
+    /// # Errors
+    ///
+    /// Besides the method's error, returns [`JobError::Retry`] if no job is running.
+    pub fn step(self, name: impl AsRef<str>) -> BoxFuture<JobResult<T, X>> {
+        let reply = self.call.step(name);
+        Box::pin(async { reply.await?.map_err(JobError::Final) })
+    }
+}
+
+impl<R: Data> PlainCall<R> {
+    /// Like [`EntityCall::step`], for a method that returns no `Result`.
+    ///
+    /// # Errors
+    ///
+    /// Fails only if no job is running.
+    pub fn step(&self, name: impl AsRef<str>) -> BoxFuture<Result<R, EntityError>> {
+        let name = name.as_ref().to_owned();
+        let write = self.untyped.for_step(&name);
+        let journal = self.untyped.origin.journal();
+        Box::pin(async move {
+            let reason = "only a job has steps; remove `.step(..)`".into();
+            let journal = journal.ok_or(NotRunCause::Invalid { reason })?;
+            let reply = async {
+                let (to, call) = write?;
+                journal.decode(&name, &journal.write(&name, to, call).await?)
+            };
+            match reply.await {
+                Ok(reply) => Ok(reply),
+                Err(report) => {
+                    journal.park(report).await;
+                    Err(NotRunCause::JobSuperseded.into())
+                }
+            }
+        })
+    }
+}
+
+impl<E, R> Deref for EntityCall<E, R> {
+    type Target = PlainCall<R>;
+
+    fn deref(&self) -> &PlainCall<R> {
+        &self.call
     }
 }
 
@@ -165,6 +250,7 @@ impl UntypedEntityCall {
             idempotency_key: None,
             only_reads: guards.only_reads,
             ignores_error: false,
+            is_for_every_attempt: false,
             origin: guards.origin.or_current(),
             fence: guards.fence.clone(),
         }
@@ -211,6 +297,18 @@ impl UntypedEntityCall {
         self.stored_call().map_err(|error| error.to_string())
     }
 
+    /// Returns the receiver and the call of the write `name`, or why its attempt must end.
+    fn for_step(&self, name: &str) -> Result<(EntityName, EncodedCall), JobReport> {
+        let refuse = |reason: &dyn fmt::Display| format!("cannot make its step {name:?}: {reason}");
+        if self.ignores_error || self.is_for_every_attempt {
+            let reason = "a step runs once and records its error; remove the call's other options";
+            return Err(JobReport::Failed(refuse(&reason)));
+        }
+        let key = self.key.as_ref().map_err(|error| JobReport::Failed(refuse(error)))?;
+        let call = self.for_turn().map_err(|reason| JobReport::Failed(refuse(&reason)))?;
+        Ok((EntityName { kind: self.kind.into(), key: Key::new(key.as_bytes()) }, call))
+    }
+
     /// Returns the encoded reply. The borrow is exclusive because the arguments are not `Sync`.
     async fn request(&mut self, is_send: bool, options: &CallOptions) -> Result<Blob, EntityError> {
         let key = self.key.clone().map_err(RequestError::from)?;
@@ -222,9 +320,8 @@ impl UntypedEntityCall {
             return Err(NotRunCause::Invalid { reason }.into());
         }
         if is_send || !self.only_reads {
-            // The next attempt of a job can read its entity before a message has run there.
-            let is_guarded = idempotency_key.is_some() || self.fence.is_some() && !is_send;
-            check_write(&self.origin, self.kind, self.message.method(), is_guarded)?;
+            let is_marked = self.is_for_every_attempt;
+            check_write(&self.origin, self.kind, self.message.method(), is_marked)?;
         }
         let action = if is_send {
             Action::Send { call: self.stored_call()?, idempotency_key }
@@ -299,11 +396,17 @@ impl<E, R: Data> IntoFuture for EntityCall<E, R> {
     type IntoFuture = BoxFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.untyped.start(false, |call| Box::pin(call.reply()))
+        self.call.untyped.start(false, |call| Box::pin(call.reply()))
     }
 }
 
 impl<E, R> fmt::Debug for EntityCall<E, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.call.fmt(f)
+    }
+}
+
+impl<R> fmt::Debug for PlainCall<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let call = &self.untyped;
         f.debug_tuple("EntityCall").field(&call.describe()).field(&call.message).finish()

@@ -31,7 +31,7 @@ impl AnyCallError for EntityError {
             Self::NotRun(
                 NotRunCause::IdempotencyKeyReused
                 | NotRunCause::WriteInTurn { .. }
-                | NotRunCause::WriteWithoutKey { .. }
+                | NotRunCause::UnmarkedWrite { .. }
                 | NotRunCause::Invalid { .. },
             ) => Blame::Caller,
             Self::NotRun(_) | Self::RolledBack { .. } | Self::Unknown(_) => Blame::Fault,

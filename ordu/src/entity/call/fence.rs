@@ -1,25 +1,51 @@
 //! Keeps code that can run twice from changing an entity twice.
 //!
 //! Turns and jobs are both retried after a crash. So a turn may not await a write to another entity
-//! at all, and a job needs an idempotency key to do so.
+//! at all, and a job must mark each write as a step, or as one that belongs in every attempt.
 
-use ordu_shards::{EntityError, JobAttempt, NotRunCause};
-use std::sync::{Arc, Weak};
-use tokio::sync::{Notify, SetOnce};
+use std::any::Any;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 
+use ordu_core::internal::Map;
+use ordu_shards::{EntityError, JobAttempt, NotRunCause, StepState};
+use tokio::sync::{Notify, SetOnce, oneshot};
+
+use crate::entity::call::journal::Journal;
 use crate::instance::current::{Aside, current_aside, current_gate};
 use crate::instance::gate::Gate;
+use crate::util::locks::lock;
 
-/// Ties the calls of a job to one attempt.
+/// Ties the calls of a job to one attempt, and tells its task how they fare.
 pub(crate) struct JobFence {
     attempt: JobAttempt,
     refused: SetOnce<()>,
     progress: Notify,
+    /// How many [`Wait`]s exist.
+    waits: AtomicUsize,
+    /// The writes that wait for their replies, by the numbers of their steps.
+    writes: Mutex<Map<u16, oneshot::Sender<StepState>>>,
+}
+
+/// While this exists, the attempt neither times out nor counts as stuck.
+pub(crate) struct Wait<'a>(&'a JobFence);
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        self.0.note_progress();
+        self.0.waits.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 impl JobFence {
     pub(crate) fn new(attempt: JobAttempt) -> Self {
-        Self { attempt, refused: SetOnce::new(), progress: Notify::new() }
+        Self {
+            attempt,
+            refused: SetOnce::new(),
+            progress: Notify::new(),
+            waits: AtomicUsize::new(0),
+            writes: Mutex::default(),
+        }
     }
 
     pub(crate) fn attempt(&self) -> JobAttempt {
@@ -33,6 +59,27 @@ impl JobFence {
 
     pub(crate) async fn progress(&self) {
         self.progress.notified().await;
+    }
+
+    pub(crate) fn wait_on_purpose(&self) -> Wait<'_> {
+        self.waits.fetch_add(1, Ordering::SeqCst);
+        Wait(self)
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        0 < self.waits.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn expect_write(&self, number: u16) -> oneshot::Receiver<StepState> {
+        let (sender, receiver) = oneshot::channel();
+        lock(&self.writes).insert(number, sender);
+        receiver
+    }
+
+    pub(crate) fn end_write(&self, number: u16, state: StepState) {
+        if let Some(sender) = lock(&self.writes).remove(&number) {
+            sender.send(state).ok();
+        }
     }
 
     pub(super) fn note(&self, error: &EntityError) {
@@ -60,7 +107,7 @@ pub(crate) enum CallOrigin {
     #[default]
     Outside,
     Turn(Weak<Gate>),
-    Job(Weak<()>),
+    Job(Weak<dyn Any + Send + Sync>),
 }
 
 impl CallOrigin {
@@ -68,23 +115,29 @@ impl CallOrigin {
     pub(crate) fn or_current(&self) -> Self {
         match (current_gate(), current_aside()) {
             (Some(gate), _) => Self::Turn(Arc::downgrade(&gate)),
-            (None, Some(Aside::Job(token))) => Self::Job(Arc::downgrade(&token)),
+            (None, Some(Aside::Job(journal))) => Self::Job(Arc::downgrade(&journal)),
             (None, Some(Aside::LaterReply) | None) => self.clone(),
         }
     }
 
+    /// Returns the steps of the job, while its attempt runs.
+    pub(crate) fn journal(&self) -> Option<Arc<Journal>> {
+        let Self::Job(journal) = self.or_current() else { return None };
+        journal.upgrade()?.downcast::<Journal>().ok().filter(|journal| !journal.has_ended())
+    }
+
     pub(crate) fn is_running_job(&self) -> bool {
-        matches!(self.or_current(), Self::Job(token) if 0 < token.strong_count())
+        self.journal().is_some()
     }
 }
 
-/// Checks a call of `method` that can change an entity of `kind`. With `is_guarded`, it has an
-/// idempotency key or a [`JobFence`].
+/// Checks a call of `method` that can change an entity of `kind`. With `is_marked`, a job may make
+/// it in every attempt.
 pub(crate) fn check_write(
     origin: &CallOrigin,
     kind: &str,
     method: &str,
-    is_guarded: bool,
+    is_marked: bool,
 ) -> Result<(), EntityError> {
     let in_turn = || {
         EntityError::NotRun(NotRunCause::WriteInTurn { kind: kind.into(), method: method.into() })
@@ -96,16 +149,12 @@ pub(crate) fn check_write(
         gate.fail(in_turn().to_string());
         return Err(in_turn());
     }
-    match current_aside() {
-        // A crash can drop this code after the commit of its turn, and a retry can run it
-        // twice.
-        Some(Aside::LaterReply) => Err(in_turn()),
-        Some(Aside::Job(_)) | None if !is_guarded && origin.is_running_job() => {
-            Err(EntityError::NotRun(NotRunCause::WriteWithoutKey {
-                kind: kind.into(),
-                method: method.into(),
-            }))
-        }
-        Some(Aside::Job(_)) | None => Ok(()),
+    // A crash can drop this code after the commit of its turn, and a retry can run it twice.
+    if let Some(Aside::LaterReply) = current_aside() {
+        return Err(in_turn());
     }
+    let Some(journal) = origin.journal().filter(|_| !is_marked) else { return Ok(()) };
+    let error = NotRunCause::UnmarkedWrite { kind: kind.into(), method: method.into() };
+    journal.abort(error.to_string());
+    Err(error.into())
 }

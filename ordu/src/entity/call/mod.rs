@@ -5,6 +5,7 @@ pub(crate) mod deadlock;
 pub(crate) mod entity_call;
 mod error;
 pub(crate) mod fence;
+pub(crate) mod journal;
 pub(crate) mod route;
 pub(crate) mod shard;
 pub(crate) mod subscriber;

@@ -68,6 +68,7 @@ impl Query {
             | Action::Delete
             | Action::Edit(_)
             | Action::Report(..)
+            | Action::Step(_)
             | Action::Repair(..)
             | Action::SetPaused(_) => 0,
         }
@@ -151,8 +152,7 @@ pub(crate) async fn report(
     attempt: JobAttempt,
     report: JobReport,
 ) -> Option<JobVerdict> {
-    let options = CallOptions::new(node.runtime().now(), TIMEOUT);
-    let options = CallOptions { is_admitted: true, delays_leave: false, ..options };
+    let options = CallOptions::for_job(node, TIMEOUT);
     let query = Query::Entity(Action::Report(attempt, report));
     wire::decode(&request(node, kind.into(), key, query, &options).await.ok()?).ok()
 }

@@ -6,6 +6,7 @@ use ordu_shards::{Event, EventKind};
 
 use crate::node::Node;
 use crate::telemetry::drops::Dropped;
+use crate::telemetry::log_limiter::counted;
 
 pub(super) fn report(node: &Node, event: &Event) {
     let kind = event.shard.kind();
@@ -29,6 +30,10 @@ pub(super) fn report(node: &Node, event: &Event) {
         }
         EventKind::RecordDamaged(reason) => {
             node.record_undecodable(format!("entity {key} of kind {kind:?}: {reason}"));
+        }
+        EventKind::CallPaused(call) => {
+            let limiter = node.reporter().log_limiter();
+            counted!(limiter, warn, "a stored call is paused for an operator", kind, key = %key, call);
         }
         EventKind::Halted => tracing::error!(parent: None,
             shard = %event.shard,

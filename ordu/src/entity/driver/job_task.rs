@@ -1,16 +1,19 @@
 //! The task of one attempt of a job, and the signals that the machine gives it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu_core::Name;
-use ordu_shards::{AttemptId, EntityId, Input, JobAttempt, JobReport, JobRun, JobVerdict};
+use ordu_core::{Name, Time};
+use ordu_shards::{
+    AttemptId, EntityId, Input, JobAttempt, JobReport, JobRun, JobVerdict, StepState,
+};
 use tokio::select;
 use tokio::sync::{Notify, SetOnce};
 use tracing::Instrument;
 
 use crate::entity::api::job::{JobNotices, JobScope};
 use crate::entity::call::fence::JobFence;
+use crate::entity::call::journal::Journal;
 use crate::entity::call::route;
 use crate::entity::driver::ShardDriver;
 use crate::entity::execution::kind::EntityKind;
@@ -18,10 +21,14 @@ use crate::entity::execution::turn::shortened;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::log_limiter::counted;
 use crate::telemetry::spans;
+use crate::util::locks::lock;
 use crate::util::panics::{Contained, catch_future};
 
 /// The backoff before a report is retried.
 const REPORT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// A running attempt is listed as stuck once it has made no progress for this long.
+const QUIET: Duration = Duration::from_secs(10);
 
 /// Why an entity refuses the calls of an attempt.
 const REFUSED: &str = "its entity was deleted, or has started another attempt";
@@ -35,11 +42,21 @@ pub(super) struct JobTask {
     signals: Arc<JobSignals>,
 }
 
-#[derive(Default)]
 pub(super) struct JobSignals {
     /// The job is cancelled, or too late.
     stop: SetOnce<()>,
     check: Notify,
+    fence: Arc<JobFence>,
+    progressed_at: Mutex<Time>,
+}
+
+/// Ends a journal, however its attempt ends.
+struct EndsJournal(Arc<Journal>);
+
+impl Drop for EndsJournal {
+    fn drop(&mut self) {
+        self.0.end();
+    }
 }
 
 impl JobSignals {
@@ -49,6 +66,15 @@ impl JobSignals {
 
     pub(super) fn check(&self) {
         self.check.notify_one();
+    }
+
+    pub(super) fn end_write(&self, number: u16, state: StepState) {
+        self.fence.end_write(number, state);
+    }
+
+    /// Returns whether the attempt may be hanging.
+    pub(super) fn is_quiet(&self, now: Time) -> bool {
+        !self.fence.is_waiting() && QUIET < now.since(*lock(&self.progressed_at))
     }
 }
 
@@ -62,7 +88,13 @@ impl JobTask {
         let kind = driver.kind(entity.shard.kind());
         let kind = Arc::clone(kind.expect("the node has the kind of each shard"));
         let key = Name::new(entity.key.bytes().clone()).expect("the machine checks each key");
-        Self { attempt, kind, key, run, signals: Arc::default() }
+        let signals = Arc::new(JobSignals {
+            stop: SetOnce::new(),
+            check: Notify::new(),
+            fence: Arc::new(JobFence::new(attempt.clone())),
+            progressed_at: Mutex::new(driver.node.runtime().now()),
+        });
+        Self { attempt, kind, key, run, signals }
     }
 
     pub(super) fn id(&self) -> AttemptId {
@@ -101,12 +133,15 @@ impl JobTask {
         report
     }
 
-    async fn attempt(&self, driver: &ShardDriver, run: JobRun) -> JobReport {
+    async fn attempt(&self, driver: &ShardDriver, mut run: JobRun) -> JobReport {
         let node = &driver.node;
         let runtime = node.runtime();
         let grace = run.grace;
         let job = run.name.clone();
-        let fence = Arc::new(JobFence::new(self.attempt.clone()));
+        let fence = &self.signals.fence;
+        let journal =
+            Journal::new(node, (self.kind.name(), &self.key), &mut run, Arc::clone(fence));
+        let journal = EndsJournal(Arc::new(journal));
         let timeout = run.timeout;
         let notices = Arc::new(JobNotices::default());
         let mut code = Contained::new(self.kind.run_job()(JobScope {
@@ -114,7 +149,8 @@ impl JobTask {
             kind: Arc::clone(self.kind.methods()),
             key: self.key.clone(),
             run,
-            fence: Arc::clone(&fence),
+            fence: Arc::clone(fence),
+            journal: Arc::clone(&journal.0),
             notices: Arc::clone(&notices),
         }));
         let cancellation = async {
@@ -128,17 +164,20 @@ impl JobTask {
             runtime.sleep_until(end).await;
         };
         let stall = async {
+            // A step that the job has stopped polling can keep a parked one waiting, even on purpose.
             while node.scheduler().until(runtime.now() + timeout, fence.progress()).await.is_some()
+                || fence.is_waiting() && journal.0.parked_report().is_none()
             {
+                *lock(&self.signals.progressed_at) = runtime.now();
             }
-            format!(
+            journal.0.parked_report().unwrap_or_else(|| JobReport::Failed(format!(
                 "it made no progress for {timeout:?}; if it needs longer, call `job.progress()` \
                  or set `attempt_timeout`"
-            )
+            )))
         };
         let (report, cause) = select! {
             biased;
-            () = fence.refused() => (JobReport::Broken(REFUSED.into()), REFUSED),
+            () = fence.refused() => (JobReport::Obsolete, REFUSED),
             end = catch_future(&mut *code) => {
                 let panicked = |text| JobReport::Failed(shortened(&format!("it panicked: {text}")));
                 let end = end.unwrap_or_else(panicked);
@@ -146,11 +185,11 @@ impl JobTask {
                 if !fence.is_refused() {
                     return self.judge(driver, &job, end, notices.has_any());
                 }
-                (JobReport::Broken(REFUSED.into()), REFUSED)
+                (JobReport::Obsolete, REFUSED)
             }
             () = self.superseded(driver) => (JobReport::Stopped, "another attempt has begun"),
-            error = stall => {
-                return self.judge(driver, &job, JobReport::Failed(error), notices.has_any());
+            report = stall => {
+                return self.judge(driver, &job, report, notices.has_any());
             }
             () = cancellation => (JobReport::Stopped, "it did not end within its grace period"),
             () = leave => (JobReport::Stopped, "its node shut down before it finished"),

@@ -22,8 +22,8 @@ use ordu_core::internal::{Map, Set};
 use ordu_core::{Name, StartReason, Time};
 use ordu_shards::store::{Key, Shard};
 use ordu_shards::{
-    AttemptId, Config, EntityId, EntityStatus, Event, EventKind, Input, JobAttempt, JobStep, Now,
-    Output, Receiver, Report, Response, ShardId, Shards, TurnId,
+    AttemptId, Config, EntityId, EntityStatus, Event, EventKind, Input, JobAttempt, JobCommand,
+    Now, Output, Receiver, Report, Response, ShardId, Shards, TurnId,
 };
 use smallvec::SmallVec;
 use tokio::select;
@@ -510,7 +510,7 @@ impl DriverState {
             Output::Rows { turn, number, rows } => self.turns.get(&turn)?.hand_rows(number, rows),
             Output::AwaitReply(turn) => self.turns.get(&turn)?.allow_reply(),
             Output::Cancel(turn) => self.turns.remove(&turn)?.cancel(),
-            Output::Job(id, JobStep::Run(entity, job, run)) => {
+            Output::Job(id, JobCommand::Run(entity, job, run)) => {
                 return Some(self.add_job(JobTask::new(
                     driver,
                     JobAttempt { id, job },
@@ -518,7 +518,7 @@ impl DriverState {
                     Some(run),
                 )));
             }
-            Output::Job(id, JobStep::Withdraw(entity, job)) => {
+            Output::Job(id, JobCommand::Withdraw(entity, job)) => {
                 return Some(self.add_job(JobTask::new(
                     driver,
                     JobAttempt { id, job },
@@ -526,8 +526,11 @@ impl DriverState {
                     None,
                 )));
             }
-            Output::Job(id, JobStep::Stop) => self.jobs.get(&id)?.stop(),
-            Output::Job(id, JobStep::Check) => self.jobs.get(&id)?.check(),
+            Output::Job(id, JobCommand::Stop) => self.jobs.get(&id)?.stop(),
+            Output::Job(id, JobCommand::Check) => self.jobs.get(&id)?.check(),
+            Output::Job(id, JobCommand::WriteEnded(number, state)) => {
+                self.jobs.get(&id)?.end_write(number, state)
+            }
             Output::Confirmed(shard, commit) => {
                 driver.node.entity_store().shard_table().entry(&shard).seen().raise(commit);
             }
@@ -577,7 +580,14 @@ impl LocalShards for ShardDriver {
 
     fn kind_stats(&self) -> Vec<(String, KindStats)> {
         let now = read_clocks(&self.node);
-        let reports = self.read(|machine| machine.report_kinds(now));
+        let mut reports = self.read(|machine| machine.report_kinds(now));
+        // The machine knows how long an attempt has run, but not whether it makes progress.
+        for report in &mut reports {
+            let jobs = &lock(&self.state).jobs;
+            report
+                .long_jobs
+                .retain(|(id, _)| jobs.get(id).is_some_and(|job| job.is_quiet(now.time())));
+        }
         let stats = |(kind, report): (&Arc<EntityKind>, _)| {
             (kind.name().to_owned(), kind.meter().stats(now, report, self.kinds.len()))
         };

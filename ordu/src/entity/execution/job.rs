@@ -3,10 +3,13 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use ordu_core::Blob;
 use ordu_core::transport::BoxFuture;
 use ordu_shards::{JobReport, REPLY_BYTES_MAX};
+use tokio::select;
 
 use crate::encoding::message::{AnyData, Message};
+use crate::encoding::parts::{Parts, describe, split};
 use crate::entity::api::Entity;
 use crate::entity::api::job::{Job, JobScope};
 use crate::entity::execution::turn::shortened;
@@ -43,10 +46,16 @@ fn run_observed(scope: JobScope, attempt: JobFn, kind: &str) -> BoxFuture<JobRep
         let report = attempt.await;
         match &report {
             JobReport::Finished(result) => watch.note(|| Fact::Returned(Ok(result.clone()))),
-            JobReport::Failed(error) | JobReport::Refused(error) | JobReport::Broken(error) => {
+            JobReport::Failed(error)
+            | JobReport::Postponed(_, error)
+            | JobReport::Refused(error)
+            | JobReport::Broken(error) => {
                 watch.note(|| Fact::Returned(Err(error.clone())));
             }
-            JobReport::Running | JobReport::Stopped | JobReport::Withdrawn => (),
+            JobReport::Running
+            | JobReport::Stopped
+            | JobReport::Obsolete
+            | JobReport::Withdrawn => (),
         }
         report
     })
@@ -55,7 +64,9 @@ fn run_observed(scope: JobScope, attempt: JobFn, kind: &str) -> BoxFuture<JobRep
 fn attempt<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
     Box::pin(async move {
         let message = Message::Encoded(scope.run.call.message.clone().into());
-        let caller = Caller::aside(Aside::Job(Arc::default()));
+        let journal = Arc::clone(&scope.journal);
+        let has_reply_method = scope.run.has_reply_method;
+        let caller = Caller::aside(Aside::Job(Arc::clone(&journal) as _));
         let (name, offset) = message.header().map_or(("", 0), |((_, name), at)| (name, at));
         let Some(handler) = E::JOBS.iter().find(|handler| handler.name == name) else {
             return JobReport::Refused(format!("this release has no job {name:?}"));
@@ -72,11 +83,36 @@ fn attempt<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
                     return JobReport::Refused(format!("cannot decode {what}"));
                 }
             };
-        match run_as(caller, pin!(attempt)).await {
-            Ok(outcome) => encode_outcome(job.node(), &*outcome),
-            Err(reason) => JobReport::Failed(shortened(&reason)),
+        let attempt = pin!(attempt);
+        // The code goes first, so that a step which follows another keeps the attempt running.
+        let result = select! {
+            biased;
+            result = run_as(caller, attempt) => result,
+            report = journal.interruption() => return report,
+        };
+        if let Some(report) = journal.mistake() {
+            return report;
+        }
+        match result.map_err(|error| error.into_final("")) {
+            Err(Err(report)) => report,
+            Ok(outcome) | Err(Ok(outcome)) if has_reply_method => {
+                encode_outcome(job.node(), &*outcome)
+            }
+            Ok(_) => JobReport::Finished(Blob::default()),
+            Err(Ok(failure)) => JobReport::Broken(shortened(&describe_failure(&*failure))),
         }
     })
+}
+
+/// Describes a [`JobOutcome::Failed`](crate::JobOutcome::Failed), whose error need not have
+/// `Display`.
+fn describe_failure(outcome: &dyn AnyData) -> String {
+    let bytes = outcome.encode_after(Vec::new()).unwrap_or_default();
+    let Parts::Map(variant) = split(&bytes) else { return "it has failed".into() };
+    format!(
+        "it has failed: {}",
+        String::from_iter(variant.iter().map(|(_, error)| describe(error)))
+    )
 }
 
 fn encode_outcome(node: &Node, outcome: &dyn AnyData) -> JobReport {

@@ -9,7 +9,7 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, Name, WallTime};
 use ordu_shards::{
     self as machine, Argument, CallCommand, Delivery, FeedReply, Finished, Receiver, Repeat, Reply,
-    RollbackCause, RowChanges, Shell, StateChange, Timer, TurnOutcome, Work,
+    RollbackCause, RowChanges, Shell, StateChange, Step, Timer, TurnOutcome, Work,
 };
 
 use crate::encoding::message::{AnyData, Message};
@@ -452,17 +452,21 @@ pub(crate) fn follow_schedule(
 
 /// Returns the message of a delivery with all its arguments.
 fn complete(delivery: &Delivery) -> Blob {
-    with_argument(&delivery.call, delivery.argument.as_ref())
+    with_argument(&delivery.call, delivery.argument.as_ref(), &delivery.steps)
 }
 
 /// Appends the reply or the outcome to the other arguments of `call`.
-pub(crate) fn with_argument(call: &machine::EncodedCall, argument: Option<&Argument>) -> Blob {
+pub(crate) fn with_argument(
+    call: &machine::EncodedCall,
+    argument: Option<&Argument>,
+    steps: &[Step],
+) -> Blob {
     let last = match argument {
         None => return call.message.clone(),
         Some(Argument::Encoded(bytes)) => bytes.to_vec(),
         // These variants are encoded alike for all types.
         Some(Argument::Unfinished(job)) => {
-            encode(&JobOutcome::<(), ()>::from(job.clone())).expect("it has only plain fields")
+            encode(&JobOutcome::<(), ()>::unfinished(job, steps)).expect("it has only plain fields")
         }
     };
     [&call.message, &last[..]].concat().into()

@@ -87,7 +87,8 @@ impl KindMeter {
     /// `kinds` is the number of kinds on this node.
     pub(crate) fn stats(&self, now: Now, report: KindReport, kinds: usize) -> KindStats {
         let listed_max = CALLS_LISTED_MAX.div_ceil(kinds);
-        let listed = report.stuck.iter().chain(&report.long_jobs).take(listed_max).map(|call| {
+        let long_jobs = report.long_jobs.iter().map(|(_, job)| job);
+        let listed = report.stuck.iter().chain(long_jobs).take(listed_max).map(|call| {
             let mut stuck = stuck_call::describe(call, now.wall());
             stuck.cause = stuck.cause.chars().take(REASON_CHARS_MAX).collect();
             (call.entity.key.bytes().clone(), stuck)

@@ -5,8 +5,8 @@ use futures_util::future::try_join_all;
 use ordu::admin::CallState;
 use ordu::store::Fault;
 use ordu::{
-    EntityConfig, EntityError, Job, JobEnd, JobError, JobId, JobOutcome, JobResult, Node,
-    NodeBuilder, NodeId, RollbackCause, Turn,
+    EntityConfig, EntityError, FinishedSteps, Job, JobEnd, JobError, JobId, JobOutcome, JobResult,
+    Node, NodeBuilder, NodeId, RollbackCause, Turn,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -98,7 +98,7 @@ impl Agent {
             Task::Count(end) => {
                 for number in job.handle().numbers().await?.len()..end {
                     job.sleep(SECOND).await;
-                    job.handle().append(number).await?;
+                    job.handle().append(number).every_attempt().await?;
                 }
             }
             Task::ReturnBytes(bytes) => return Ok("x".repeat(bytes)),
@@ -145,7 +145,8 @@ impl Attempts {
     }
 
     fn in_doubt(&self, cause: JobEnd) -> Outcome {
-        JobOutcome::InDoubt { id: self.all().last().unwrap().0, cause }
+        let id = self.all().last().unwrap().0;
+        JobOutcome::InDoubt { id, cause, steps: FinishedSteps::default() }
     }
 }
 
@@ -427,7 +428,7 @@ async fn job_does_not_take_a_leave_for_a_cancellation() {
 async fn job_that_keeps_killing_its_node_is_paused() {
     let (rig, attempts, mut node) = lone_node().await;
     agent(&node, 1).begin(Task::Wait(HOUR)).await.unwrap();
-    for crash in 1..=6 {
+    for crash in 1..=8 {
         pass(70).await;
         assert_eq!(attempts.count(), crash);
         if crash == 4 {
@@ -438,7 +439,7 @@ async fn job_that_keeps_killing_its_node_is_paused() {
     }
     pass(70).await;
     let job = node.admin().stuck_calls().remove(0);
-    assert_eq!((&*job.state, attempts.count()), ("paused", 6));
+    assert_eq!((&*job.state, attempts.count()), ("paused", 8));
     assert_eq!(node.admin().entities("agent").discard_call("1", &job.id).await, Ok(true));
     pass(1).await;
     assert_eq!(agent(&node, 1).outcomes().await, Ok(vec![attempts.in_doubt(JobEnd::Cancelled)]));

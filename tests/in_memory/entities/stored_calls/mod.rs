@@ -11,6 +11,7 @@ mod refusals;
 mod restores;
 mod rollbacks;
 mod schedules;
+mod steps;
 
 use std::time::Duration;
 

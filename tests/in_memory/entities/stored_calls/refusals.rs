@@ -13,7 +13,7 @@ use crate::harness::{pass, started};
 #[derive(Default, Serialize, Deserialize)]
 struct Till {
     coins: i64,
-    errors: Vec<Option<EntityError>>,
+    outcome: Option<JobOutcome<()>>,
 }
 
 #[ordu::entity(kind = "till")]
@@ -47,7 +47,7 @@ impl Till {
     #[ordu(start)]
     fn wake(&mut self, cx: &mut Turn<Self>) {
         if cx.key().to_text() == "eager" {
-            self.begin(cx);
+            self.begin("step".into(), cx);
         }
     }
 
@@ -60,32 +60,34 @@ impl Till {
         cx.sleep(time).await;
     }
 
-    fn begin(&mut self, cx: &mut Turn<Self>) {
-        cx.start_job("pay", cx.handle().pay(), cx.handle().paid());
+    fn begin(&mut self, way: String, cx: &mut Turn<Self>) {
+        cx.start_job("pay", cx.handle().pay(way).max_attempts(3), cx.handle().paid());
     }
 
+    /// Ignores the error, as careless code does.
     #[ordu(job)]
-    async fn pay(job: &Job<Self>) -> JobResult<Vec<Option<EntityError>>> {
+    async fn pay(way: String, job: &Job<Self>) -> JobResult<()> {
         let other = job.entity::<Self>("other");
-        let errors = vec![
-            other.add().await.err(),
-            other.add().send().await.err(),
-            job.handle().add().send().await.err(),
-            other.as_handle().delete().await.err(),
-            other.coins().await.err(),
-            other.add().idempotency_key(job.id()).await.err(),
-        ];
-        if job.attempt() < 3 { Err("on demand".into()) } else { Ok(errors) }
+        match &*way {
+            "await" => drop(other.add().await),
+            "send" => drop(other.add().send().await),
+            "key" => drop(other.add().idempotency_key(job.id()).await),
+            "own" => drop(job.handle().add().await),
+            "own send" => drop(job.handle().add().send().await),
+            "delete" => drop(other.as_handle().delete().await),
+            "read" => drop(other.coins().await),
+            _ => drop(other.add().step("add").await),
+        }
+        if job.attempt() < 3 { Err("on demand".into()) } else { Ok(()) }
     }
 
     #[ordu(reply)]
-    fn paid(&mut self, outcome: JobOutcome<Vec<Option<EntityError>>>) {
-        let JobOutcome::Done(errors) = outcome else { panic!("{outcome:?}") };
-        self.errors = errors;
+    fn paid(&mut self, outcome: JobOutcome<()>) {
+        self.outcome = Some(outcome);
     }
 
-    fn errors(&self) -> Vec<Option<EntityError>> {
-        self.errors.clone()
+    fn outcome(&self) -> Option<JobOutcome<()>> {
+        self.outcome.clone()
     }
 }
 
@@ -117,20 +119,16 @@ async fn turn_that_awaits_a_write_is_discarded_before_any_effect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn job_writes_to_another_entity_only_with_a_key_and_then_once() {
+async fn job_writes_only_with_a_mark_and_a_step_only_once() {
     let node = started(usual_rig().store_node("a").entity::<Till>(())).await;
-    till(&node, 0).begin().await.unwrap();
-    pass(10).await;
-    let refused = |method: &str| {
-        Some(EntityError::NotRun(NotRunCause::WriteWithoutKey {
-            kind: "till".into(),
-            method: method.into(),
-        }))
-    };
-    let expected =
-        vec![refused("add"), refused("add"), refused("add"), refused("delete"), None, None];
-    assert_eq!(till(&node, 0).errors().await, Ok(expected));
-    assert_eq!(till(&node, "other").coins().await, Ok(1));
+    for way in ["read", "step", "await", "send", "key", "own", "own send", "delete"] {
+        till(&node, 0).begin(way.into()).await.unwrap();
+        pass(5).await;
+        let outcome = format!("{:?}", till(&node, 0).outcome().await);
+        let expected = if ["read", "step"].contains(&way) { "Done" } else { "needs `.step(name)`" };
+        assert!(outcome.contains(expected), "{way}: {outcome}");
+    }
+    assert_eq!((till(&node, 0).coins().await, till(&node, "other").coins().await), (Ok(0), Ok(1)));
 }
 
 #[tokio::test(start_paused = true)]

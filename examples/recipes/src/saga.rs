@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 type BoxError = Box<dyn Error + Send + Sync>;
 
 const SECOND: Duration = Duration::from_secs(1);
+const PRICE: u64 = 100;
 
 #[async_trait]
 trait Hotel: Send + Sync {
@@ -22,42 +23,65 @@ trait Hotel: Send + Sync {
     async fn release(&self, id: JobId) -> Result<(), BoxError>;
 }
 
+#[derive(Default, Serialize, Deserialize)]
+struct Card {
+    spent: u64,
+}
+
+#[ordu::entity(kind = "card")]
+impl Card {
+    fn charge(&mut self, amount: u64) -> Result<(), String> {
+        self.spent += amount;
+        if self.spent <= 500 { Ok(()) } else { Err("over the limit".into()) }
+    }
+
+    fn refund(&mut self, amount: u64) {
+        self.spent -= amount;
+    }
+
+    fn spent(&self) -> u64 {
+        self.spent
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 enum Status {
     #[default]
     New,
     Reserving,
     Booked,
-    SoldOut,
+    Refused,
     Cancelling,
     Cancelled,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 struct Booking {
+    guest: String,
     status: Status,
-    /// The id under which the hotel may hold a room. `None` while a job is releasing the room.
-    reservation: Option<JobId>,
+    /// The id under which the hotel holds the room, while the status is `Booked`.
+    room: Option<JobId>,
     history: Log<Status>,
 }
 
 #[ordu::entity(kind = "booking", env = Arc<dyn Hotel>)]
 impl Booking {
-    fn book(&mut self, cx: &mut Turn<Self>) {
+    fn book(&mut self, guest: String, cx: &mut Turn<Self>) {
         if self.status == Status::New {
+            self.guest.clone_from(&guest);
             self.set_status(Status::Reserving);
-            cx.start_job("reserve", cx.handle().reserve(), cx.handle().reserved());
+            cx.start_job("reserve", cx.handle().reserve(guest), cx.handle().reserved());
         }
     }
 
     fn cancel(&mut self, cx: &mut Turn<Self>) {
-        self.set_status(match self.status {
-            Status::New | Status::SoldOut | Status::Cancelled => Status::Cancelled,
-            Status::Reserving | Status::Booked | Status::Cancelling => Status::Cancelling,
-        });
-        cx.cancel_job("reserve");
-        if let Some(id) = self.reservation.take() {
-            cx.start_job("release", cx.handle().release(id), cx.handle().released(id));
+        if self.status == Status::Reserving {
+            self.set_status(Status::Cancelling);
+            cx.cancel_job("reserve");
+        } else if let Some(room) = self.room.take() {
+            self.start_undo(room, PRICE, cx);
+        } else if self.status == Status::New {
+            self.set_status(Status::Cancelled);
         }
     }
 
@@ -65,46 +89,60 @@ impl Booking {
         &self.history
     }
 
+    /// The saga. It returns the id of the reservation.
     #[ordu(job)]
-    async fn reserve(job: &Job<Self>) -> JobResult<JobId> {
-        let has_room = timeout(5 * SECOND, job.env().reserve(job.id())).await??;
-        has_room.then(|| job.id()).ok_or("sold out".to_owned()).or_fail()
+    async fn reserve(guest: String, job: &Job<Self>) -> JobResult<JobId> {
+        let card = job.entity::<Card>(guest);
+        card.charge(PRICE).step("charge").await?;
+        let reserve = |key| async move {
+            let has_room = timeout(5 * SECOND, job.env().reserve(key)).await??;
+            has_room.then_some(key).ok_or("sold out".to_owned()).or_fail()
+        };
+        let room = job.step("room", reserve).await;
+        if room.is_err() {
+            card.refund(PRICE).step("refund").await?;
+        }
+        room
     }
 
     #[ordu(reply)]
     fn reserved(&mut self, outcome: JobOutcome<JobId>, cx: &mut Turn<Self>) {
         let is_wanted = self.status == Status::Reserving;
         match outcome {
-            JobOutcome::Done(id) if is_wanted => {
-                self.reservation = Some(id);
+            JobOutcome::Done(room) if is_wanted => {
+                self.room = Some(room);
                 self.set_status(Status::Booked);
             }
-            JobOutcome::Done(id) | JobOutcome::InDoubt { id, .. } => {
-                self.reservation = Some(id);
-                self.cancel(cx);
+            JobOutcome::Done(room) => self.start_undo(room, PRICE, cx),
+            JobOutcome::InDoubt { id, steps, .. } => {
+                // The hotel may hold a room even if that step has not finished.
+                let is_paid = steps.succeeded("charge") && !steps.succeeded("refund");
+                self.start_undo(id.step_key("room"), if is_paid { PRICE } else { 0 }, cx);
             }
-            JobOutcome::Failed(_) if is_wanted => self.set_status(Status::SoldOut),
+            JobOutcome::Failed(_) if is_wanted => self.set_status(Status::Refused),
             JobOutcome::Failed(_) | JobOutcome::NeverBegan(_) => self.set_status(Status::Cancelled),
         }
     }
 
     #[ordu(job)]
-    async fn release(id: JobId, job: &Job<Self>) -> JobResult<()> {
-        Ok(timeout(5 * SECOND, job.env().release(id)).await??)
+    async fn undo(guest: String, room: JobId, paid: u64, job: &Job<Self>) -> JobResult<()> {
+        let release = |_| async { Ok(timeout(5 * SECOND, job.env().release(room)).await??) };
+        job.step("release", release).await?;
+        job.entity::<Card>(guest).refund(paid).step("refund").await?;
+        Ok(job.handle().confirm_cancellation().step("confirm").await?)
     }
 
-    #[ordu(reply)]
-    fn released(&mut self, id: JobId, outcome: JobOutcome<()>) {
-        if outcome == JobOutcome::Done(()) {
-            self.set_status(Status::Cancelled);
-        } else {
-            // Perhaps an operator stopped the job. Keep the id, so the next `cancel` can retry.
-            self.reservation = Some(id);
-        }
+    fn confirm_cancellation(&mut self) {
+        self.set_status(Status::Cancelled);
     }
 }
 
 impl Booking {
+    fn start_undo(&mut self, room: JobId, paid: u64, cx: &mut Turn<Self>) {
+        self.set_status(Status::Cancelling);
+        cx.start_job("undo", cx.handle().undo(self.guest.clone(), room, paid), None);
+    }
+
     fn set_status(&mut self, status: Status) {
         if self.status != status {
             self.status = status;
@@ -116,29 +154,28 @@ impl Booking {
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let hotel = Arc::new(Mutex::new(Rooms::default()));
-    let builder = Node::builder("a").store(MemoryStore::new());
+    let builder = Node::builder("a").store(MemoryStore::new()).entity::<Card>(());
     let node = builder.entity::<Booking>(hotel.clone()).start().await?;
-    let taken = || hotel.lock().expect("no panic").taken.len();
+    let show = async |guest: &str, status: Status| {
+        node.entity::<Booking>(guest).history().wait_for(move |entry| *entry == status).await?;
+        let spent = node.entity::<Card>(guest).spent().await?;
+        let taken = hotel.lock().expect("no panic").taken.len();
+        println!("{guest}: {status:?}, spent: {spent}, rooms taken: {taken}");
+        Ok::<(), Box<dyn Error>>(())
+    };
 
-    let ann = node.entity::<Booking>("ann");
-    ann.book().await?;
-    let is_decided = |status: &Status| matches!(status, Status::Booked | Status::SoldOut);
-    let status = ann.history().wait_for(is_decided).await?;
-    println!("ann books: {status:?}, rooms taken: {}", taken());
+    node.entity::<Booking>("ann").book("ann".into()).await?;
+    show("ann", Status::Booked).await?;
 
-    let bob = node.entity::<Booking>("bob");
-    bob.book().await?;
-    bob.cancel().await?;
-    let status = bob.history().wait_for(|status| *status == Status::Cancelled).await?;
-    println!("bob books and cancels: {status:?}, rooms taken: {}", taken());
+    node.entity::<Booking>("bob").book("bob".into()).await?;
+    node.entity::<Booking>("bob").cancel().await?;
+    show("bob", Status::Cancelled).await?;
 
-    ann.cancel().await?;
-    let status = ann.history().wait_for(|status| *status == Status::Cancelled).await?;
-    println!("ann cancels: {status:?}, rooms taken: {}", taken());
-    Ok(())
+    node.entity::<Booking>("ann").cancel().await?;
+    show("ann", Status::Cancelled).await
 }
 
-/// Stands in for a hotel with 15 rooms.
+/// Stands in for a hotel with 5 rooms.
 #[derive(Clone, Default, PartialEq)]
 struct Rooms {
     taken: BTreeSet<JobId>,
@@ -147,7 +184,7 @@ struct Rooms {
 
 impl Rooms {
     fn reserve(&mut self, id: JobId) -> bool {
-        let has_room = *self.answers.entry(id).or_insert(self.taken.len() < 15);
+        let has_room = *self.answers.entry(id).or_insert(self.taken.len() < 5);
         if has_room {
             self.taken.insert(id);
         }
@@ -195,7 +232,7 @@ mod tests {
 
     async fn guest(client: Client) -> Result<(), Box<dyn Error>> {
         let booking = client.node().entity::<Booking>(client.id());
-        booking.book().await?;
+        booking.book(format!("guest {}", client.below(3))).await?;
         for _ in 0..client.below(3) {
             // Wait between 1 ms and 10 s, so that cancellations hit every stage of a booking.
             client.sleep(Duration::from_millis(10_u64.pow(client.below(5) as u32))).await;
@@ -205,25 +242,27 @@ mod tests {
         Ok(())
     }
 
-    fn hotel_agrees(moment: &Moment<'_>) -> Result<(), String> {
+    fn books_agree(moment: &Moment<'_>) -> Result<(), String> {
         let mut booked = BTreeSet::new();
         for (key, booking) in moment.entities::<Booking>() {
             let is_cancelled = moment.shared::<Cancellations>().lock().unwrap().contains(&key);
             match (booking.status, is_cancelled) {
-                (Status::Booked, false) => booked.extend(booking.reservation),
-                (Status::SoldOut, false) | (Status::Cancelled, _) => {}
+                (Status::Booked, false) => booked.extend(booking.room),
+                (Status::Refused | Status::Cancelled, _) => {}
                 (status, _) => return Err(format!("booking {key} is still {status:?}")),
             }
         }
+        equal(moment.sum(Card::spent), PRICE * booked.len() as u64)?;
         equal(moment.fake::<Rooms>().taken, booked)
     }
 
     #[test]
-    fn hotel_holds_exactly_the_booked_rooms() {
+    fn exactly_the_booked_rooms_are_held_and_paid() {
         Simulation::new(3)
             .entity::<Booking>(|testbed| Arc::new(testbed.fake::<Rooms>()))
+            .entity::<Card>(|_| ())
             .client(2 * SECOND, guest)
-            .expect(eventually("the hotel agrees", hotel_agrees))
+            .expect(eventually("the books agree", books_agree))
             .duration(45 * SECOND)
             .seeds(16)
             .run();

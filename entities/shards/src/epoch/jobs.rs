@@ -1,0 +1,315 @@
+//! The transactions of jobs: the start of an attempt, its steps and reports, and the end of the job.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use ordu_core::Blob;
+use ordu_core::wire::encode;
+
+use crate::calls::protocol::Response;
+use crate::epoch::transaction::Transaction;
+use crate::interface::{JobCommand, Shell};
+use crate::rollback::RollbackCause;
+use crate::rows::{DEADLINES, ENTRY_KEY_BYTES_MAX, EntityGeneration, JOBS, with_tag};
+use crate::store::{Due, Row};
+use crate::stored_calls::call::{CallIdentity, EncodedCall};
+use crate::stored_calls::job::{JobAttempt, JobReport, JobRun, JobVerdict, NewJob};
+use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
+use crate::stored_calls::message::{Argument, Exchange, MessageHeader};
+use crate::stored_calls::queue::Queue;
+use crate::stored_calls::row::{CallRow, Stage};
+use crate::stored_calls::step::{NewStep, Step, StepState, StepWork, StepWrite, step_row};
+use crate::turns::gate::Held;
+use crate::turns::job_attempts::AttemptLabel;
+
+impl<S: Shell> Transaction<'_, '_, S> {
+    /// Begins an attempt of a job with its `steps`, if it may. If the job is not due yet, returns
+    /// when it is.
+    pub(super) fn begin_due_job(
+        &mut self,
+        row: &Blob,
+        steps: Result<Vec<Step>, String>,
+    ) -> Result<Option<Due>, String> {
+        let Some(mut call) = self.get(row)? else { return Ok(None) };
+        if !self.may_begin_job(row, &call) {
+            return Ok(call.due().filter(|due| self.cx.wall < due.at));
+        }
+        if call.check_limits(self.cx.wall).is_some() {
+            self.settle_job(row, call, None);
+            return Ok(None);
+        }
+        match steps {
+            Ok(steps) => self.begin_job(row, &mut call, steps),
+            // An attempt that lacked this step would run it again.
+            Err(reason) => {
+                call.pause(format!("cannot decode the row of one of its steps: {reason}"));
+                self.report_pause(row, &call);
+            }
+        }
+        self.put(row, &call);
+        Ok(None)
+    }
+
+    pub(super) fn handle_report(
+        &mut self,
+        attempt: &JobAttempt,
+        report: JobReport,
+    ) -> Result<Response, String> {
+        let mut verdict = JobVerdict::Superseded;
+        if let Some(before) = self.get(&attempt.job)? {
+            verdict = before.verdict(attempt.id);
+            let mut call = before.clone();
+            let result = call.handle_report(self.cx.wall, self.cx.random, attempt.id, report);
+            if call != before {
+                self.settle_job(&attempt.job, call, result);
+            }
+        }
+        Ok(Response::Reply(encode(&verdict).into()))
+    }
+
+    /// Stores a step of `attempt`, unless its job has that step. Replies with the stored state.
+    pub(super) fn add_step(
+        &mut self,
+        attempt: &JobAttempt,
+        NewStep { job, number, name, work }: NewStep,
+    ) -> Result<Response, String> {
+        let is_current = |call: &CallRow| {
+            call.verdict(attempt.id) != JobVerdict::Superseded && call.identity.job_id() == job
+        };
+        let Some(before) = self.get(&attempt.job)?.filter(is_current) else {
+            return Ok(Response::Superseded);
+        };
+        let row = step_row(job, number);
+        if let Some(bytes) = self.pinned.get(&self.entity.key, &row) {
+            return Ok(Response::Reply(encode(&Step::decode(bytes)?.state).into()));
+        }
+        let step = match work {
+            // Even a full store takes this, because the work would otherwise be repeated.
+            StepWork::Done(result) => {
+                Step { number, name, receiver: None, state: StepState::Finished(result) }
+            }
+            StepWork::Write(..) if self.cx.store.is_full() => {
+                return Ok(Response::RolledBack(RollbackCause::StoreFull));
+            }
+            StepWork::Write(to, call) => {
+                let identity = before.identity.derive(("step", &name));
+                let step =
+                    Step { number, name, receiver: Some(to.clone()), state: StepState::Waiting };
+                let write = StepWrite { job_row: attempt.job.clone(), job, step: step.clone() };
+                let (generation, job_name) = EntityGeneration::split(&attempt.job);
+                let envelope = MessageHeader {
+                    exchange: Exchange::Write(Box::new(write)),
+                    ..self.envelope((to == self.entity).then_some(generation))
+                };
+                self.mark_as_growth();
+                self.post_from(Some(job_name), to, identity, call, envelope);
+                step
+            }
+        };
+        self.write(row, Some(step.encode()));
+        let mut call = before.clone();
+        call.add_step(&step);
+        if call != before {
+            self.put(&attempt.job, &call);
+        }
+        Ok(Response::Reply(encode(&step.state).into()))
+    }
+
+    /// Stores the reply to a write in its step. `call` is now in the row of its job.
+    pub(super) fn finish_write(&mut self, write: StepWrite, call: Option<CallRow>) {
+        let StepWrite { job_row, job, step } = write;
+        // A job that has returned a result did not wait, and its steps are gone.
+        let call = call.filter(|call| call.identity.job_id() == job);
+        let Some(mut call) = call else { return };
+        if !call.job_mut().steps.end_wait(step.number) {
+            return;
+        }
+        if step.state == StepState::Dropped {
+            call.job_mut().end.get_or_insert(JobEnd::Cancelled);
+        }
+        self.write(step_row(job, step.number), Some(step.encode()));
+        if let Some(run) = call.run() {
+            self.hold(Held::News(run.attempt, JobCommand::WriteEnded(step.number, step.state)));
+        }
+        self.settle_job(&job_row, call, None);
+    }
+
+    /// Writes a job after a change, and does all that follows from it: stops its attempt, begins
+    /// the next one, or ends the job.
+    pub(super) fn settle_job(&mut self, row: &Blob, mut call: CallRow, result: Option<Blob>) {
+        let end = call.check_limits(self.cx.wall);
+        let run = call.run();
+        let job = call.job_mut();
+        if let Some(deadline) = job.policy.deadline {
+            let due = Some(Queue::Maintenance.at(deadline));
+            let is_open = end.is_none() && result.is_none();
+            self.write(
+                with_tag(DEADLINES, row),
+                is_open.then(|| Row { due, ..Row::plain(Blob::default()) }),
+            );
+        }
+        if let Some(run) = run {
+            if job.is_restarting {
+                self.hold(Held::News(run.attempt, JobCommand::Check));
+            } else if end.is_some() {
+                self.hold(Held::News(run.attempt, JobCommand::Stop));
+            }
+            return self.put(row, &call);
+        }
+        self.end_attempt(row);
+        match (result, end) {
+            (Some(result), _) => self.end_job(row, call, Ok(result)),
+            (None, Some(_)) if job.awaits_writes() => {
+                call.stage = Stage::Waiting;
+                self.put(row, &call);
+            }
+            (None, Some(cause)) => self.end_job(row, call, Err(cause)),
+            (None, None) => {
+                // A job with steps goes through the queue of due jobs, which reads them first.
+                if !call.has_steps() && self.may_begin_job(row, &call) {
+                    self.begin_job(row, &mut call, Vec::new());
+                }
+                self.put(row, &call);
+            }
+        }
+    }
+
+    /// Posts the outcome of a job, and makes room for its successor.
+    fn end_job(&mut self, row: &Blob, mut call: CallRow, outcome: Result<Blob, JobEnd>) {
+        let (identity, id) = (call.identity, call.identity.job_id());
+        let job = call.job_mut();
+        let (has_begun, step_bound) = (job.has_begun, job.steps.bound);
+        let successor = job.successor.take();
+        let place = EntityGeneration::split(row);
+        match (job.reply_to.clone(), outcome) {
+            (Some(reply_to), Ok(result)) => {
+                self.remove_steps(id, step_bound);
+                self.post_outcome(place, identity, reply_to, Argument::Encoded(result));
+            }
+            // The reply method gets the steps, so they are removed with this message.
+            (Some(reply_to), Err(cause)) => {
+                let unfinished = UnfinishedJob { id, has_begun, cause, step_bound };
+                self.post_outcome(place, identity, reply_to, Argument::Unfinished(unfinished));
+            }
+            (None, Ok(_) | Err(JobEnd::Cancelled)) => self.remove_steps(id, step_bound),
+            // Nobody else would learn of the failure. The job gets another name, so that it does
+            // not keep tomorrow's job from starting.
+            (None, Err(cause)) => {
+                let failed_row = place.0.row(JOBS, failed_name(row, id));
+                call.pause_failed_job(&cause);
+                self.report_pause(&failed_row, &call);
+                if failed_row == *row {
+                    call.job_mut().successor = successor;
+                    return self.put(row, &call);
+                }
+                self.put(&failed_row, &call);
+            }
+        }
+        match successor {
+            Some((next, identity)) => {
+                self.settle_job(row, CallRow::new_job(self.cx.wall, identity, next), None)
+            }
+            None => self.write(row.clone(), None),
+        }
+    }
+
+    /// Removes the steps that were kept for a message, if it is the outcome of a job.
+    pub(super) fn remove_steps_of_outcome(&mut self, message: &MessageHeader) {
+        if let Some(job) = message.job_with_steps() {
+            self.remove_steps(job.id, job.step_bound);
+        }
+    }
+
+    fn remove_steps(&mut self, job: JobId, bound: u16) {
+        for number in 0..bound {
+            self.write(step_row(job, number), None);
+        }
+    }
+
+    fn may_begin_job(&mut self, row: &Blob, call: &CallRow) -> bool {
+        call.is_ready(self.cx.wall)
+            && self.cx.kind.config().has_code
+            && !self.own.pauses().contains(&self.entity.key)
+            && self.cx.outputs.attempts().may_begin()
+            && self.cx.kind.jobs().has_capacity()
+            && (call.crashes.count() == 0 || self.has_room_for(row, call))
+    }
+
+    fn begin_job(&mut self, row: &Blob, call: &mut CallRow, steps: Vec<Step>) {
+        let cx = &mut *self.cx;
+        cx.kind.jobs().take();
+        let label = AttemptLabel {
+            entity: self.entity.clone(),
+            row: row.clone(),
+            attempts: call.attempts.saturating_add(1),
+            since: cx.wall,
+        };
+        let id =
+            cx.outputs.attempts_mut().claim(cx.sequencer.next(), cx.kind_index, self.epoch, label);
+        call.begin(self.run(id));
+        if 0 < call.crashes.count() {
+            self.admit(row, call);
+        }
+        let job = call.job_mut();
+        let (policy, has_reply_method) = (job.policy, job.reply_to.is_some());
+        let run = JobRun {
+            id: call.identity.job_id(),
+            name: given_name(row, call.identity.job_id()),
+            call: call.call.clone(),
+            attempt: call.attempts,
+            timeout: policy.attempt_timeout,
+            grace: policy.grace,
+            steps,
+            has_reply_method,
+        };
+        // Cache the row, so that the attempt's calls and reports need no read from the store.
+        self.pinned.cache(&self.entity.key, row);
+        let attempt = JobAttempt { id, job: row.clone() };
+        self.hold(Held::Attempt(attempt, self.entity.key.clone(), Box::new(run)));
+    }
+
+    /// Posts the outcome of a job that has never had a row.
+    pub(super) fn post_cancellation(
+        &mut self,
+        generation: EntityGeneration,
+        (job, identity): (NewJob, CallIdentity),
+    ) {
+        let Some(reply_to) = job.reply_to else { return };
+        let (id, cause) = (identity.job_id(), JobEnd::Cancelled);
+        let end = UnfinishedJob { id, has_begun: false, cause, step_bound: 0 };
+        let name = job.name.as_bytes();
+        self.post_outcome((generation, name), identity, reply_to, Argument::Unfinished(end));
+    }
+
+    fn post_outcome(
+        &mut self,
+        (generation, name): (EntityGeneration, &[u8]),
+        job: CallIdentity,
+        reply_to: EncodedCall,
+        outcome: Argument,
+    ) {
+        let envelope = MessageHeader { argument: Some(outcome), ..self.envelope(Some(generation)) };
+        self.post_from(Some(name), self.entity.clone(), job.derive("reply"), reply_to, envelope);
+    }
+}
+
+fn failure_suffix(job: JobId) -> String {
+    format!(" (failed {job})")
+}
+
+/// Returns the name that a turn has given to the job in `row`.
+fn given_name(row: &Blob, job: JobId) -> String {
+    let name = String::from_utf8_lossy(EntityGeneration::split(row).1);
+    name.strip_suffix(&failure_suffix(job)).unwrap_or(&name).into()
+}
+
+/// Returns the name under which the job in `row` is kept after it has failed.
+fn failed_name(row: &Blob, job: JobId) -> String {
+    let (mut name, suffix) = (given_name(row, job), failure_suffix(job));
+    while ENTRY_KEY_BYTES_MAX < name.len() + suffix.len() {
+        name.pop();
+    }
+    format!("{name}{suffix}")
+}
