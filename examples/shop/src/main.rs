@@ -1,6 +1,11 @@
 //! One process of the shop: a node of the cluster, and an HTTP server.
 
+#[cfg(test)]
+#[path = "bin/payments/books.rs"]
+mod books;
 mod cart;
+#[cfg(test)]
+mod checkout_tests;
 mod customer;
 mod order;
 mod payments;
@@ -24,12 +29,13 @@ use tokio::net::TcpListener;
 
 use crate::cart::Cart;
 use crate::customer::Customer;
-use crate::order::Order;
+use crate::order::{Order, OrderEnv};
 use crate::payments::HttpPayments;
 use crate::stock::Stock;
 
 /// Each request to the payment service takes one of tokio's 512 threads for blocking work.
 const MAX_CONCURRENT_PAYMENTS: usize = 256;
+const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -46,6 +52,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     let config = EntityConfig::new().idempotency_retention(retention);
     let orders = EntityConfig::new().max_concurrent_jobs(MAX_CONCURRENT_PAYMENTS);
     let payments = HttpPayments { url: setting("SHOP_PAYMENTS", "http://127.0.0.1:8090") };
+    let order_env = OrderEnv { payments: Box::new(payments), checkout_timeout: CHECKOUT_TIMEOUT };
     let builder = Node::builder(&name)
         .cluster("shop")
         .listen(setting("SHOP_LISTEN", "127.0.0.1:4000").parse::<SocketAddr>()?)
@@ -54,7 +61,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         .entity_with::<Cart>((), config)
         .entity_with::<Stock>((), config)
         .entity::<Customer>(())
-        .entity_with::<Order>(Box::new(payments), orders);
+        .entity_with::<Order>(order_env, orders);
     let own_disk = Raft::new(setting("SHOP_DATA", &format!("shop-data/{name}")))
         .replicas(setting("SHOP_REPLICAS", "a").split(',').map(str::trim))
         .erase_every(Duration::from_secs(setting("SHOP_ERASE_SECONDS", "604800").parse()?));

@@ -1,4 +1,4 @@
-//! The order. It reserves stock by a message, and charges the customer in a job.
+//! The order. Its checkout is one job, whose steps reserve the stock and charge the customer.
 //! A cancellation can come at any moment, and undoes both.
 
 use std::time::Duration;
@@ -10,12 +10,16 @@ use crate::customer::Customer;
 use crate::payments::Payments;
 use crate::stock::{SoldOut, Stock};
 
-/// How long an order holds its units while the payment service fails.
-const PAYMENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
+const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
 
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct OrderEnv {
+    pub payments: Box<dyn Payments>,
+    /// A checkout that takes longer is cancelled, so that it does not hold its units forever.
+    pub checkout_timeout: Duration,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Purchase {
     pub customer: String,
     pub article: String,
@@ -44,19 +48,20 @@ pub(crate) struct Order {
     pub purchase: Purchase,
     status: Status,
     is_cancelled: bool,
-    /// The id under which the service may have charged the customer, unless a refund is running.
+    /// The key under which the service may have charged the customer, unless a refund is running.
     charge: Option<JobId>,
 }
 
-#[ordu::entity(kind = "order", env = Box<dyn Payments>)]
+#[ordu::entity(kind = "order", env = OrderEnv)]
 impl Order {
     /// A retry changes nothing. Returns `None` if the order is for another purchase.
     pub(crate) fn place(&mut self, purchase: Purchase, cx: &mut Turn<Self>) -> Option<Status> {
         if self.status != Status::NotPlaced {
             return (self.purchase == purchase).then_some(self.status);
         }
-        let stock = cx.entity::<Stock>(&purchase.article);
-        cx.ask(stock.reserve(purchase.units), cx.handle().reserved());
+        let checkout = cx.handle().checkout(purchase.clone()).timeout(cx.env().checkout_timeout);
+        let checkout = checkout.backoff(FIRST_BACKOFF, LONGEST_BACKOFF);
+        cx.start_job("checkout", checkout, cx.handle().checked_out());
         cx.send(cx.entity::<Customer>(&purchase.customer).opened(cx.key().to_text()));
         self.purchase = purchase;
         self.status = Status::Reserving;
@@ -69,8 +74,8 @@ impl Order {
             return Err("the order does not exist".into());
         }
         self.is_cancelled = true;
-        cx.cancel_job("charge");
-        self.start_refund(cx);
+        cx.cancel_job("checkout");
+        self.undo(self.status == Status::Paid, cx);
         Ok(self.status)
     }
 
@@ -78,45 +83,58 @@ impl Order {
         self.status
     }
 
-    #[ordu(reply)]
-    fn reserved(&mut self, cents: Result<u64, SoldOut>, cx: &mut Turn<Self>) {
-        match cents {
-            Err(SoldOut) => self.close(Status::SoldOut, cx),
-            Ok(_) if self.is_cancelled => self.close(Status::Cancelled, cx),
-            Ok(cents) => {
-                let charge = cx.handle().charge(cents).backoff(FIRST_PAUSE, LONGEST_PAUSE);
-                cx.start_job("charge", charge.timeout(PAYMENT_TIMEOUT), cx.handle().charged());
-                self.status = Status::Charging;
-            }
-        }
-    }
-
-    /// Each attempt has the same id, so the service charges once.
+    /// Returns the key of the charge. A retry skips the steps that have finished.
     #[ordu(job)]
-    async fn charge(cents: u64, job: &Job<Self>) -> JobResult<JobId> {
-        let is_accepted = job.env().charge(job.id(), &job.key().to_text(), cents).await?;
-        is_accepted.then(|| job.id()).ok_or("declined".to_owned()).or_fail()
+    async fn checkout(purchase: Purchase, job: &Job<Self>) -> JobResult<JobId, Status> {
+        let stock = job.entity::<Stock>(&purchase.article);
+        let reserved = stock.reserve(purchase.units).step("reserve").await;
+        let cents = reserved.map_err(|error| error.map_final(|SoldOut| Status::SoldOut))?;
+        // Spare the customer a charge that would only be refunded.
+        if job.is_cancelled() {
+            return Err("the order is cancelled".into());
+        }
+
+        job.handle().show_charging().every_attempt().await?;
+        let charge = job.step("charge", |key| async move {
+            let is_accepted = job.env().payments.charge(key, &job.key().to_text(), cents).await?;
+            is_accepted.then_some(key).ok_or(Status::Declined).or_fail()
+        });
+        let charge = charge.await;
+        if charge.is_err() {
+            stock.put_back(purchase.units).step("put back").await?;
+        }
+        charge
+    }
+
+    fn show_charging(&mut self) {
+        self.status = Status::Charging;
     }
 
     #[ordu(reply)]
-    fn charged(&mut self, outcome: JobOutcome<JobId>, cx: &mut Turn<Self>) {
+    fn checked_out(&mut self, outcome: JobOutcome<JobId, Status>, cx: &mut Turn<Self>) {
         match outcome {
-            JobOutcome::Done(id) if !self.is_cancelled => {
-                self.charge = Some(id);
+            JobOutcome::Done(charge) => {
+                self.charge = Some(charge);
                 self.status = Status::Paid;
+                if self.is_cancelled {
+                    self.undo(true, cx);
+                }
             }
-            JobOutcome::Done(id) | JobOutcome::InDoubt { id, .. } => {
-                self.charge = Some(id);
-                self.start_refund(cx);
+            JobOutcome::Failed(status) => self.close(status, cx),
+            // `steps` is exact about the stock, but an unlisted charge may still have happened.
+            JobOutcome::InDoubt { id, steps, .. } if steps.succeeded("reserve") => {
+                self.charge = Some(id.step_key("charge"));
+                self.undo(!steps.succeeded("put back"), cx);
             }
-            JobOutcome::Failed(_) => self.close(Status::Declined, cx),
-            JobOutcome::NeverBegan(_) => self.close(Status::Cancelled, cx),
+            JobOutcome::InDoubt { .. } | JobOutcome::NeverBegan(_) => {
+                self.close(Status::Cancelled, cx);
+            }
         }
     }
 
     #[ordu(job)]
     async fn refund(charge: JobId, job: &Job<Self>) -> JobResult<()> {
-        Ok(job.env().refund(charge).await?)
+        Ok(job.env().payments.refund(charge).await?)
     }
 
     #[ordu(reply)]
@@ -132,71 +150,55 @@ impl Order {
 }
 
 impl Order {
-    fn start_refund(&mut self, cx: &mut Turn<Self>) {
+    /// Puts back the units if the order holds them, and refunds the charge if there is one.
+    fn undo(&mut self, holds_units: bool, cx: &mut Turn<Self>) {
+        if holds_units {
+            cx.send(cx.entity::<Stock>(&self.purchase.article).put_back(self.purchase.units));
+        }
         let Some(charge) = self.charge.take() else { return };
-        let refund = cx.handle().refund(charge).backoff(FIRST_PAUSE, LONGEST_PAUSE);
+        let refund = cx.handle().refund(charge).backoff(FIRST_BACKOFF, LONGEST_BACKOFF);
         cx.start_job("refund", refund, cx.handle().refunded(charge));
         self.status = Status::Refunding;
     }
 
     fn close(&mut self, status: Status, cx: &mut Turn<Self>) {
-        let Purchase { customer, article, units } = &self.purchase;
-        if status != Status::SoldOut {
-            cx.send(cx.entity::<Stock>(article).put_back(*units));
-        }
-        cx.send(cx.entity::<Customer>(customer).closed(cx.key().to_text()));
+        cx.send(cx.entity::<Customer>(&self.purchase.customer).closed(cx.key().to_text()));
         self.status = status;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use ordu::store::MemoryStore;
     use ordu::test::{SampleError, Samples};
-    use tokio::time::sleep;
+    use ordu::{FinishedSteps, JobEnd};
 
     use super::*;
     use crate::payments::HttpPayments;
 
-    #[tokio::test(start_paused = true)]
-    async fn order_that_is_cancelled_before_its_reservation_puts_the_units_back() {
-        let builder = ordu::test::node().store(MemoryStore::new()).shards(1);
-        let builder = builder.entity::<Stock>(()).entity::<Customer>(());
-        let payments = Box::new(HttpPayments { url: String::new() });
-        let node = builder.entity::<Order>(payments).start().await.unwrap();
-        let stock = node.entity::<Stock>("tea");
-        stock.deliver(5, 450).await.unwrap();
-
-        let order = node.entity::<Order>("1");
-        let purchase = |units| Purchase { customer: "ann".into(), article: "tea".into(), units };
-        let replies = tokio::join!(biased; order.place(purchase(2)), order.cancel());
-        assert_eq!(replies, (Ok(Some(Status::Reserving)), Ok(Ok(Status::Reserving))));
-        sleep(Duration::from_secs(10)).await;
-
-        assert_eq!(order.place(purchase(2)).await, Ok(Some(Status::Cancelled)));
-        assert_eq!(order.place(purchase(3)).await, Ok(None));
-        assert_eq!(stock.units().await, Ok(5));
-        assert_eq!(node.entity::<Customer>("ann").open_orders().await, Ok(Vec::new()));
+    fn purchase() -> Purchase {
+        Purchase { customer: "ann".into(), article: "tea".into(), units: 2 }
     }
 
     #[tokio::test]
-    async fn declined_payment_puts_the_units_back() {
+    async fn checkout_that_is_cancelled_after_a_decline_puts_no_units_back_again() {
         let payments = Box::new(HttpPayments { url: String::new() });
-        let mut cx = ordu::test::turn::<Order>("1", payments).await;
-        let purchase = Purchase { customer: "ann".into(), article: "tea".into(), units: 2 };
-        let mut order = Order { purchase, status: Status::Charging, ..Order::default() };
+        let env = OrderEnv { payments, checkout_timeout: Duration::from_secs(60) };
+        let mut cx = ordu::test::turn::<Order>("1", env).await;
+        let mut order =
+            Order { purchase: purchase(), status: Status::Charging, ..Order::default() };
+        let steps = FinishedSteps::default().with("reserve", &900).unwrap();
+        let steps = steps.with("put back", &()).unwrap();
 
-        order.charged(JobOutcome::Failed("declined".into()), &mut cx);
+        let outcome = JobOutcome::InDoubt { id: JobId::new(1, 2), cause: JobEnd::Cancelled, steps };
+        order.checked_out(outcome, &mut cx);
 
-        let put_back = cx.entity::<Stock>("tea").put_back(2);
-        let closed = cx.entity::<Customer>("ann").closed("1".into());
-        assert_eq!(cx.messages(), [put_back.into(), closed.into()]);
+        assert_eq!(cx.messages(), []);
+        assert_eq!(order.status, Status::Refunding);
     }
 
     #[test]
     fn stored_data_stays_readable() -> Result<(), SampleError> {
         use Status::*;
-        let purchase = || Purchase { customer: "ann".into(), article: "tea".into(), units: 2 };
         let charge = JobId::new(1, 2);
         [
             NotPlaced,
@@ -218,10 +220,9 @@ mod tests {
         })
         .fold(Samples::of_entity("samples/order.txt"), Samples::state)
         .entity_call(|order| order.place(purchase()), &Some(Reserving))
-        .reply_to(|order| order.reserved(), &Ok(500))
-        .reply_to(|order| order.reserved(), &Err(super::SoldOut))
-        .job(|order| order.charge(500))
-        .reply_to(|order| order.charged(), &JobOutcome::Done(charge))
+        .job(|order| order.checkout(purchase()))
+        .reply_to(|order| order.checked_out(), &JobOutcome::Done(charge))
+        .reply_to(|order| order.checked_out(), &JobOutcome::Failed(Declined))
         .job(|order| order.refund(charge))
         .reply_to(|order| order.refunded(charge), &JobOutcome::Done(()))
         .check()

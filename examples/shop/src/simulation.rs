@@ -1,8 +1,5 @@
 //! The shop on a simulated cluster, with a fake of the payment service.
 
-#[path = "bin/payments/books.rs"]
-mod books;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::Mutex;
@@ -15,10 +12,10 @@ use ordu::JobId;
 use ordu_sim::kit::{Client, Fake, Moment, Simulation, equal, eventually};
 use tokio::time::{sleep, timeout};
 
-use self::books::{Books, Charge};
+use crate::books::{Books, Charge};
 use crate::cart::Cart;
 use crate::customer::Customer;
-use crate::order::{Order, Purchase, Status};
+use crate::order::{Order, OrderEnv, Purchase, Status};
 use crate::payments::{Payments, TIMEOUT};
 use crate::stock::Stock;
 
@@ -27,6 +24,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const ARTICLES: [(&str, u32); 2] = [("tea", 200), ("saffron", 8)];
 /// The service declines four units.
 const CENTS_PER_UNIT: u32 = 15_000;
+/// Short enough that some checkouts time out during a fault or a pause.
+const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The orders that have confirmed a cancellation.
 type Cancelled = Mutex<BTreeSet<String>>;
@@ -53,9 +52,15 @@ fn shop_survives_all_faults() {
         .entity::<Cart>(|_| ())
         .entity::<Stock>(|_| ())
         .entity::<Customer>(|_| ())
-        .entity::<Order>(|testbed| Box::new(testbed.fake::<Books>()))
+        .entity::<Order>(|testbed| OrderEnv {
+            payments: Box::new(testbed.fake::<Books>()),
+            checkout_timeout: CHECKOUT_TIMEOUT,
+        })
         .client(2 * SECOND, buy)
         .client(4 * SECOND, fill_cart)
+        .client(15 * SECOND, pause_for_a_while)
+        // An operator can die with their machine before they resume.
+        .finally(async |clients| resume_all(&clients[0]).await)
         .expect(eventually("each order ends", orders_end))
         .expect(eventually("the books agree", books_agree))
         .expect(eventually("no unit is lost", no_unit_is_lost))
@@ -98,6 +103,29 @@ async fn fill_cart(client: Client) -> Result<(), Box<dyn Error>> {
         sleep(5 * SECOND).await;
     }
     cart.items().await?;
+    Ok(())
+}
+
+/// Acts as an operator, who pauses the stored calls of one stock, one kind or all kinds.
+async fn pause_for_a_while(client: Client) -> Result<(), Box<dyn Error>> {
+    let admin = client.node().admin();
+    match client.below(4) {
+        0 => _ = admin.entities("stock").pause(ARTICLES[client.below(2) as usize].0).await,
+        1 => _ = admin.entities("stock").pause_kind().await,
+        2 => _ = admin.entities("order").pause_kind().await,
+        _ => _ = admin.pause_calls().await,
+    }
+    // A request that has failed may have taken effect, so resume in any case.
+    client.sleep(Duration::from_millis(client.below(10_000))).await;
+    resume_all(&client).await
+}
+
+async fn resume_all(client: &Client) -> Result<(), Box<dyn Error>> {
+    let admin = client.node().admin();
+    admin.resume_calls().await?;
+    for (article, _) in ARTICLES {
+        admin.entities("stock").resume(article).await?;
+    }
     Ok(())
 }
 

@@ -1,5 +1,5 @@
-//! Places 1,000 orders through deploys and kills, cancels a third of them, and compares the books
-//! of the orders, the stock, the index and the payment service.
+//! Places 1,000 orders through deploys, kills and pauses, cancels a third of them, and compares the
+//! books of the orders, the stock, the index and the payment service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -18,18 +18,19 @@ use crate::{ALL, MINUTE, PAYMENTS, SECOND, Shop, until};
 
 const ORDERS: usize = 1_000;
 const CUSTOMERS: usize = 40;
-/// Each fault gets an equal share of the orders.
-const FAULTS: [(Signal, &[usize]); 10] = [
-    (Terminate, &[0]),
-    (Terminate, &[1]),
-    (Terminate, &[2]),
-    (Kill, &[0]),
-    (Kill, &[1]),
-    (Kill, &[2]),
-    (Kill, &ALL),
-    (Terminate, &[0]),
-    (Terminate, &[1]),
-    (Terminate, &[2]),
+/// Each fault gets an equal share of the orders. Some strike while an operator has paused the
+/// stored calls of a kind.
+const FAULTS: [(Signal, &[usize], Option<&str>); 10] = [
+    (Terminate, &[0], None),
+    (Terminate, &[1], Some("stock")),
+    (Terminate, &[2], None),
+    (Kill, &[0], None),
+    (Kill, &[1], Some("order")),
+    (Kill, &[2], Some("stock")),
+    (Kill, &ALL, None),
+    (Terminate, &[0], None),
+    (Terminate, &[1], Some("order")),
+    (Terminate, &[2], None),
 ];
 
 struct Article {
@@ -72,12 +73,19 @@ fn drill(database: Option<String>) {
 
     let orders = Vec::from_iter((0..ORDERS).map(Order::new));
     let mut after_cancellations = Vec::new();
-    for (orders, (signal, nodes)) in orders.chunks(ORDERS / FAULTS.len()).zip(FAULTS) {
+    for (orders, (signal, nodes, paused)) in orders.chunks(ORDERS / FAULTS.len()).zip(FAULTS) {
         scope(|threads| {
             let placed = orders.iter().map(|order| threads.spawn(|| order.place(&shop)));
             let placed = Vec::from_iter(placed);
-            sleep(3 * SECOND);
+            sleep(2 * SECOND);
+            if let Some(kind) = paused {
+                shop.ask::<Value>(Post, &format!("ordu/api/pause-calls?kind={kind}"), &json!({}));
+            }
+            sleep(SECOND);
             shop.restart(signal, nodes);
+            if let Some(kind) = paused {
+                shop.ask::<Value>(Post, &format!("ordu/api/resume-calls?kind={kind}"), &json!({}));
+            }
             let statuses = placed.into_iter().filter_map(|thread| thread.join().unwrap());
             after_cancellations.extend(statuses);
         });

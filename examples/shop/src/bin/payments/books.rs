@@ -1,4 +1,4 @@
-//! The rules of the payment service. The simulation of the shop uses them as its fake.
+//! The rules of the payment service. The tests of the shop use them in their fakes.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl Books {
     }
 
     /// Returns the charges that are accepted and not refunded, sorted.
-    #[allow(dead_code, reason = "only the simulation asks")]
+    #[allow(dead_code, reason = "only the tests of the shop ask")]
     pub(crate) fn kept_charges(self) -> Vec<Charge> {
         let kept = self.0.into_values().filter(|payment| payment.status == Status::Charged);
         let mut charges = Vec::from_iter(kept.filter_map(|payment| payment.charge));
