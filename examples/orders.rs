@@ -89,7 +89,9 @@ impl Order {
 
     #[ordu(job)]
     async fn charge(currency: String, job: &Job<Self>) -> JobResult<()> {
-        Ok(ask_bank(&job.key().to_text(), &currency).await?)
+        let order = job.key().to_text();
+        job.step("invoice", |_| write_invoice(&order)).await?;
+        Ok(ask_bank(&order, &currency).await?)
     }
 
     #[ordu(reply)]
@@ -126,6 +128,11 @@ impl Stock {
         self.reservations += 1;
         self.reservations
     }
+}
+
+/// Stands for the request to a billing service.
+async fn write_invoice(order: &str) -> JobResult<String> {
+    Ok(format!("invoice {order}"))
 }
 
 /// Stands for the request to a bank.

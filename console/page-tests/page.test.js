@@ -264,6 +264,7 @@ describe("entities", () => {
     await page.route("**/api/entity?*", afterFocus);
     await link("order 7", attention).click();
     await sees("#sheet .rows", /charge[^]*but not "EURO"/);
+    await sees("#sheet .steps", /step invoice\s+done\s+"invoice 7"/);
     await focuses("#sheet-title", "order 7");
     await page.unrouteAll({ behavior: "wait" });
     await button("Restart job", sheet).waitFor();

@@ -23,7 +23,7 @@ const CONSEQUENCES = {
 
 export function entitySheet() {
   const { kind, key } = state.sheet;
-  const { entity, rows } = state.sheetData ?? {};
+  const { entity, rows, steps } = state.sheetData ?? {};
   const mayChange = can("repair") && entity && !entity.error;
   const buttons = mayChange ? actions({ kind, key }, entity) : nothing;
   const title = sheetTitle(html`${entityLink({ kind })} ${key}`, buttons);
@@ -35,7 +35,7 @@ export function entitySheet() {
   return html`${title}
     <p class="badges">${status(entity)}</p>
     ${problem(entity.problem)}
-    ${storedCalls({ kind, key }, entity)}
+    ${storedCalls({ kind, key }, entity, steps)}
     <div class="columns wide">
       <div>
         <h3>State</h3>
@@ -71,7 +71,7 @@ function inline(value) {
   return html`<code>${json.slice(0, INLINE_CHARACTERS_MAX)}${rest}</code>`;
 }
 
-function storedCalls(target, { time_ms: now, calls, has_more_calls }) {
+function storedCalls(target, { time_ms: now, calls, has_more_calls }, steps) {
   if (calls.length === 0) return nothing;
   const isIdle = ({ role, last_error }) => role === "timer" && !last_error;
   const sorted = calls.toSorted((a, b) => isIdle(a) - isIdle(b));
@@ -84,12 +84,34 @@ function storedCalls(target, { time_ms: now, calls, has_more_calls }) {
       <p><code>${call.method}</code> ${call.arguments === null ? "" : inline(call.arguments)}</p>
       ${call.last_error ? html`<p>${badge("error", call.last_error)}</p>` : nothing}
       ${note(history(call, now))}
+      ${call.has_steps ? jobSteps(call, steps.get(call.id)) : nothing}
     </div>
     ${can("repair") ? repairButtons(target, call) : nothing}
   </li>`;
   return html`<h3>Stored calls</h3>
     <ul class="rows" aria-label="Stored calls">${sorted.map(item)}</ul>
     ${note(has_more_calls && "The entity may have more stored calls.")}`;
+}
+
+/** `loaded` is missing if the entity has too many jobs to load the steps of all. */
+function jobSteps({ id, name }, loaded) {
+  const choose = (text) => link(text, () => turnPage({ job: id }));
+  if (!loaded) return html`<p>${choose("Show steps")}</p>`;
+  if (loaded.error) return note(sentence(loaded.error));
+  const earlier = count(loaded.earlier, "earlier step");
+  const more = state.sheet.job === id ? `${earlier}; see ordu steps.` : choose(earlier);
+  return html`<div class="steps" role="group" aria-label="Steps of ${name}">
+    ${note(loaded.earlier > 0 && more)}
+    ${loaded.steps.map(step)}
+  </div>`;
+}
+
+function step({ name, state: progress, receiver, result }) {
+  const isWaiting = progress === "waiting";
+  const place = receiver && html`${isWaiting ? "for" : "at"} ${entityLink(receiver)}`;
+  return html`<p>
+    step <b>${name}</b> ${badge(progress)} ${place} ${result === null ? nothing : inline(result)}
+  </p>`;
 }
 
 function history(call, now) {

@@ -42,9 +42,9 @@ export function childName(child) {
 }
 
 const TONES = new Map([
-  ...["alive", "awake", "running", "open"].map((word) => [word, "good"]),
+  ...["alive", "awake", "running", "open", "done"].map((word) => [word, "good"]),
   ...["suspect", "stranded", "warning", "stale"].map((word) => [word, "warning"]),
-  ...["backing_off", "paused", "old"].map((word) => [word, "warning"]),
+  ...["backing_off", "paused", "old", "failed"].map((word) => [word, "warning"]),
   ...["down", "quarantined", "error", "failing", "broken", "refused"].map((word) => [word, "error"]),
 ]);
 

@@ -8,6 +8,9 @@ const INTERVAL_MS = 900;
 const KEYS_PER_PAGE = 60;
 const LISTED_MAX = 8;
 const ROWS_PER_PAGE = 20;
+const PREVIEWED_JOBS = 5;
+const PREVIEWED_STEPS = 10;
+const CHOSEN_STEPS = 500;
 
 const read = (path, query) => get(path, query).catch((error) => ({ error: error.message }));
 
@@ -24,18 +27,36 @@ async function readKind({ kind, after = "" }) {
   return { kind: kinds.find(({ name }) => name === kind), keys, backlog };
 }
 
+async function readEntity(sheet) {
+  const entity = await read("entity", { kind: sheet.kind, key: sheet.key });
+  const [rows, steps] = await Promise.all([
+    readRows(sheet, entity.collections ?? []),
+    readSteps(sheet, entity.calls ?? []),
+  ]);
+  return { entity, rows, steps };
+}
+
+/** Returns a few steps of the first jobs, and many of the chosen `job`, by the id of each call. */
+async function readSteps({ kind, key, job }, calls) {
+  const jobs = calls.filter(({ has_steps }) => has_steps);
+  const shown = jobs.filter(({ id }, index) => index < PREVIEWED_JOBS || id === job);
+  const readJob = async ({ id }) => {
+    const last = id === job ? CHOSEN_STEPS : PREVIEWED_STEPS;
+    return [id, await read("steps", { kind, key, id, last })];
+  };
+  return new Map(await Promise.all(shown.map(readJob)));
+}
+
 /** Without a choice of the operator, it reads the start of the first map, or the end of a log. */
-async function readEntity({ kind, key, rows: choice = {} }) {
-  const entity = await read("entity", { kind, key });
-  const all = entity.collections ?? [];
+async function readRows({ kind, key, rows: choice = {} }, all) {
   const collection = all.find(({ path }) => path === choice.path) ?? all[0];
-  if (!collection) return { entity };
+  if (!collection) return undefined;
   const follows = collection.is_log && choice.after === undefined;
   const page = follows
     ? { last: ROWS_PER_PAGE }
     : { after: choice.after ?? "", limit: ROWS_PER_PAGE };
   const rows = await read("rows", { kind, key, path: collection.path, ...page });
-  return { entity, rows: { ...rows, collection, follows } };
+  return { ...rows, collection, follows };
 }
 
 let requests = 0;
@@ -69,7 +90,7 @@ export function openSheet(parameters) {
   loadSheet();
 }
 
-/** Goes to another page of the keys or the rows. */
+/** Goes to another page of the keys or the rows, or to the steps of another job. */
 export function turnPage(fields) {
   changed({ sheet: { ...state.sheet, ...fields } });
   loadSheet();

@@ -30,6 +30,7 @@ pub(crate) fn router<S>(live: Arc<Live>, allows_private_timers: bool) -> Router<
         ("/api/backlog", AccessLevel::Read, get(reads::backlog)),
         ("/api/find", AccessLevel::Read, get(reads::find)),
         ("/api/entity", AccessLevel::Read, get(reads::entity)),
+        ("/api/steps", AccessLevel::Read, get(reads::steps)),
         ("/api/rows", AccessLevel::Read, get(reads::rows)),
         ("/api/follow", AccessLevel::Read, get(reads::follow)),
         ("/api/state", AccessLevel::Read, get(reads::state)),

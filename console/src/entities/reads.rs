@@ -8,7 +8,9 @@ use axum::http::Uri;
 use axum::http::header::{CONTENT_TYPE, ETAG};
 use axum::response::IntoResponse;
 use futures_util::future::{OptionFuture, try_join_all};
-use ordu::admin::{BacklogQueue, EntityAdmin, EntrySelection, StoredCollection, StoredState};
+use ordu::admin::{
+    BacklogQueue, CallRole, EntityAdmin, EntrySelection, StoredCollection, StoredState,
+};
 use ordu::{Name, WallTime};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
@@ -21,10 +23,13 @@ use crate::entities::views;
 use crate::hex::{from_hex, to_hex};
 use crate::http::{HttpResult, JSON, bad_request, flag_of, json, limit_of, parameters};
 use crate::live::recording::now_ms;
-use crate::model::{ApiError, Backlog, Entity, ErrorCode, Json, Keys, Kind, Line, Rows};
+use crate::model::{ApiError, Backlog, Entity, ErrorCode, Json, Keys, Kind, Line, Rows, Steps};
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
+
+/// A job cannot have more steps.
+const STEPS_MAX: usize = 4_096;
 
 /// How long to wait for the owner of an entity. The page can do without its part.
 const OWNER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -140,6 +145,22 @@ pub(super) async fn entity(State(gateway): SharedGateway, uri: Uri) -> HttpResul
         calls,
         has_more_calls: entity.has_more_calls,
     }))
+}
+
+/// Steps have a route of their own, because one job can hold megabytes of results.
+pub(super) async fn steps(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+    let [kind, key, id, last] = parameters(&uri, ["kind", "key", "id", "last"])?;
+    let last = limit_of(last, PAGE_DEFAULT, STEPS_MAX)?;
+    let key = key_of(key)?;
+    let id = required(id, "id")?;
+    let admin = gateway.reader(kind).await?;
+    let calls = admin.read(key.clone()).await?.calls;
+    let job = calls.iter().find(|call| call.id == id && call.role == CallRole::Job);
+    let job = job.and_then(|job| job.job_id);
+    let job = job.ok_or_else(|| not_found(format!("the entity lists no job {id} now")))?;
+    let all = admin.steps(&key, job).await?;
+    let earlier = all.len().saturating_sub(last);
+    Ok(json(&Steps { steps: all[earlier..].iter().map(views::step).collect(), earlier }))
 }
 
 /// Returns the text for an editor. A parser in the client could reorder its fields.

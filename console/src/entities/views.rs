@@ -1,14 +1,15 @@
 //! Turns the parts of a stored entity into the model.
 
 use ordu::WallTime;
-use ordu::admin::{self, StoredCollection, StoredEntry, StoredTimer};
+use ordu::admin::{self, StoredCollection, StoredEntry, StoredStep, StoredTimer};
 use ordu::inspect::EntityLocation;
 
 use crate::convert::text::millis;
 use crate::hex::to_hex;
 use crate::live::entities::entity_name;
 use crate::model::{
-    CallRole, CallState, Collection, Entry, Json, Location, StoredCall, Timer, Turn,
+    CallRole, CallState, Collection, Entry, Json, Location, Step, StepState, StoredCall, Timer,
+    Turn,
 };
 
 pub(super) fn location(EntityLocation { node, shard, presence, .. }: EntityLocation) -> Location {
@@ -80,7 +81,18 @@ pub(super) fn stored_call(
         schedule: timer.and_then(|timer| timer.schedule.clone()),
         job_id: call.job_id.map(|id| id.to_string()),
         ending: call.is_ending,
+        has_steps: call.has_steps,
     }
+}
+
+pub(super) fn step(step: &StoredStep) -> Step {
+    let (state, result) = match step.result.as_deref().map(Json::from_stored_result) {
+        None => (StepState::Waiting, Json::default()),
+        Some(Ok(value)) => (StepState::Done, value),
+        Some(Err(error)) => (StepState::Failed, error),
+    };
+    let receiver = step.receiver.as_ref().map(entity_name);
+    Step { name: step.name.clone(), state, receiver, result }
 }
 
 /// Returns the state of `call` and the time of its next attempt. Only the owner knows which call a

@@ -177,6 +177,58 @@ pub struct StoredCall {
     pub job_id: Option<String>,
     /// Whether a job is cancelled or too late, and waits for the end of its attempt.
     pub ending: bool,
+    /// Whether a job has [`Steps`]. The JSON has this field only if it does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_steps: bool,
+}
+
+/// The latest steps of a job.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Steps {
+    /// In the order in which they were recorded.
+    pub steps: Vec<Step>,
+    /// The number of earlier steps, which are not listed.
+    pub earlier: usize,
+}
+
+/// A step of a job that has its result, or a write that waits for one. Other steps leave no
+/// record while they run.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Step {
+    /// The name that the job has given it.
+    pub name: String,
+    /// Whether it has finished, and how.
+    pub state: StepState,
+    /// The entity to which it writes, if it is a write.
+    pub receiver: Option<EntityName>,
+    /// Its value, or its error if it has failed; `null` while it waits.
+    pub result: Json,
+}
+
+/// The state of a [`Step`].
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StepState {
+    /// It is a write that waits for the reply of its receiver, or whose message was discarded.
+    #[default]
+    Waiting,
+    /// It has returned a value.
+    Done,
+    /// It has returned a final error.
+    Failed,
+}
+
+impl StepState {
+    /// Returns the words that show it to people.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Done => "done",
+            Self::Failed => "failed",
+        }
+    }
 }
 
 /// The sort of a [`StoredCall`].

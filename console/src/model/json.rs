@@ -41,6 +41,19 @@ impl Json {
         Self(value.unwrap_or_else(|| bytes.into()))
     }
 
+    /// Splits a stored `Result`. Any other value counts as a success.
+    pub(crate) fn from_stored_result(bytes: &[u8]) -> Result<Self, Self> {
+        let whole = Self::from_stored(bytes);
+        let Some([(variant, content)]) = whole.0.as_map().map(Vec::as_slice) else {
+            return Ok(whole);
+        };
+        match variant.as_str() {
+            Some("Ok") => Ok(Self(content.clone())),
+            Some("Err") => Err(Self(content.clone())),
+            Some(_) | None => Ok(whole),
+        }
+    }
+
     pub(crate) fn to_stored(&self) -> ordu::Blob {
         let mut bytes = Vec::new();
         rmpv::encode::write_value(&mut bytes, &self.0).expect("a vector has room");

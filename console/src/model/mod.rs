@@ -15,7 +15,7 @@ mod update;
 pub use self::detail::{ChildDetail, Mailbox};
 pub use self::entities::{
     Backlog, CallRole, CallState, Collection, Entity, EntityName, Entry, Keys, Location, Repair,
-    Reply, Rows, StoredCall, Turn,
+    Reply, Rows, Step, StepState, Steps, StoredCall, Turn,
 };
 pub use self::json::Json;
 pub use self::kinds::{Entities, Kind, Method, StuckCall};

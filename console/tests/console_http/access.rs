@@ -21,7 +21,7 @@ const CALLERS: &[AccessLevel] = &[AccessLevel::Call, AccessLevel::Operator];
 const OPERATORS: &[AccessLevel] = &[AccessLevel::Operator];
 
 /// Every route with data, and who may use it.
-const ROUTES: [(&str, &str, &[AccessLevel]); 26] = [
+const ROUTES: [(&str, &str, &[AccessLevel]); 27] = [
     ("GET", "metrics", MONITORS),
     ("GET", "api/snapshot", MONITORS),
     ("GET", "api/overview", MONITORS),
@@ -36,6 +36,7 @@ const ROUTES: [(&str, &str, &[AccessLevel]); 26] = [
     ("GET", "api/backlog", READERS),
     ("GET", "api/find", READERS),
     ("GET", "api/entity", READERS),
+    ("GET", "api/steps", READERS),
     ("GET", "api/rows", READERS),
     ("GET", "api/follow", READERS),
     ("GET", "api/state", READERS),

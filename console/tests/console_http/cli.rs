@@ -20,9 +20,9 @@ use crate::rooms::{Room, hotel, operator_console};
 
 const TOKEN: &str = "correct-horse-battery";
 
-struct Cli {
-    url: String,
-    token: &'static str,
+pub(crate) struct Cli {
+    pub(crate) url: String,
+    pub(crate) token: &'static str,
 }
 
 impl Cli {
@@ -37,7 +37,7 @@ impl Cli {
         (status.code().expect("ordu exits"), text(stdout), text(stderr))
     }
 
-    async fn text(&self, words: &str) -> String {
+    pub(crate) async fn text(&self, words: &str) -> String {
         let (status, output, errors) = self.run(words).await;
         assert_eq!(status, 0, "{words}: {errors}");
         output

@@ -11,4 +11,6 @@ mod rooms;
 #[cfg(all(feature = "cli", unix))]
 mod runbook;
 mod server;
+#[cfg(feature = "cli")]
+mod steps;
 mod stream;

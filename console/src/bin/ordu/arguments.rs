@@ -94,7 +94,7 @@ fn actions() -> [Command; 9] {
     ]
 }
 
-fn entity_queries() -> [Command; 8] {
+fn entity_queries() -> [Command; 9] {
     let number = |name, help| option(name, "N", help).value_parser(value_parser!(u64));
     let path = || required("path", "The path in the state, such as /history");
     [
@@ -110,6 +110,10 @@ fn entity_queries() -> [Command; 8] {
             .arg(changed_since()),
         of_entity("entity", "Show the state and the stored calls of an entity"),
         of_entity("state", "Print only the state of an entity, and its tag on standard error"),
+        of_entity("steps", "List the steps of a job, with their results").args([
+            required("id", "The name of the job, or an id that `entity` shows"),
+            number("last", "Only the last N steps"),
+        ]),
         of_entity("rows", "List the entries of a map or a log")
             .args([path(), number("last", "Only the last N entries")]),
         of_entity("follow", "Print the last entries of a log, and then each new one")

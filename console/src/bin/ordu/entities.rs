@@ -5,15 +5,28 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Write};
 use std::path::Path;
 use std::{env, process};
 
-use ordu_console::model::{Entity, Entry, Json, Line, Repair, Reply, Rows};
+use ordu_console::model::{Entity, Entry, Json, Line, Repair, Reply, Rows, Steps};
 
 use crate::client::Failure;
 use crate::{Run, entity_text, text};
 
+/// `entity` shows the last steps of so many jobs, and so many steps of each.
+const PREVIEWED_JOBS: usize = 5;
+const PREVIEWED_STEPS: u64 = 10;
+
+/// A job cannot have more steps.
+const STEPS_MAX: u64 = 4_096;
+
 impl Run<'_> {
     pub(crate) fn entity(&self) -> Result<(), Failure> {
         let entity = self.client.get("entity", &self.query([]))?;
-        self.print(&entity, || entity_text::entity(&entity))
+        self.print(&entity, || entity_text::entity(&entity) + &self.preview_steps(&entity))
+    }
+
+    pub(crate) fn steps(&self) -> Result<(), Failure> {
+        let last = self.options.get_one::<u64>("last").copied().unwrap_or(STEPS_MAX);
+        let steps = self.read_steps(&self.call_id()?, last)?;
+        self.print(&steps, || entity_text::steps(&steps))
     }
 
     pub(crate) fn state(&self) -> Result<(), Failure> {
@@ -154,6 +167,29 @@ impl Run<'_> {
         let Entity { state, tag, problem, .. } = self.client.get("entity", &self.query([]))?;
         let reason = problem.unwrap_or_else(|| "the entity has no stored state".to_owned());
         Ok((state, tag.ok_or(Failure::Unmet(reason))?))
+    }
+
+    fn read_steps(&self, id: &str, last: u64) -> Result<Steps, Failure> {
+        self.client.get("steps", &self.query([("id", Some(id)), ("last", Some(&last.to_string()))]))
+    }
+
+    /// A job can end before its steps are read, so a failure only becomes a line of the text.
+    fn preview_steps(&self, entity: &Entity) -> String {
+        let mut jobs = entity.calls.iter().filter(|call| call.has_steps);
+        let mut preview = String::new();
+        for job in jobs.by_ref().take(PREVIEWED_JOBS) {
+            let name = job.name.as_deref().unwrap_or_default();
+            preview += "\n";
+            preview += &text::line(&format!("Steps of the job {name}:"));
+            preview += &match self.read_steps(&job.id, PREVIEWED_STEPS) {
+                Ok(steps) => entity_text::steps(&steps),
+                Err(failure) => text::line(&format!("They are unknown: {failure}")),
+            };
+        }
+        if jobs.next().is_some() {
+            preview += "\nMore jobs have steps; see `ordu steps`.\n";
+        }
+        preview
     }
 
     fn print_entry(&self, entry: &Entry) -> Result<(), Failure> {

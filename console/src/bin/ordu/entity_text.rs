@@ -3,7 +3,8 @@
 use std::slice;
 
 use ordu_console::model::{
-    Backlog, Collection, Entity, Entry, Json, Kind, Location, Method, StoredCall, StuckCall,
+    Backlog, Collection, Entity, Entry, Json, Kind, Location, Method, Step, StepState, Steps,
+    StoredCall, StuckCall,
 };
 
 use crate::client::Failure;
@@ -12,8 +13,8 @@ use crate::text::{kind_numbers, line, table};
 /// The length of the lists of notable entities.
 const LISTED_MAX: usize = 10;
 
-/// The output with `--json` has the whole arguments.
-const CALL_CHARS_MAX: usize = 80;
+/// The output with `--json` has the whole arguments and results.
+const VALUE_CHARS_MAX: usize = 80;
 
 pub(crate) fn kinds(kinds: &[Kind]) -> String {
     let methods = kinds
@@ -139,13 +140,31 @@ fn stored_call(stored: &StoredCall, now: u64) -> [String; 8] {
     [
         stored.role.label().to_owned(),
         name,
-        call(&stored.method, &stored.arguments),
+        shortened(format!("{} {}", stored.method, stored.arguments)),
         state.join(", "),
         stored.created_ms.map(|at| duration(now.saturating_sub(at))).unwrap_or_default(),
         stored.attempts.to_string(),
         stored.id.clone(),
         stored.last_error.clone().unwrap_or_default(),
     ]
+}
+
+pub(crate) fn steps(Steps { steps, earlier, .. }: &Steps) -> String {
+    let text = table(["STEP", "STATE", "RESULT"], steps.iter().map(step));
+    if *earlier == 0 {
+        return text;
+    }
+    text + &format!("Earlier steps: {earlier}; `ordu steps` without --last lists all.\n")
+}
+
+fn step(Step { name, state, receiver, result, .. }: &Step) -> [String; 3] {
+    let is_waiting = *state == StepState::Waiting;
+    let state = match receiver {
+        Some(receiver) if is_waiting => format!("waiting for {receiver}"),
+        Some(receiver) => format!("{} at {receiver}", state.label()),
+        None => state.label().to_owned(),
+    };
+    [name.clone(), state, if is_waiting { String::new() } else { shortened(result.to_string()) }]
 }
 
 pub(crate) fn entry(entry: &Entry) -> String {
@@ -170,9 +189,8 @@ fn signature(Method { name, parameters, only_reads, .. }: &Method) -> String {
     format!("{name}({}){}", parameters.join(", "), if *only_reads { ", which reads" } else { "" })
 }
 
-fn call(method: &str, arguments: &Json) -> String {
-    let text = format!("{method} {arguments}");
-    match text.char_indices().nth(CALL_CHARS_MAX) {
+fn shortened(text: String) -> String {
+    match text.char_indices().nth(VALUE_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
     }

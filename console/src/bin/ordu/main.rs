@@ -76,6 +76,7 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
         "keys" => run.keys(),
         "entity" => run.entity(),
         "state" => run.state(),
+        "steps" => run.steps(),
         "rows" => run.rows(),
         "follow" => run.follow(),
         "call" => run.call(),
