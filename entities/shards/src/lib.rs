@@ -72,8 +72,8 @@
 //! row. The commit that removes a job inserts its outcome as a message, so the entity learns that
 //! outcome once. A deletion begins a new generation, which no timer, reply or own message of an
 //! earlier one reaches. A timer runs after the messages that came before its due time, and before
-//! the later ones (`epoch/order.rs`). A job writes to an entity with a message that commits together
-//! with the row of its step (`stored_calls/step.rs`).
+//! the later ones (`epoch/order.rs`). A job writes to an entity with a message that commits
+//! together with the row of its step (`stored_calls/step.rs`).
 //!
 //! # Why lost writes are detected
 //!

@@ -1,4 +1,4 @@
-//! The transactions of jobs: the start of an attempt, its steps and reports, and the end of the job.
+//! The transactions of jobs: the start of an attempt, its steps and reports, and the job's end.
 
 use alloc::boxed::Box;
 use alloc::format;

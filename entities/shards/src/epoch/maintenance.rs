@@ -1,5 +1,5 @@
-//! The background work of a shard, which needs no permit and runs no user code: it removes rows that
-//! are no longer needed, and inspects the calls that are paused, running, or past their deadline.
+//! The background work of a shard, which needs no permit and runs no user code: it removes rows
+//! that are obsolete, and inspects the calls that are paused, running, or past their deadline.
 
 use alloc::vec::Vec;
 use core::slice;

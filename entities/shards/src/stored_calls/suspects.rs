@@ -9,8 +9,8 @@
 //! 2. From the second consecutive failover, the owner marks each of those calls as running in its
 //!    row before starting it. Job attempts are always recorded in this way. The next owner counts a
 //!    crash against every call that it finds still marked.
-//! 3. A call with three crashes is a **suspect**, and runs only on **probation**. It is cleared when
-//!    its attempt ends, or when a job has run for longer than it did before the crashes.
+//! 3. A call with three crashes is a **suspect**, and runs only on **probation**. It is cleared
+//!    when its attempt ends, or when a job has run for longer than it did before the crashes.
 //! 4. A node has limited room for probations, which grows with each survivor, as in the slow start
 //!    of TCP. Each further crash makes a call take more of that room, until it runs alone.
 //! 5. A call whose node has crashed twice while it ran alone is paused.

@@ -358,8 +358,14 @@ fn repair(world: &World, seed: u64) -> Option<(u64, Action)> {
 
 /// Deals with the calls that would never end by themselves. Only health may reveal a paused one.
 fn operate(world: &mut World) {
-    for call in world.report().stuck.iter().filter(|call| call.state == CallState::Paused) {
+    // The write of a job may try to start a job with the same name, which waits for that write.
+    let is_circular = |call: &CallView| {
+        5 < call.attempts && call.last_error.as_ref().is_some_and(|text| text.contains("not ended"))
+    };
+    for call in &world.report().stuck {
         let repair = match call.role {
+            CallRole::Message if is_circular(call) => Repair::Discard,
+            _ if call.state != CallState::Paused => continue,
             CallRole::Ask => correction(call),
             CallRole::Job if call.name.contains("failed") => Repair::Discard,
             CallRole::Job | CallRole::Timer | CallRole::Message => Repair::Restart,

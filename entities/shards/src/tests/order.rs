@@ -228,15 +228,15 @@ fn burst_of_timers_delays_no_message_of_another_entity() {
     for (permits, takes_ms) in [(20, 1_000), (1_000, 0)] {
         let mut world = World::with(|config| config.kinds[0].max_concurrent_timers = permits);
         world.call(0, &code([Do::Arm(1, 3_600_000, read())]));
-        for key in 1..2_000 {
+        for key in 1..4_000 {
             world.call(key, &code([Do::Arm(1, 1_000, read().taking(takes_ms))]));
         }
         world.set_fate(Fate::Answer(5, 5));
         world.pass(1_020);
-        world.call(2_000, &code([tell(0, push(1))]));
+        world.call(4_000, &code([tell(0, push(1))]));
         world.pass(100);
         assert_eq!(world.tokens(0), [1]);
-        assert!(runs_of(&world, Routine::Timer).len() < 1_500, "the burst goes on");
+        assert!(runs_of(&world, Routine::Timer).len() < 3_500, "the burst goes on");
     }
 }
 

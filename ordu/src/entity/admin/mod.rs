@@ -230,8 +230,8 @@ impl EntityAdmin {
     /// there, but after a failover the result can be `false` although this operation has removed
     /// it.
     ///
-    /// * A job is cancelled, as by [`Turn::cancel_job`](crate::Turn::cancel_job). Discarding it again
-    ///   ends its wait for [writes](crate::EntityCall::step) that have no reply yet.
+    /// * A job is cancelled, as by [`Turn::cancel_job`](crate::Turn::cancel_job). Discarding it
+    ///   again ends its wait for [writes](crate::EntityCall::step) that have no reply yet.
     /// * After a message, the later ones of its sender run. If it was an `ask`, that `ask` is
     ///   paused on the waiting entity, and health reports it until it is corrected or discarded
     ///   too.

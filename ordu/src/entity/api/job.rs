@@ -110,8 +110,10 @@ impl<E: Entity> Job<E> {
     /// impl Trip {
     ///     #[ordu(job)]
     ///     async fn arrange(job: &Job<Self>) -> JobResult<u64> {
-    ///         let flight = job.step("flight", async |key| book("flight", key).await?.or_fail()).await?;
-    ///         let hotel = job.step("hotel", async |key| book("hotel", key).await?.or_fail()).await;
+    ///         let flight = job.step("flight", async |key| book("flight", key).await?.or_fail());
+    ///         let flight = flight.await?;
+    ///         let hotel = job.step("hotel", async |key| book("hotel", key).await?.or_fail());
+    ///         let hotel = hotel.await;
     ///         if hotel.is_err() {
     ///             job.step("cancel flight", async |_| Ok(cancel(flight).await?)).await?;
     ///         }

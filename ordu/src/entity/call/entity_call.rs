@@ -184,9 +184,9 @@ impl<E, T: Data, X: Data> EntityCall<E, Result<T, X>> {
     ///
     /// # Cancel safety
     ///
-    /// A call that has begun may take effect even if its future is dropped. So dropping it fails the
-    /// attempt, and the next attempt gets the reply. Don't put it under a timeout or in `select!`,
-    /// and run concurrent writes with `join` instead of `try_join`.
+    /// A call that has begun may take effect even if its future is dropped. So dropping it fails
+    /// the attempt, and the next attempt gets the reply. Don't put it under a timeout or in
+    /// `select!`, and run concurrent writes with `join` instead of `try_join`.
     ///
     /// # Errors
     ///

@@ -164,7 +164,7 @@ impl JobTask {
             runtime.sleep_until(end).await;
         };
         let stall = async {
-            // A step that the job has stopped polling can keep a parked one waiting, even on purpose.
+            // A step that the job no longer polls can keep a parked one waiting, even on purpose.
             while node.scheduler().until(runtime.now() + timeout, fence.progress()).await.is_some()
                 || fence.is_waiting() && journal.0.parked_report().is_none()
             {
