@@ -17,6 +17,7 @@ pub use crate::encoding::parts::digest;
 pub use crate::encoding::versions::value::{Unversioned, VersionOf};
 #[cfg(feature = "entities")]
 pub use crate::entity::{
+    api::reply::OptionalReplyTo,
     api::reply_method::{ReplyOutput, check_reply_output},
     setup::with_shard_bounds,
     store::memory::has_committed,

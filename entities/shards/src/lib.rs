@@ -151,11 +151,12 @@ pub use crate::rows::{
 };
 pub use crate::shards::Shards;
 pub use crate::stored_calls::call::EncodedCall;
+pub use crate::stored_calls::entity_name::EntityName;
 pub use crate::stored_calls::job::{
     AttemptId, JobAttempt, JobPolicy, JobReport, JobRun, JobVerdict, NewJob,
 };
 pub use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
-pub use crate::stored_calls::message::{Argument, Delivery, EntityName, Message};
+pub use crate::stored_calls::message::{Argument, Delivery, Message};
 pub use crate::stored_calls::queue::Queue;
 pub use crate::stored_calls::step::{NewStep, STEPS_MAX, Step, StepState, StepWork};
 pub use crate::stored_calls::timer::{Repeat, Timer};

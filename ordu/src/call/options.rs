@@ -72,7 +72,6 @@ impl CallOptions {
 
     /// Returns the options of a request that the attempt of a job makes for itself. It ends work
     /// that has already run, so a leave must not refuse it, and waits for the attempt anyway.
-    #[cfg(feature = "entities")]
     pub(crate) fn for_job(node: &Node, timeout: Duration) -> Self {
         Self { is_admitted: true, delays_leave: false, ..Self::new(node.runtime().now(), timeout) }
     }

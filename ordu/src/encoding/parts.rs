@@ -10,7 +10,6 @@ pub(super) const DEPTH_MAX: usize = 128;
 pub(crate) const NIL: &[u8] = &[0xc0];
 
 /// What precedes the content of a `Result`.
-#[cfg(feature = "entities")]
 pub(crate) const OK: &[u8] = b"\x81\xa2Ok";
 pub(crate) const ERR: &[u8] = b"\x81\xa3Err";
 
@@ -147,7 +146,6 @@ pub(crate) fn split(mut bytes: &[u8]) -> Parts<'_> {
 }
 
 /// Describes a value for a message, as in `{SoldOut: {missing: 2}}`.
-#[cfg(feature = "entities")]
 pub(crate) fn describe(bytes: &[u8]) -> String {
     let join = |parts: Vec<String>| parts.join(", ");
     match split(bytes) {

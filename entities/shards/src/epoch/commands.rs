@@ -17,8 +17,9 @@ use crate::rollback::RollbackCause;
 use crate::rows::{ENTRY_KEY_BYTES_MAX, EntityGeneration, JOBS, TIMERS};
 use crate::store::Key;
 use crate::stored_calls::call::CallIdentity;
+use crate::stored_calls::entity_name::EntityName;
 use crate::stored_calls::job::NewJob;
-use crate::stored_calls::message::{EntityName, Message};
+use crate::stored_calls::message::Message;
 use crate::stored_calls::row::{CallRow, RoleData};
 use crate::stored_calls::timer::{Repeat, Timer};
 

@@ -21,10 +21,9 @@ use crate::records::shard_record::LiveShardRecord;
 use crate::rows::{ASKS, EntityGeneration};
 use crate::store::{Row, RowId, Shard};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
+use crate::stored_calls::entity_name::EntityName;
 use crate::stored_calls::job::AttemptId;
-use crate::stored_calls::message::{
-    Argument, EntityName, Exchange, Message, MessageHeader, MessageStamp,
-};
+use crate::stored_calls::message::{Argument, Exchange, Message, MessageHeader, MessageStamp};
 use crate::stored_calls::row::{CallRow, RoleData, Run, Stage};
 use crate::stored_calls::step::StepState;
 use crate::stored_calls::stuck::StuckCalls;

@@ -2,18 +2,17 @@
 //! commit inserts the row, and the handling turn's commit removes it.
 
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
-use core::fmt;
 
 use ordu_core::internal::hash64;
 use ordu_core::{Blob, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::rows::{EntityGeneration, MESSAGES};
-use crate::store::{Key, RowRange};
+use crate::store::RowRange;
 use crate::stored_calls::call::EncodedCall;
+use crate::stored_calls::entity_name::EntityName;
 use crate::stored_calls::job_outcome::UnfinishedJob;
 use crate::stored_calls::step::{Step, StepWrite};
 
@@ -29,21 +28,6 @@ pub struct Message {
     pub call: EncodedCall,
     /// What the sender runs with the reply as its [last argument](Delivery::argument).
     pub reply_to: Option<EncodedCall>,
-}
-
-/// Identifies an entity independently of the number of shards.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct EntityName {
-    /// Its kind.
-    pub kind: Arc<str>,
-    /// Its key.
-    pub key: Key,
-}
-
-impl fmt::Display for EntityName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind, self.key.bytes())
-    }
 }
 
 /// A message as its turn gets it.

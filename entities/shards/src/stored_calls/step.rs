@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::rows::{STEPS, decode_row, encode_row};
 use crate::store::{Row, RowRange};
 use crate::stored_calls::call::EncodedCall;
+use crate::stored_calls::entity_name::EntityName;
 use crate::stored_calls::job_outcome::JobId;
-use crate::stored_calls::message::EntityName;
 
 /// The most steps that a job can have. One commit removes them all.
 pub const STEPS_MAX: u16 = 4_096;

@@ -8,8 +8,9 @@ use ordu_core::internal::Map;
 use ordu_core::{Blob, WallTime};
 
 use crate::store::Key;
+use crate::stored_calls::entity_name::EntityName;
 use crate::stored_calls::job::BACKOFF;
-use crate::stored_calls::message::{EntityName, SenderQueue};
+use crate::stored_calls::message::SenderQueue;
 use crate::stored_calls::row::{CallRow, RoleData, Stage};
 use crate::stored_calls::view::{CallState, CallView};
 

@@ -10,8 +10,9 @@ use ordu_core::{Blob, WallTime};
 use crate::rows::{ASKS, EntityGeneration, JOBS, MESSAGES, TIMERS};
 use crate::store::RowRange;
 use crate::stored_calls::call::EncodedCall;
+use crate::stored_calls::entity_name::EntityName;
 use crate::stored_calls::job_outcome::JobId;
-use crate::stored_calls::message::{Argument, EntityName};
+use crate::stored_calls::message::Argument;
 use crate::stored_calls::row::{CallRow, RoleData, Stage};
 use crate::stored_calls::timer::Repeat;
 

@@ -9,8 +9,8 @@ use ordu_core::{Blob, WallTime};
 
 use crate::commits::store_client::EpochId;
 use crate::interface::{EntityId, JobCommand};
+use crate::stored_calls::entity_name::EntityName;
 use crate::stored_calls::job::{AttemptId, JobRun};
-use crate::stored_calls::message::EntityName;
 use crate::stored_calls::stuck::LATE;
 use crate::stored_calls::view::{CallState, CallView};
 

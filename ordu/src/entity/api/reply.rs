@@ -30,6 +30,31 @@ pub struct ReplyTo<E, V> {
     types: PhantomData<fn(V) -> E>,
 }
 
+/// The last argument of [`Turn::start_job`](crate::Turn::start_job): a [`ReplyTo`], or `None`.
+#[diagnostic::on_unimplemented(
+    message = "this is no reply method for the outcome of the job",
+    label = "its last parameter must be a `{V}`",
+    note = "pass a method with `#[ordu(reply)]`, as in `cx.handle().paid()`, or `None`"
+)]
+pub trait OptionalReplyTo<E, V> {
+    /// Returns the method, if there is one.
+    fn into_option(self) -> Option<ReplyTo<E, V>>;
+}
+
+#[diagnostic::do_not_recommend]
+impl<E, V> OptionalReplyTo<E, V> for ReplyTo<E, V> {
+    fn into_option(self) -> Option<Self> {
+        Some(self)
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<E, V> OptionalReplyTo<E, V> for Option<ReplyTo<E, V>> {
+    fn into_option(self) -> Self {
+        self
+    }
+}
+
 /// The message of such a method: the arguments of its sender, and the reply.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Replied<M, V>(pub(super) M, pub(super) V);

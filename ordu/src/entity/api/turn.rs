@@ -15,7 +15,7 @@ use crate::encoding::preserved::Preserved;
 use crate::entity::api::Entity;
 use crate::entity::api::handle::EntityHandle;
 use crate::entity::api::job_call::JobCall;
-use crate::entity::api::reply::ReplyTo;
+use crate::entity::api::reply::{OptionalReplyTo, ReplyTo};
 #[cfg(feature = "cron")]
 use crate::entity::api::schedule::Schedule;
 use crate::entity::call::entity_call::EntityCall;
@@ -244,11 +244,12 @@ impl<E: Entity> Turn<E> {
         &mut self,
         name: &str,
         job: JobCall<E, O>,
-        reply_to: impl Into<Option<ReplyTo<E, O>>>,
+        reply_to: impl OptionalReplyTo<E, O>,
     ) {
         let command = job.into_stored(&self.node, &self.key, || self.wall_time()).and_then(
             |(call, policy)| {
-                let reply_to = reply_to.into().map(|to| to.into_stored(&self.node, &self.key));
+                let reply_to =
+                    reply_to.into_option().map(|to| to.into_stored(&self.node, &self.key));
                 let reply_to = reply_to.transpose()?;
                 Ok(CallCommand::StartJob(NewJob { name: name.to_owned(), call, reply_to, policy }))
             },

@@ -33,7 +33,7 @@ pub(super) fn report(node: &Node, event: &Event) {
         }
         EventKind::CallPaused(call) => {
             let limiter = node.reporter().log_limiter();
-            counted!(limiter, warn, "a stored call has been paused", kind, key = %key, call);
+            counted!(limiter, warn, "a stored call is paused", kind, key = %key, call);
         }
         EventKind::Halted => tracing::error!(parent: None,
             shard = %event.shard,
