@@ -149,7 +149,7 @@ pub mod test {
     pub use crate::builder::test::{child, node};
     #[cfg(feature = "entities")]
     pub use crate::entity::testing::{
-        entity,
+        entity, entity_with,
         time::advance,
         turn::{RecordedCall, TestTurn, turn},
     };
@@ -487,7 +487,9 @@ pub use ordu_macros::child;
 ///
 /// Each run of a method is a transaction. If the method returns `Err`, also through a type alias,
 /// its changes are rolled back, and the caller gets that error as the reply. Any other reply
-/// commits. [`Turn::commit_on_error`] keeps the changes despite an error.
+/// commits. [`Turn::commit_on_error`] keeps the changes despite an error. Since a `None` commits,
+/// a `?` on an `Option` does not compile after code that mentions `self` or the `Turn`. Its own
+/// operand is trusted, so `self.queue.pop().filter(..)?` can still commit a removal.
 ///
 /// | option | meaning |
 /// |---|---|
@@ -535,12 +537,12 @@ pub use ordu_macros::entity;
 /// Makes a type an entity. This needs the feature `entities`, which is off in this build.
 #[cfg(not(feature = "entities"))]
 pub use ordu_macros::entity_without_feature as entity;
-/// Implements [`OrderedKey`](collections::OrderedKey) for a struct or an enum, so that a [`Map`]
-/// with such keys has ranges.
+/// Implements [`OrderedKey`](collections::OrderedKey) for a struct or an enum, so that it can be
+/// the key of a [`Map`].
 ///
-/// The type must derive `PartialOrd`, `Serialize` and `Deserialize` below this attribute, and its
-/// fields must be ordered keys themselves. Explicit discriminants and serde options that could
-/// change the stored order do not compile.
+/// The type must derive `PartialOrd` below this attribute, and its fields must be keys themselves.
+/// Explicit discriminants do not compile. Of serde's options, only `rename` and `alias` affect the
+/// stored key.
 ///
 /// ```
 /// use std::cmp::Reverse;

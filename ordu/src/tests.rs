@@ -134,6 +134,7 @@ fn requests_to_shards_match_their_golden_file() {
             action,
             attempt: Some(attempt.clone()),
             seen: SEEN,
+            max_staleness_ms: 9,
         })
     };
     let stored = EncodedCall {
@@ -253,7 +254,7 @@ fn responses_of_shards_match_their_golden_file() {
         Response::Exists(true),
         Response::Refused(CallFailure::UnknownMethod { method: text() }),
         Response::Refused(CallFailure::Malformed { reason: text() }),
-        Response::KeyReused,
+        Response::KeyReused(None),
         Response::MailboxFull,
         Response::TooLate,
         Response::NotOwner,
@@ -294,12 +295,22 @@ fn golden_records_are_decoded_and_encoded_again() {
 /// Followers of other releases send the cursor, and the store keeps the others forever.
 #[test]
 fn collections_match_their_golden_file() {
+    #[ordu::ordered_key]
+    #[derive(PartialEq, PartialOrd)]
+    struct Key(i16, u64, String, Option<bool>, Vec<u8>, f64, Variant);
+
+    #[ordu::ordered_key]
+    #[derive(PartialEq, PartialOrd)]
+    enum Variant {
+        Ok(char),
+    }
+
     let id = "0123456789abcdef";
     let log = serde_json::json!({ "$rows": id, "truncated": 2, "last": 2 });
     let log: Log<u8> = serde_json::from_value(log).unwrap();
     let map: Map<u8, u8> =
         serde_json::from_value(serde_json::json!({ "$rows": id, "len": 0 })).unwrap();
-    let key = (-1_i16, 2_u64, "nine char", Some(true), vec![3_u8], 1.5_f64, Ok::<char, ()>('x'));
+    let key = Key(-1, 2, "nine char".into(), Some(true), vec![3], 1.5, Variant::Ok('x'));
     let samples = [
         encode(&log).unwrap(),
         encode(&map).unwrap(),

@@ -111,6 +111,7 @@ impl Node {
                 action,
                 attempt: None,
                 seen: CommitId::default(),
+                max_staleness_ms: 0,
             };
             let response = self.serve(store, request, deadline);
             match retries.handle(self.now(), Ok(response)) {

@@ -128,6 +128,7 @@ pub use crate::calls::admission::Admission;
 pub use crate::calls::caller::{CallIds, Correction, Next, Retries};
 pub use crate::calls::error::{EntityError, NotRunCause, UnknownCause};
 pub use crate::calls::fair_queue::QueuePosition;
+pub use crate::calls::idempotency::KEPT_MESSAGE_BYTES_MAX;
 pub use crate::calls::protocol::{
     Action, EntityCallId, REPLY_BYTES_MAX, Repair, Request, Response,
 };

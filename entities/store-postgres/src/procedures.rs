@@ -158,7 +158,6 @@ impl<'a> Procedures<'a> {
                 entries.extend(outbox_entries(commit).into_iter().map(|entry| (ordinal, entry)));
             }
         }
-        let run_ends = run_ends(&writes);
         let expected = (1..).zip(&writes).filter(|(_, write)| write.is_expected);
         let expected: Vec<i32> = expected.map(|(ordinal, _)| ordinal).collect();
         let call = self
@@ -168,11 +167,10 @@ impl<'a> Procedures<'a> {
             .array(&sorted, |commit| signed(commit.epoch))
             .array(&sorted, |commit| signed(commit.sequence))
             .array(&sorted, |commit| commit.writes.is_empty());
-        let call = self.add_writes(call, &writes);
+        let call = self.add_writes(call, &writes).array(&expected, |ordinal| *ordinal);
         let call = match self.scope {
-            None => call.array(&run_ends, |end| *end).array(&expected, |ordinal| *ordinal),
+            None => call,
             Some(_) => call
-                .array(&expected, |ordinal| *ordinal)
                 .array(&entries, |(ordinal, _)| *ordinal)
                 .array(&entries, |(_, entry)| self.shard(entry.receiver))
                 .array(&entries, |(_, entry)| entry.stamp.as_bytes())
@@ -200,7 +198,11 @@ impl<'a> Procedures<'a> {
 
     pub(crate) async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
         let mut order = Vec::from_iter(0..reads.len());
-        order.sort_by_key(|index| !is_single(&reads[*index]));
+        // Single rows share one statement, and so do the short forward ranges that follow them.
+        order.sort_by_key(|index| {
+            let Bounds { end, is_reversed, limit, .. } = Bounds::new(&reads[*index].rows);
+            (end.is_some(), is_reversed, limit)
+        });
         let sorted = Vec::from_iter(order.iter().map(|index| &reads[*index]));
         let mut pages = Vec::with_capacity(reads.len());
         while pages.len() < reads.len() {
@@ -378,18 +380,6 @@ fn writes_in_lock_order<'a>(commits: &[&'a Commit]) -> Vec<Write<'a>> {
     }
     writes.sort_by_key(|write| write.id);
     writes
-}
-
-/// Splits `writes` into runs of removals and runs of other writes, and returns the 1-based position
-/// of the last write in each run.
-fn run_ends(writes: &[Write<'_>]) -> Vec<i32> {
-    let mut ends = Vec::new();
-    let mut end = 0;
-    for run in writes.chunk_by(|a, b| a.row.is_none() == b.row.is_none()) {
-        end += run.len() as i32;
-        ends.push(end);
-    }
-    ends
 }
 
 fn hash_after(key: Option<&Key>) -> i64 {

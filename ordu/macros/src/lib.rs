@@ -1,6 +1,7 @@
 //! The attributes `#[ordu::child]`, `#[ordu::entity]` and `#[ordu::ordered_key]`, and the derive
 //! `Versioned`. The crate `ordu` exports and documents them.
 
+mod early_exit;
 mod expand;
 mod function;
 mod ordered_key;
@@ -67,6 +68,10 @@ fn attribute(flavor: Flavor, options: TokenStream, item: TokenStream) -> TokenSt
         Err(Error::new_spanned(&item, advice))
     };
     // The item stays after an error, so that its uses cause no further errors.
-    let added = actor.map_or_else(Error::into_compile_error, |actor| expand::all(&actor));
+    let added = actor.map_or_else(Error::into_compile_error, |actor| {
+        let mut added = expand::all(&actor);
+        added.extend(actor.mistakes.iter().map(Error::to_compile_error));
+        added
+    });
     quote!(#item #added).into()
 }

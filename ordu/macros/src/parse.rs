@@ -14,6 +14,7 @@ use syn::{
     parse_quote,
 };
 
+use crate::early_exit;
 use crate::versions::Versions;
 
 /// The attribute on the block. It displays as its name.
@@ -49,6 +50,8 @@ pub(crate) struct Actor {
     pub(crate) name: Ident,
     pub(crate) options: Options,
     pub(crate) functions: Vec<Function>,
+    /// Errors in the bodies of methods. The block is still expanded, so that no others follow.
+    pub(crate) mistakes: Vec<Error>,
 }
 
 #[derive(Default)]
@@ -154,11 +157,17 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
     };
     options.kind.get_or_insert_with(|| default_kind(&name));
     let mut functions = Vec::<Function>::new();
+    let mut mistakes = Vec::new();
     for item in &block.items {
         let ImplItem::Fn(item) = item else { continue };
         let Some(role) = role(flavor, item)? else { continue };
         check_role(flavor, &role, &item.sig.ident)?;
         let next = function(flavor, role, item.clone(), &ty)?;
+        let is_method = matches!(next.role, Role::Method(_) | Role::Reply(_));
+        let returns_option = argument_of("Option", &next.output).is_some();
+        if flavor == Flavor::Entity && is_method && !next.only_reads && returns_option {
+            mistakes.extend(early_exit::check(&mut item.clone()).err());
+        }
         let collides = |earlier: &&Function| {
             let has_name = earlier.role.name().is_some_and(|name| Some(name) == next.role.name());
             (has_name || earlier.role == next.role) && earlier.cfgs.is_empty()
@@ -176,7 +185,7 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
         }
         functions.push(next);
     }
-    Ok(Actor { flavor, ty, name, options, functions })
+    Ok(Actor { flavor, ty, name, options, functions, mistakes })
 }
 
 fn check_role(flavor: Flavor, role: &Role, name: &Ident) -> Result<()> {

@@ -9,7 +9,7 @@ use ordu_core::Blob;
 
 /// A check needs the value and its second encoding at once.
 const SPARES_MAX: usize = 2;
-const CAPACITY_MAX: usize = 4 << 10;
+const CAPACITY_MAX: usize = 64 << 10;
 
 thread_local! {
     static SPARES: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };

@@ -2,27 +2,51 @@
 
 use std::any::type_name;
 
-use crate::encoding::loss::{Comparison, Loss, Recode, first_difference};
+use serde::de::DeserializeOwned;
+
+use crate::encoding::loss::{Difference, Loss, Reader, Verdict, first};
+use crate::encoding::parts::is_permutation;
 use crate::encoding::scope::Form;
-use crate::encoding::{Data, EncodingError, buffers, census, decode, encode_as};
+use crate::encoding::{
+    Data, EncodingError, Target, buffers, census, decode_valid, encode_as, parts,
+};
 
 /// The decoder and the encoder of a type. The checks that use it are compiled only once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Codec {
     type_name: fn() -> &'static str,
+    /// The bytes must be a valid value.
     recode: fn(Form, &[u8]) -> Result<Vec<u8>, EncodingError>,
+    reader: Reader,
+}
+
+impl Reader {
+    pub(crate) const fn of<T: DeserializeOwned>() -> Self {
+        Self { read: |from| None::<T>.read(from), removed: &[], is_human_readable: true }
+    }
 }
 
 impl Codec {
     pub(crate) const fn of<T: Data>() -> Self {
         Self {
             type_name: type_name::<T>,
-            recode: |form, bytes| encode_as(form, &decode::<T>(bytes)?),
+            recode: |form, bytes| encode_as(form, &decode_valid::<T>(bytes)?),
+            reader: Reader::of::<T>(),
         }
+    }
+
+    /// Lets the type drop the fields at these paths.
+    pub(crate) const fn with_removed(self, removed: &'static [&'static str]) -> Self {
+        Self { reader: Reader { removed, ..self.reader }, ..self }
+    }
+
+    pub(super) fn reader(self) -> Reader {
+        self.reader
     }
 
     /// Decodes `bytes`, and encodes the value again.
     pub(crate) fn recode(self, form: Form, bytes: &[u8]) -> Result<Vec<u8>, EncodingError> {
+        parts::check(bytes).map_err(|error| self.error(error))?;
         (self.recode)(form, bytes)
     }
 
@@ -31,37 +55,42 @@ impl Codec {
         self.recode(Form::Current, bytes).map(drop)
     }
 
+    /// Returns how the type's own encoding of the value differs from `stored`.
+    pub(crate) fn compare(self, stored: &[u8]) -> Result<Vec<Difference>, EncodingError> {
+        let known = census::paused(|| self.recode(Form::Current, stored))?;
+        Ok(self.reader.compare(stored, &known))
+    }
+
+    /// Returns the first field, variant or element of `stored` that the type drops.
+    pub(crate) fn loss_of(self, stored: &[u8]) -> Result<Option<Loss>, EncodingError> {
+        Ok(first(&self.compare(stored)?, &[Verdict::Lost]))
+    }
+
     /// Fails unless the type reads `stored` without loss.
     pub(crate) fn check_read(self, stored: &[u8]) -> Result<(), EncodingError> {
-        match loss_of(stored, &self.recode)? {
-            Some(loss) => {
-                Err(EncodingError::named((self.type_name)(), format!("this release {loss}")))
-            }
-            None => Ok(()),
-        }
+        self.loss_of(stored)?.map_or(Ok(()), |loss| Err(self.error(format!("this release {loss}"))))
     }
 
-    /// Fails unless the value that has just been encoded as `written` reads back unchanged.
+    /// Fails unless the value that has just been encoded as `written` reads back with the same
+    /// fields, variants and elements. Its scalars may differ, as those of an encrypted field do.
     pub(crate) fn check_written(self, written: &[u8]) -> Result<(), EncodingError> {
-        let again = self.recode(Form::Compatible, written)?;
-        let difference = first_difference(written, &again);
+        // The encoder writes only valid values, and has limited their depth.
+        let again = (self.recode)(Form::Compatible, written)?;
+        let is_same = is_permutation(written, &again);
         buffers::recycle(again);
-        match difference {
-            Some(loss) => Err(EncodingError::named(
-                (self.type_name)(),
-                format!(
-                    "it would not read back, so check its serde attributes: the decoder {loss}"
-                ),
-            )),
-            None => Ok(()),
-        }
+        if is_same { Ok(()) } else { self.check_read_back(&self.compare(written)?) }
     }
-}
 
-/// Returns the first part of `stored` that a type drops or misreads.
-pub(crate) fn loss_of(stored: &[u8], recode: Recode<'_>) -> Result<Option<Loss>, EncodingError> {
-    census::paused(|| {
-        let known = recode(Form::Current, stored)?;
-        Ok(Comparison::new(stored, &known, recode).values(stored, &known).err())
-    })
+    pub(super) fn check_read_back(self, differences: &[Difference]) -> Result<(), EncodingError> {
+        let Some(loss) = first(differences, &[Verdict::Lost, Verdict::Added]) else {
+            return Ok(());
+        };
+        Err(self.error(format!(
+            "it would not read back, so check its serde attributes: the decoder {loss}"
+        )))
+    }
+
+    fn error(self, reason: impl std::fmt::Display) -> EncodingError {
+        EncodingError::named((self.type_name)(), reason)
+    }
 }

@@ -55,12 +55,13 @@ fn run<T: Data>(states: &[&[u8]]) -> Option<bool> {
     let known = |bytes: &[u8]| encode(&decode::<T>(bytes).ok()?).ok();
     let stored = states.first()?;
     let recode = |form, bytes: &[u8]| Codec::of::<T>().recode(form, bytes);
-    let mut preserved = Preserved::find(stored, &|form| recode(form, stored), &recode).ok()?;
+    let mut preserved =
+        Preserved::find(stored, &|form| recode(form, stored), Codec::of::<T>()).ok()?;
     fingerprint_of_arguments(Codec::of::<T>(), stored);
     let has_fields = !preserved.is_empty();
     for state in states.iter().filter_map(|state| known(state)) {
         assert_eq!(known(&state).as_ref(), Some(&state), "a value arrives unchanged");
-        if let Ok(written) = preserved.write(&|form| recode(form, &state), &recode)
+        if let Ok(written) = preserved.write(&|form| recode(form, &state), Codec::of::<T>())
             && written.read_back.is_ok()
         {
             let whole = written.bytes;

@@ -1,58 +1,80 @@
-//! Finds out whether a type has read a stored value without loss.
+//! Finds out what a type has made of a stored value.
 //!
-//! The value is decoded and encoded again. The result, called `known`, is compared with the stored
-//! bytes. Usually they are equal. Otherwise `known` may have additional fields, wider numbers, or
-//! the elements of a set in another order. None of that is a loss.
+//! Ordu protects the fields and variants that the code doesn't know. How a value is spelt is up to
+//! its type.
 //!
-//! Other differences are ambiguous. A stored field that `known` lacks can be unknown to the type,
-//! but it can also be an alias or a skipped default. A changed variant name can be an alias, or the
-//! work of `#[serde(other)]`. A **probe** settles that: the decoder gets the stored bytes with one
-//! part altered, and its reaction shows what it does with that part. Unlike `serde_ignored`, this
-//! also works inside tagged enums and flattened structs, whose content serde buffers.
+//! The value is decoded and encoded again. The result, called `known`, usually equals the stored
+//! bytes. If not, a second run of the decoder is [traced](super::trace), which shows the fields and
+//! variants that it doesn't know. Where serde buffers the content, the trace is blind, so a field
+//! counts as unknown if it has vanished from `known`, unless its value is [blank](is_blank) or
+//! turns up under a new name.
+//!
+//! A set can reorder its elements, so the comparison never pairs them. It compares **groups**
+//! instead: all stored values at one path with all known values at that path.
 
-use std::collections::VecDeque;
+use std::cell::RefCell;
 use std::fmt;
 
 use ordu_core::internal::{Map, Set};
 
+use crate::encoding::census;
 use crate::encoding::fingerprint::fingerprint;
 use crate::encoding::parts::{
-    Entry, MILD_PROBE, PROBE, Parts, digest, hash, join_map, name_of, split, split_version,
+    Entry, NIL, Parts, digest, is_permutation, join_map, name_of, split, version_of,
 };
 use crate::encoding::scalar::{Scalar, Shown};
-use crate::encoding::scope::Form;
-use crate::encoding::{EncodingError, encode};
+use crate::encoding::scope::{Form, FormGuard};
+use crate::encoding::trace::{Read, Request, Trace};
 
-/// Limits the different fields and values that are probed, because each probe decodes the whole
-/// value. Beyond this limit, a difference counts as a loss.
-const QUESTIONS_MAX: usize = 512;
+/// Stands in a path for the keys of a map that its type writes in another form.
+const ANY_KEY: &[u8] = b"\xa1*";
 
-/// Limits the new fields of a struct among which an alias is searched.
-const CANDIDATES_MAX: usize = 64;
+/// The comparisons of the values that have versions, by the digests of their stored bytes.
+type Reports = Map<u64, Report>;
 
-/// A text that names no variant. It has no letters, so a change of case leaves it intact.
-const NONSENSE: &[u8] = b"\xa60?0?0?";
+pub(super) struct Report {
+    /// The [`digest`] of the known bytes.
+    pub(super) known: u64,
+    pub(super) differences: Vec<Difference>,
+}
 
-/// Decodes bytes as some type, and encodes the result again.
-pub(crate) type Recode<'a> = &'a dyn Fn(Form, &[u8]) -> Result<Vec<u8>, EncodingError>;
+thread_local! {
+    /// Set while a decoder is traced. A value with versions takes its bytes as a whole, and decodes
+    /// them out of the trace's sight. So it makes its own comparison, and leaves the result here.
+    static REPORTS: RefCell<Option<Reports>> = const { RefCell::new(None) };
+}
 
-/// A part of a stored value that a type drops or misreads. It prints as a phrase with a verb.
+/// What a difference between the stored bytes and the known ones means.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Verdict {
+    /// The type has dropped a field, a variant or an element.
+    Lost,
+    /// The type has read the part, and writes it in another way or not at all.
+    Respelt,
+    /// The type writes a field that is not stored.
+    Added,
+    /// The part is in an earlier version, or is declared as `removed`.
+    Obsolete,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Difference {
+    pub(crate) verdict: Verdict,
+    /// The encoded keys that lead to the part.
+    pub(super) path: Vec<Vec<u8>>,
+    /// Whether the first key is a field that stands on its own. An enum with `tag` or `untagged`
+    /// looks like a struct, but its fields belong to one variant.
+    pub(super) has_column: bool,
+    change: Option<(String, String)>,
+}
+
+/// A part of a stored value that a type drops or changes. It prints as a phrase with a verb.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Loss {
     /// The names that lead to the part, with dots between them. Empty for the whole value.
     pub(crate) field: String,
     /// What is stored, and what the type makes of it. `None` if it drops the field.
     pub(crate) change: Option<(String, String)>,
-}
-
-impl Loss {
-    fn new(path: &[&[u8]], change: Option<(&[u8], &[u8])>) -> Self {
-        let show = |value| format!("{:?}", Shown(value));
-        Self {
-            field: Vec::from_iter(path.iter().filter_map(|key| name_of(key))).join("."),
-            change: change.map(|(stored, known)| (show(stored), show(known))),
-        }
-    }
 }
 
 impl fmt::Display for Loss {
@@ -68,393 +90,436 @@ impl fmt::Display for Loss {
     }
 }
 
-/// A field of a stored struct with a [`Loss`].
-pub(super) struct LossyField<'a> {
-    pub(super) stored: Entry<'a>,
-    /// The name under which the type writes the field; `None` if it does not know the field.
-    pub(super) known_key: Option<&'a [u8]>,
-    pub(super) loss: Loss,
+impl Difference {
+    pub(super) fn earlier_version() -> Self {
+        Self { verdict: Verdict::Obsolete, path: Vec::new(), has_column: false, change: None }
+    }
+
+    /// Puts the `name` of a collection before the path.
+    pub(crate) fn within(mut self, name: &str) -> Self {
+        self.path.insert(0, super::encode(name).expect("a text has an encoding"));
+        self
+    }
+
+    pub(crate) fn loss(&self) -> Loss {
+        let field = Vec::from_iter(self.path.iter().filter_map(|key| name_of(key))).join(".");
+        Loss { field, change: self.change.clone() }
+    }
+
+    fn drops(&self, removed: &str) -> bool {
+        let keys = Vec::from_iter(self.path.iter().filter(|key| version_of(key).is_none()));
+        let names = Vec::from_iter(removed.split('.'));
+        let matches = |(name, key): (&str, &Vec<u8>)| name == "*" || name_of(key) == Some(name);
+        self.change.is_none()
+            && names.len() == keys.len()
+            && names.into_iter().zip(keys).all(matches)
+    }
 }
 
-/// What a type does with a key of a stored struct or map.
-#[derive(Clone, Copy)]
-enum Treatment<'a> {
-    Ignores,
-    /// The field is declared as `removed`.
-    Removes,
-    /// It reads the field, but does not write it.
-    Skips,
-    /// It writes the field under this key, which differs for an alias.
-    Writes(&'a [u8]),
-    /// The key belongs to a real map, and is data itself.
-    ReadsAsData,
+/// Returns the first of the `differences` that has one of these `verdicts`.
+pub(crate) fn first(differences: &[Difference], verdicts: &[Verdict]) -> Option<Loss> {
+    differences.iter().find(|found| verdicts.contains(&found.verdict)).map(Difference::loss)
 }
 
-/// An element of a list, or the key and the value of an entry.
-type Item<'a> = Vec<&'a [u8]>;
+/// The decoder of a type.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reader {
+    pub(crate) read: Read,
+    /// The paths of the fields that it may drop.
+    pub(crate) removed: &'static [&'static str],
+    /// Only the keys of maps use the binary forms of their types.
+    pub(crate) is_human_readable: bool,
+}
 
-/// The depth of a scalar, its stored bytes, and either its known bytes or the name of its field.
-type ScalarQuestion<'a> = (usize, &'a [u8], &'a [u8]);
+impl Reader {
+    /// Compares `stored` with the `known` bytes, which the type writes after it has read them.
+    /// Takes time in proportion to the size of the value and its depth.
+    pub(crate) fn compare(self, stored: &[u8], known: &[u8]) -> Vec<Difference> {
+        if is_permutation(stored, known) {
+            return Vec::new();
+        }
+        let (trace, reports) = with_reports(Some(Reports::new()), || {
+            let _scope = FormGuard::enter(Form::Compatible);
+            census::paused(|| Trace::record(stored, self.read, self.is_human_readable))
+        });
+        let mut comparison = Comparison {
+            has_columns: trace.request(stored) != Request::Anything,
+            trace,
+            reports: reports.unwrap_or_default(),
+            path: Vec::new(),
+            found: Vec::new(),
+        };
+        comparison.values(&[stored], Some(&[known]));
+        for found in comparison.found.iter_mut() {
+            if self.removed.iter().any(|path| found.drops(path)) {
+                found.verdict = Verdict::Obsolete;
+            }
+        }
+        comparison.found
+    }
+}
 
-/// All slices that its methods take must be parts of `stored` and `known`.
-pub(super) struct Comparison<'a> {
-    stored: &'a [u8],
-    known: &'a [u8],
-    recode: Recode<'a>,
+/// Runs `decode` for the `stored` bytes of a value with versions. If a traced decoder has met that
+/// value, `compare` supplies its differences.
+pub(super) fn decode_with_report<T, E>(
+    stored: &[u8],
+    decode: impl FnOnce() -> Result<T, E>,
+    compare: impl FnOnce(&T) -> Report,
+) -> Result<T, E> {
+    if REPORTS.with_borrow(Option::is_none) {
+        return decode();
+    }
+    // If this run were traced too, each level of nested values would double the time.
+    let value = with_reports(None, decode).0?;
+    let report = with_reports(None, || compare(&value)).0;
+    REPORTS.with_borrow_mut(|reports| reports.as_mut()?.insert(digest(stored), report));
+    Ok(value)
+}
+
+fn with_reports<T>(reports: Option<Reports>, work: impl FnOnce() -> T) -> (T, Option<Reports>) {
+    /// Brings the outer reports back, also after a panic.
+    struct Restore(Option<Reports>);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            REPORTS.set(self.0.take());
+        }
+    }
+
+    let _restore = Restore(REPORTS.replace(reports));
+    (work(), REPORTS.take())
+}
+
+/// The values at one path, by their sort.
+#[derive(Default)]
+struct Group<'a> {
+    nils: usize,
+    scalars: Vec<&'a [u8]>,
+    lists: Vec<&'a [u8]>,
+    elements: Vec<&'a [u8]>,
+    maps: Vec<&'a [u8]>,
+    /// Each entry of the maps with its map, by its key.
+    entries: Map<&'a [u8], Vec<(&'a [u8], Entry<'a>)>>,
+}
+
+impl<'a> Group<'a> {
+    fn of(values: impl IntoIterator<Item = &'a [u8]>) -> Self {
+        let mut group = Self::default();
+        for value in values {
+            match split(value) {
+                Parts::Scalar if value == NIL => group.nils += 1,
+                Parts::Scalar => group.scalars.push(value),
+                Parts::List(all) => {
+                    group.lists.push(value);
+                    group.elements.extend(all);
+                }
+                Parts::Map(all) => {
+                    group.maps.push(value);
+                    for entry in all {
+                        group.entries.get_or_default(entry.0).push((value, entry));
+                    }
+                }
+            }
+        }
+        group
+    }
+
+    fn values_at(&self, key: &'a [u8]) -> Vec<&'a [u8]> {
+        self.entries.get(&key).into_iter().flatten().map(|(_, (_, value))| *value).collect()
+    }
+
+    /// Returns the entries with those keys that occur more often here than in `other`.
+    fn surplus_over(&self, other: &Self) -> Vec<Entry<'a>> {
+        let count = |key| other.entries.get(key).map_or(0, Vec::len);
+        let surplus = self.entries.iter().filter(|(key, entries)| count(*key) < entries.len());
+        surplus.flat_map(|(_, entries)| entries).map(|(_, entry)| *entry).collect()
+    }
+
+    fn has_version(&self) -> bool {
+        self.entries.iter().any(|(key, _)| version_of(key).is_some())
+    }
+}
+
+/// Values with their multiplicities. It ignores the widths of numbers, and the order within values.
+struct Bag(Map<u64, usize>);
+
+impl Bag {
+    fn of(values: &[&[u8]]) -> Self {
+        let mut counts = Map::new();
+        values.iter().for_each(|value| *counts.get_or_default(Self::hash(value)) += 1);
+        Self(counts)
+    }
+
+    /// Takes each of the `values` out, and returns those that were not there.
+    fn remove<'a>(&mut self, values: &[&'a [u8]]) -> Vec<&'a [u8]> {
+        let mut take = |value| {
+            let count = self.0.get_mut(&Self::hash(value))?;
+            count.checked_sub(1).map(|rest| *count = rest)
+        };
+        values.iter().copied().filter(|value| take(value).is_none()).collect()
+    }
+
+    fn hash(value: &[u8]) -> u64 {
+        if let Scalar::Other(_) = Scalar::of(value) { digest(value) } else { fingerprint(value) }
+    }
+}
+
+struct Comparison<'a> {
+    trace: Trace,
+    reports: Reports,
+    has_columns: bool,
     path: Vec<&'a [u8]>,
-    /// The results of probes, so that a long list needs no more of them than one element. A hash of
-    /// the depth and of all field names stands for the type of a struct.
-    treatments: Map<(u64, &'a [u8]), Treatment<'a>>,
-    harmless: Map<ScalarQuestion<'a>, bool>,
+    found: Vec<Difference>,
 }
 
 impl<'a> Comparison<'a> {
-    pub(super) fn new(stored: &'a [u8], known: &'a [u8], recode: Recode<'a>) -> Self {
-        Self {
-            stored,
-            known,
-            recode,
-            path: Vec::new(),
-            treatments: Map::new(),
-            harmless: Map::new(),
+    /// Compares the values at the current path. `known` is `None` if it is unclear where they went,
+    /// as for an alias. Only the trace can then show a loss.
+    fn values(&mut self, stored: &[&'a [u8]], known: Option<&[&'a [u8]]>) {
+        if stored.is_empty() || Some(stored) == known {
+            return;
         }
-    }
-
-    /// Fails unless `known` has all that is in `stored`.
-    pub(super) fn values(&mut self, stored: &'a [u8], known: &'a [u8]) -> Result<(), Loss> {
-        // The conversion from an earlier version has made its own comparison.
-        if is_permutation(stored, known) || split_version(stored).0 < split_version(known).0 {
-            return Ok(());
-        }
-        match (split(stored), split(known)) {
-            (Parts::Map(old), Parts::Map(new)) => {
-                let first = self.fields(stored, &old, &new, 1)?.pop();
-                first.map_or(Ok(()), |field| Err(field.loss))
-            }
-            // A tuple struct can gain fields with defaults.
-            (Parts::List(old), Parts::List(new)) if old.len() <= new.len() => {
-                let items =
-                    |all: Vec<_>| Vec::from_iter(all.into_iter().map(|element| vec![element]));
-                self.items(&items(old), &items(new))
-            }
-            _ if is_same_scalar(stored, known) || self.is_variant_alias(stored, known) => Ok(()),
-            _ => Err(Loss::new(&self.path, Some((stored, known)))),
-        }
-    }
-
-    /// Returns up to `limit` fields with a loss. `old` has the entries of `stored`. Fails if the
-    /// loss belongs to no single field, because a map has misread its keys.
-    pub(super) fn fields(
-        &mut self,
-        stored: &'a [u8],
-        old: &[Entry<'a>],
-        new: &[Entry<'a>],
-        limit: usize,
-    ) -> Result<Vec<LossyField<'a>>, Loss> {
-        let known = Map::from_iter(new.iter().copied());
-        let mut added = known.clone();
-        old.iter().for_each(|(key, _)| _ = added.remove(key));
-        let added = Vec::from_iter(added);
-        let shape = hash((self.path.len(), hash_of_keys(old), hash_of_keys(new)));
-        let mut lossy = Vec::new();
-        let mut data = Vec::new();
-        for (index, &(key, value)) in old.iter().enumerate() {
-            let treatment = if known.contains_key(&key) {
-                Treatment::Writes(key)
-            } else if name_of(key).is_none() {
-                Treatment::ReadsAsData
-            } else if let Some(treatment) = self.treatments.get(&(shape, key)) {
-                *treatment
-            } else {
-                let treatment = self.probe_field(stored, old, index, &added);
-                self.treatments.insert((shape, key), treatment);
-                treatment
-            };
-            self.path.push(key);
-            let (known_key, result) = match treatment {
-                Treatment::Writes(key) => (Some(key), self.values(value, known[&key])),
-                Treatment::Skips => (Some(key), self.skipped(value)),
-                Treatment::Ignores => (None, Err(Loss::new(&self.path, None))),
-                Treatment::Removes => (None, Ok(())),
-                Treatment::ReadsAsData => {
-                    data.push(vec![key, value]);
-                    (None, Ok(()))
-                }
-            };
-            self.path.pop();
-            lossy.extend(result.err().map(|loss| LossyField {
-                stored: (key, value),
-                known_key,
-                loss,
+        // Values with versions have compared themselves, so both of their forms are set aside.
+        let mut reported = Set::new();
+        let old =
+            Group::of(stored.iter().copied().filter(|part| {
+                self.adopt_report(part).map(|known| reported.insert(known)).is_none()
             }));
-            if lossy.len() == limit {
-                return Ok(lossy);
-            }
-        }
-        if added.len() < data.len() {
-            return Err(Loss::new(&self.path, Some((stored, &join_map(new)))));
-        }
-        if !data.is_empty() {
-            self.items(
-                &data,
-                &Vec::from_iter(added.into_iter().map(|(key, value)| vec![key, value])),
-            )?;
-        }
-        Ok(lossy)
-    }
-
-    /// Returns whether the type reads `stored` as an internally tagged, adjacently tagged or
-    /// untagged enum. Serde says so when it refuses a value.
-    pub(super) fn is_flat_enum(&self, stored: &[u8]) -> bool {
-        self.probe(stored, MILD_PROBE).is_err_and(|error| error.to_string().contains("tagged enum"))
-    }
-
-    /// Finds a partner in `new` for each item of `old`. A type that has reordered them is a set.
-    fn items(&mut self, old: &[Item<'a>], new: &[Item<'a>]) -> Result<(), Loss> {
-        let Some(groups) = group_alike(old, new) else {
-            return old.iter().zip(new).try_for_each(|(old, new)| self.item(old, new));
+        let is_reported = |part: &[u8]| {
+            !reported.is_empty() && digests(part).any(|known| reported.contains(&known))
         };
-        for [olds, mut news] in groups {
-            for stored in olds.into_iter().map(|index| &old[index]) {
-                let partner = match self.item(stored, &new[news[0]]) {
-                    Ok(()) => 0,
-                    Err(loss) => (1..news.len())
-                        .find(|at| self.item(stored, &new[news[*at]]).is_ok())
-                        .ok_or(loss)?,
-                };
-                news.remove(partner);
+        let new = known.map(|all| Group::of(all.iter().copied().filter(|part| !is_reported(part))));
+        self.scalars(&old, new.as_ref());
+        let lists = new.as_ref().filter(|new| self.keeps_sort(&old, &old.lists, new, &new.lists));
+        self.lists(&old, lists);
+        let maps = new.as_ref().filter(|new| self.keeps_sort(&old, &old.maps, new, &new.maps));
+        match maps {
+            // A flattened value has shared its map with other fields, so no report has matched.
+            Some(new) if new.has_version() && !old.maps.is_empty() && !old.has_version() => {
+                self.add(Verdict::Obsolete, None);
+                self.maps(&old, None);
             }
-        }
-        Ok(())
-    }
-
-    fn item(&mut self, old: &Item<'a>, new: &Item<'a>) -> Result<(), Loss> {
-        old.iter().zip(new).try_for_each(|(stored, known)| self.values(stored, known))
-    }
-
-    /// Checks a value that the type has read but not written. That is harmless for a default, which
-    /// shows in that the type would write any other value.
-    fn skipped(&mut self, stored: &'a [u8]) -> Result<(), Loss> {
-        match split(stored) {
-            Parts::List(all) => all.into_iter().try_for_each(|element| self.skipped(element)),
-            Parts::Map(all) => {
-                self.fields(stored, &all, &[], 1)?.pop().map_or(Ok(()), |field| Err(field.loss))
-            }
-            Parts::Scalar => {
-                let Some(other) = another_value(stored) else { return Ok(()) };
-                let name = self.path.last().copied().unwrap_or_default();
-                let matters =
-                    self.ask(stored, name, &|this| this.writes_other_values(stored, &other));
-                if matters { Ok(()) } else { Err(Loss::new(&self.path, None)) }
-            }
+            new => self.maps(&old, new),
         }
     }
 
-    fn writes_other_values(&self, stored: &[u8], other: &[u8]) -> bool {
-        let differs = |back: &Vec<u8>| !is_permutation(back, self.known);
-        let error = match self.probe(stored, other) {
-            Ok(back) => return differs(&back),
-            Err(error) => error.to_string(),
-        };
-        // An enum lists its variants in that error, and a date or an id accepts another digit.
-        let mut others = Vec::from_iter(error.split('`').filter_map(|name| encode(name).ok()));
-        if let Some(at) = stored.iter().rposition(u8::is_ascii_digit) {
-            others.extend(
-                [b"1", b"2"].map(|digit| [&stored[..at], digit, &stored[at + 1..]].concat()),
-            );
+    /// If `part` has versions, takes over its differences, and returns the digest of its known
+    /// form.
+    fn adopt_report(&mut self, part: &[u8]) -> Option<u64> {
+        if self.reports.is_empty() || self.trace.request(part) != Request::Anything {
+            return None;
         }
-        let others = others.iter().filter(|other| *other != stored);
-        let mut accepted = others.filter_map(|other| self.probe(stored, other).ok()).peekable();
-        accepted.peek().is_none() || accepted.any(|back| differs(&back))
+        let report = digests(part).find_map(|stored| self.reports.get(&stored))?;
+        self.found.extend(report.differences.iter().map(|inner| Difference {
+            path: self.path.iter().map(|key| key.to_vec()).chain(inner.path.clone()).collect(),
+            has_column: if self.path.is_empty() { inner.has_column } else { self.has_columns },
+            ..inner.clone()
+        }));
+        Some(report.known)
     }
 
-    /// Returns whether the text `stored` is another name for the variant `known`. In that case, the
-    /// type refuses a nonsensical name, or at least does not read it as the same variant.
-    fn is_variant_alias(&mut self, stored: &'a [u8], known: &'a [u8]) -> bool {
-        let count = |all: &[u8], part: &[u8]| {
-            all.windows(part.len()).filter(|bytes| *bytes == part).count()
-        };
-        name_of(stored).and(name_of(known)).is_some()
-            && self.ask(stored, known, &|this| match this.probe(stored, NONSENSE) {
-                Ok(back) => {
-                    count(&back, &NONSENSE[1..3]) <= count(this.known, &NONSENSE[1..3])
-                        && count(&back, known) < count(this.known, known)
-                }
-                Err(error) => error.to_string().contains("unknown variant"),
-            })
+    fn scalars(&mut self, old: &Group<'a>, new: Option<&Group<'a>>) {
+        let known = new.map_or(&[][..], |new| &new.scalars);
+        let mut gone = Bag::of(known).remove(&old.scalars);
+        gone.retain(|part| self.trace.request(part) != Request::Variant);
+        let came = Bag::of(&old.scalars).remove(known).first().copied();
+        let other = gone.iter().find(|part| self.trace.request(part) == Request::OtherVariant);
+        if let Some(variant) = other {
+            let known = came.or(known.first().copied()).map_or("another variant".into(), show);
+            self.add(Verdict::Lost, Some((show(variant), known)));
+        } else if let (Some(stored), Some(new)) = (gone.first(), new) {
+            let known = came.or(new.lists.first().or(new.maps.first()).copied()).unwrap_or(NIL);
+            self.add(Verdict::Respelt, Some((show(stored), show(known))));
+        }
     }
 
-    fn ask(
+    /// Returns whether the `stored` lists or maps of `old` have stayed lists or maps in `new`.
+    fn keeps_sort(
         &mut self,
-        stored: &'a [u8],
-        context: &'a [u8],
-        is_harmless: &dyn Fn(&Self) -> bool,
+        old: &Group<'a>,
+        stored: &[&'a [u8]],
+        new: &Group<'a>,
+        known: &[&'a [u8]],
     ) -> bool {
-        let question = (self.path.len(), stored, context);
-        if let Some(answer) = self.harmless.get(&question) {
-            return *answer;
+        let stored = filled(stored);
+        if stored.len() <= known.len() {
+            return true;
         }
-        let answer = self.may_probe() && is_harmless(self);
-        self.harmless.insert(question, answer);
-        answer
-    }
-
-    /// Finds out why the type has not written `entries[index]`. `added` has the fields that it has
-    /// written although they are not stored.
-    fn probe_field(
-        &self,
-        stored: &[u8],
-        entries: &[Entry<'a>],
-        index: usize,
-        added: &[Entry<'a>],
-    ) -> Treatment<'a> {
-        let (_, value) = entries[index];
-        // Only a field that the decoder skips can have a value of no type.
-        if !self.may_probe() || self.probe(value, PROBE).is_ok() {
-            return Treatment::Ignores;
-        }
-        if self.probe(value, MILD_PROBE).is_ok() {
-            return Treatment::Removes;
-        }
-        let accepts = |instead: &[Entry<'_>]| {
-            let all = [&entries[..index], instead, &entries[index + 1..]].concat();
-            self.probe(stored, &join_map(&all)).is_ok()
+        // A helper such as `DefaultOnError` turns what it cannot read into `None`.
+        let (verdict, known) = if old.nils < new.nils {
+            (Verdict::Lost, NIL)
+        } else {
+            let other = [&new.scalars, &new.lists, &new.maps].into_iter().flatten().next();
+            (Verdict::Respelt, other.copied().unwrap_or(NIL))
         };
-        // A struct refuses a field that occurs twice, also under two of its names.
-        if accepts(&[entries[index]; 2]) {
-            return Treatment::ReadsAsData;
-        }
-        let is_alias = |new: &&Entry<'_>| !accepts(&[entries[index], **new]) && accepts(&[**new]);
-        let alias = added.iter().take(CANDIDATES_MAX).find(is_alias);
-        alias.map_or(Treatment::Skips, |(key, _)| Treatment::Writes(key))
+        self.add(verdict, Some((show(stored[0]), show(known))));
+        false
     }
 
-    fn may_probe(&self) -> bool {
-        self.treatments.len() + self.harmless.len() < QUESTIONS_MAX
-    }
-
-    /// Returns what the type makes of the stored value with `replacement` in place of `part`.
-    fn probe(&self, part: &[u8], replacement: &[u8]) -> Result<Vec<u8>, EncodingError> {
-        let (head, rest) = self.stored.split_at(part.as_ptr().addr() - self.stored.as_ptr().addr());
-        (self.recode)(Form::Current, &[head, replacement, &rest[part.len()..]].concat())
-    }
-}
-
-/// Returns where the value `back` differs from the one that was `written`. Unlike a [`Comparison`],
-/// this allows only another order, because both come from the same type.
-pub(super) fn first_difference<'a>(mut written: &'a [u8], mut back: &'a [u8]) -> Option<Loss> {
-    if is_permutation(written, back) {
-        return None;
-    }
-    let mut path = Vec::new();
-    loop {
-        let inner = match (split(written), split(back)) {
-            (Parts::List(old), Parts::List(new)) if old.len() == new.len() => {
-                old.into_iter().zip(new).find(|(old, new)| !is_permutation(old, new))
-            }
-            (Parts::Map(old), Parts::Map(new)) => {
-                let mut names = Set::new();
-                if let Some((twice, _)) = new.iter().find(|(key, _)| !names.insert(*key)) {
-                    path.push(*twice);
-                    let change =
-                        Some(("one value".into(), "a part of two flattened fields".into()));
-                    return Some(Loss { change, ..Loss::new(&path, None) });
-                }
-                let mut new = Map::from_iter(new);
-                let mut pairs = old.into_iter().map(|(key, value)| (key, value, new.remove(key)));
-                let differing =
-                    pairs.find(|(_, old, new)| new.is_none_or(|new| !is_permutation(old, new)));
-                let Some((key, old, new)) = differing else {
-                    let (key, value) = new.pop_first()?;
-                    path.push(key);
-                    let change = Some(("a skipped value".into(), format!("{:?}", Shown(value))));
-                    return Some(Loss { change, ..Loss::new(&path, None) });
-                };
-                path.push(key);
-                let Some(new) = new else { return Some(Loss::new(&path, None)) };
-                Some((old, new))
-            }
-            _ => None,
+    fn lists(&mut self, old: &Group<'a>, new: Option<&Group<'a>>) {
+        // A shorter list with other numbers is the same data in another form, such as compressed.
+        let has_dropped = |new: &&Group<'a>| {
+            let scalars = || Group::of(new.elements.iter().copied()).scalars;
+            new.elements.len() < old.elements.len()
+                && Bag::of(&old.elements).remove(&scalars()).is_empty()
         };
-        let Some(inner) = inner else { return Some(Loss::new(&path, Some((written, back)))) };
-        (written, back) = inner;
-    }
-}
-
-/// Returns whether two values are equal apart from the order within their lists and maps.
-pub(super) fn is_permutation(one: &[u8], other: &[u8]) -> bool {
-    one == other || one.len() == other.len() && digest(one) == digest(other)
-}
-
-fn is_same_scalar(stored: &[u8], known: &[u8]) -> bool {
-    Scalar::of(stored).normalized() == Scalar::of(known).normalized()
-        || bytes_in(stored).is_some_and(|bytes| Some(bytes) == bytes_in(known))
-}
-
-/// Bytes can be written as a text, as binary data or as a list, for example with `serde_bytes`.
-fn bytes_in(value: &[u8]) -> Option<Vec<u8>> {
-    match (Scalar::of(value), split(value)) {
-        (Scalar::Text(text), _) => Some(text.into()),
-        (Scalar::Bytes(bytes), _) => Some(bytes.into()),
-        (_, Parts::List(all)) => {
-            all.into_iter().map(|mut byte| rmp::decode::read_int(&mut byte).ok()).collect()
-        }
-        _ => None,
-    }
-}
-
-/// Returns a different value of the same type, unless `stored` is nil.
-fn another_value(stored: &[u8]) -> Option<Vec<u8>> {
-    match Scalar::of(stored) {
-        Scalar::Nil => None,
-        Scalar::Text(_) => Some(NONSENSE.to_vec()),
-        Scalar::Float(bits) => encode(&(2.0 * f64::from_bits(bits).abs() + 1.0)).ok(),
-        Scalar::Bytes([]) => Some(vec![0xc4, 1, 0]),
-        Scalar::Bool(_) | Scalar::Integer(_) | Scalar::Bytes(_) | Scalar::Other(_) => {
-            let (last, head) = stored.split_last()?;
-            Some([head, &[last ^ 1]].concat())
+        match new.filter(has_dropped) {
+            Some(new) => {
+                let stored = Bag::of(&new.lists).remove(&old.lists);
+                let known = Bag::of(&old.lists).remove(&new.lists);
+                let first = |all: Vec<&[u8]>| show(all.first().copied().unwrap_or(NIL));
+                self.add(Verdict::Lost, Some((first(stored), first(known))));
+            }
+            None => self.values(&old.elements, new.map(|new| &new.elements[..])),
         }
     }
-}
 
-fn hash_of_keys(entries: &[Entry<'_>]) -> u64 {
-    entries.iter().map(|(key, _)| hash(key)).fold(0, u64::wrapping_add)
-}
-
-/// Groups the indexes of the items that may be partners, so that a large set does not take
-/// quadratic time. Returns `None` unless each group has as many old items as new ones.
-///
-/// Partners have the same scalars, except for those that a default or an alias adds or removes.
-/// Those scalars occur more often on one side, so only the others count.
-fn group_alike(old: &[Item<'_>], new: &[Item<'_>]) -> Option<Vec<[VecDeque<usize>; 2]>> {
-    let sides = [old, new].map(|items| Vec::from_iter(items.iter().map(|item| scalars_in(item))));
-    let mut counts = Map::<u64, [usize; 2]>::new();
-    for (side, items) in sides.iter().enumerate() {
-        items.iter().flatten().for_each(|scalar| counts.get_or_default(*scalar)[side] += 1);
-    }
-    let mut groups = Map::<u64, [VecDeque<usize>; 2]>::new();
-    for (side, items) in sides.into_iter().enumerate() {
-        for (index, scalars) in items.into_iter().enumerate() {
-            let common =
-                scalars.into_iter().filter(|scalar| counts[scalar][0] == counts[scalar][1]);
-            groups.get_or_default(common.fold(0, u64::wrapping_add))[side].push_back(index);
+    fn maps(&mut self, old: &Group<'a>, new: Option<&Group<'a>>) {
+        let surplus = new.map(|new| new.surplus_over(old)).unwrap_or_default();
+        let (new_keys, new_values): (Vec<_>, Vec<_>) = surplus.iter().copied().unzip();
+        let mut renamed = Bag::of(&new_values);
+        let mut respelt_entries = Vec::new();
+        let mut vanished = Vec::new();
+        for (key, entries) in old.entries.iter() {
+            let known = new.map(|new| new.values_at(key));
+            let (map, (stored_key, value)) = entries[0];
+            let is_data =
+                !matches!(self.trace.request(stored_key), Request::Name | Request::Anything)
+                    && self.trace.request(value) != Request::Nothing;
+            if is_data && known.as_ref().is_none_or(|known| known.len() < entries.len()) {
+                respelt_entries.extend(entries.iter().map(|(_, entry)| *entry));
+                continue;
+            }
+            let is_buffered = self.trace.request(map) != Request::Struct
+                && self.trace.request(value) == Request::Anything;
+            self.path.push(key);
+            let values =
+                self.field(&old.values_at(key), known.as_deref(), is_buffered, &mut renamed);
+            vanished.extend(values.map(|values| (*key, values)));
+            self.path.pop();
+        }
+        self.vanished_fields(&vanished, &new_values);
+        if !respelt_entries.is_empty() {
+            let (keys, values): (Vec<_>, Vec<_>) = respelt_entries.into_iter().unzip();
+            self.entries((&keys, &values), new.map(|_| (&new_keys[..], &new_values[..])));
+        } else if new.is_some_and(|new| new.maps.len() <= old.maps.len()) {
+            let mut seen = Set::new();
+            for (key, value) in surplus.into_iter().filter(|(key, _)| seen.insert(*key)) {
+                self.path.push(key);
+                self.add(Verdict::Added, Some(("a skipped value".into(), show(value))));
+                self.path.pop();
+            }
         }
     }
-    groups
-        .into_iter()
-        .map(|(_, group)| (group[0].len() == group[1].len()).then_some(group))
-        .collect()
-}
 
-fn scalars_in(values: &[&[u8]]) -> Vec<u64> {
-    let mut open = values.to_vec();
-    let mut scalars = Vec::new();
-    while let Some(value) = open.pop() {
-        match split(value) {
-            Parts::Scalar => scalars.push(fingerprint(value)),
-            Parts::List(all) => open.extend(all),
-            Parts::Map(all) => open.extend(all.into_iter().map(|(_, inner)| inner)),
+    /// Judges the buffered fields whose values have not turned up among the `new` ones. A struct
+    /// can still be there under an alias, with more fields than before.
+    fn vanished_fields(&mut self, fields: &[(&'a [u8], Vec<&'a [u8]>)], new: &[&'a [u8]]) {
+        let is_struct = |value: &&[u8]| matches!(split(value), Parts::Map(_));
+        let structs =
+            Vec::from_iter(fields.iter().flat_map(|(_, all)| all).copied().filter(is_struct));
+        let candidates = Vec::from_iter(new.iter().copied().filter(is_struct));
+        let before = self.found.len();
+        self.values(&structs, Some(&candidates));
+        let trial = self.found.split_off(before);
+        let have_moved =
+            structs.len() <= candidates.len() && first(&trial, &[Verdict::Lost]).is_none();
+        for (key, values) in fields {
+            let is_alias = have_moved && values.iter().all(is_struct);
+            self.path.push(key);
+            self.add(if is_alias { Verdict::Respelt } else { Verdict::Lost }, None);
+            self.path.pop();
         }
     }
-    scalars
+
+    /// Compares the values of one field. `renamed` has the values of the fields that are new.
+    /// Returns the values that have vanished from buffered content.
+    fn field(
+        &mut self,
+        stored: &[&'a [u8]],
+        known: Option<&[&'a [u8]]>,
+        is_buffered: bool,
+        renamed: &mut Bag,
+    ) -> Option<Vec<&'a [u8]>> {
+        let (skipped, read): (Vec<_>, Vec<_>) =
+            stored.iter().partition(|part| self.trace.request(part) == Request::Nothing);
+        // A type can write a value that it never reads, such as the `tag` of a struct.
+        let unknown = Bag::of(known.unwrap_or_default()).remove(&skipped);
+        if unknown.iter().any(|value| *value != NIL) {
+            self.add(Verdict::Lost, None);
+        }
+        let Some(known) = known.filter(|known| known.len() < read.len()) else {
+            self.values(&read, known);
+            return None;
+        };
+        let filled_values = filled(&read);
+        if filled_values.len() <= filled(known).len() {
+            // Only blanks have vanished, probably by `skip_serializing_if`.
+            if is_buffered && known.is_empty() && read.iter().any(|value| *value != NIL) {
+                self.add(Verdict::Respelt, None);
+            }
+            self.values(&filled_values, Some(known));
+            return None;
+        }
+        let vanished = renamed.remove(&Bag::of(known).remove(&filled_values));
+        if !vanished.is_empty() && !is_buffered {
+            self.add(Verdict::Respelt, None);
+        }
+        self.values(&filled_values, None);
+        Some(vanished).filter(|vanished| is_buffered && !vanished.is_empty())
+    }
+
+    /// Compares the keys and the values of real maps, where the type writes other keys.
+    fn entries(&mut self, stored: Columns<'_, 'a>, known: Option<Columns<'_, 'a>>) {
+        let (keys, values) = stored;
+        let complete = known.filter(|(known, _)| filled(values).len() <= known.len());
+        self.values(keys, complete.map(|(keys, _)| keys));
+        if known.is_some() && complete.is_none() {
+            self.add(Verdict::Lost, Some((format!("the key {}", show(keys[0])), "another".into())));
+        }
+        self.path.push(ANY_KEY);
+        self.values(values, complete.map(|(_, values)| values));
+        self.path.pop();
+    }
+
+    fn add(&mut self, verdict: Verdict, change: Option<(String, String)>) {
+        let path = self.path.iter().map(|key| key.to_vec()).collect();
+        self.found.push(Difference { verdict, path, has_column: self.has_columns, change });
+    }
+}
+
+/// The keys and the values of some entries.
+type Columns<'s, 'a> = (&'s [&'a [u8]], &'s [&'a [u8]]);
+
+/// Returns the digest of `value`, and that of the rest if its first entry is the tag of an enum.
+fn digests(value: &[u8]) -> impl Iterator<Item = u64> {
+    let Parts::Map(entries) = split(value) else {
+        return Some(digest(value)).into_iter().chain(None);
+    };
+    let is_tag = |(_, name): &Entry<'_>| name_of(name).is_some();
+    let rest = entries.split_first().filter(|(tag, rest)| is_tag(tag) && !rest.is_empty());
+    Some(digest(value)).into_iter().chain(rest.map(|(_, rest)| digest(&join_map(rest))))
+}
+
+/// Returns whether `skip_serializing_if` typically leaves this value out.
+fn is_blank(value: &[u8]) -> bool {
+    const EMPTY_LIST: &[u8] = &[0x90];
+    const EMPTY_MAP: &[u8] = &[0x80];
+    matches!(
+        Scalar::of(value).normalized(),
+        Scalar::Nil
+            | Scalar::Bool(false)
+            | Scalar::Integer(0)
+            | Scalar::Text("")
+            | Scalar::Bytes([])
+            | Scalar::Other(EMPTY_LIST | EMPTY_MAP)
+    )
+}
+
+fn filled<'a>(values: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    values.iter().copied().filter(|value| !is_blank(value)).collect()
+}
+
+fn show(value: &[u8]) -> String {
+    format!("{:?}", Shown(value))
 }

@@ -9,9 +9,9 @@
 //! state. `versions` converts earlier versions, and `entity/execution/version_scan.rs` counts and
 //! rewrites them in a store.
 //!
-//! Code never silently overwrites data that it has misread. `loss` finds out what a type has
-//! misread, `preserved` keeps those parts of a state or an entry, and `codec` has the checks for
-//! stored arguments and for each value that is written.
+//! Code never silently overwrites a field or a variant that it doesn't know. `loss` finds those,
+//! `preserved` keeps them in a state or an entry, and `codec` has the checks for stored arguments
+//! and for each value that is written.
 
 pub(crate) mod arguments;
 pub(crate) mod buffers;
@@ -29,6 +29,7 @@ pub(crate) mod preserved;
 mod reader;
 pub(crate) mod scalar;
 pub(crate) mod scope;
+mod trace;
 pub(crate) mod unknown_fields;
 pub(crate) mod versions;
 mod writer;
@@ -110,7 +111,14 @@ fn write<T: Serialize + ?Sized>(
 
 /// Takes time and memory in proportion to the length of `bytes`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    let _scope = begin_decoding(type_name::<T>(), bytes)?;
+    // The library limits the depth of lists and maps, but not of enums.
+    parts::check(bytes).map_err(EncodingError::of::<T>)?;
+    decode_valid(bytes)
+}
+
+/// Like [`decode`], for bytes that are one whole value within the limit of the depth.
+fn decode_valid<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    let _scope = FormGuard::enter(Form::Compatible);
     let mut library = Deserializer::from_read_ref(bytes).with_human_readable();
     if !parts::has_some(bytes)
         && let Ok(value) = T::deserialize(&mut library)
@@ -146,12 +154,6 @@ impl<T: DeserializeOwned> Target for Option<T> {
         *self = Some(T::deserialize(from)?);
         Ok(())
     }
-}
-
-fn begin_decoding(type_name: &str, bytes: &[u8]) -> Result<FormGuard, EncodingError> {
-    // The library limits the depth of lists and maps, but not of enums.
-    parts::check(bytes).map_err(|error| EncodingError::named(type_name, error))?;
-    Ok(FormGuard::enter(Form::Compatible))
 }
 
 /// Reads `bytes` into `target`. An error names the field in which it occurred.

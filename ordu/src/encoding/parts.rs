@@ -1,7 +1,6 @@
 //! Splits an encoded value into its parts, without its type and without a copy.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
-
+use memchr::memchr_iter;
 use ordu_core::internal::{hash64, hash64_seeded};
 use rmp::Marker;
 
@@ -18,12 +17,6 @@ pub(super) const SOME: &[u8] = &[0xd4, b'S'];
 
 /// The header of an extension with the version of a value, in four bytes.
 pub(super) const VERSION: &[u8] = &[0xd6, b'V'];
-
-/// A value that no ordinary type accepts. Only a field that the type ignores can have it.
-pub(super) const PROBE: &[u8] = &[0xd4, 0x7f, 0];
-
-/// Like [`PROBE`], but a removed field can have it too.
-pub(super) const MILD_PROBE: &[u8] = &[0xd4, 0x7f, 1];
 
 pub(super) const TOO_DEEP: &str = "the value has more than 128 levels";
 
@@ -94,6 +87,52 @@ fn take_value<'a>(bytes: &mut &'a [u8], depth: usize) -> Result<&'a [u8], &'stat
     Ok(&all[..all.len() - bytes.len()])
 }
 
+/// Like [`take_value`] for bytes whose depth has been checked, and twice as fast.
+fn skip_value<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (all, mut end, mut values) = (*bytes, 0, 1);
+    while values > 0 {
+        values -= 1;
+        // Short texts and unsigned numbers make up most of a value.
+        match *all.get(end)? {
+            0..=0x7f => end += 1,
+            text @ 0xa0..=0xbf => end += 1 + usize::from(text & 0x1f),
+            number @ 0xcc..=0xcf => end += 1 + (1 << (number & 3)),
+            _ => {
+                let mut rest = &all[end..];
+                let content = take_header(&mut rest)?;
+                end = all.len() - rest.len();
+                match content {
+                    Content::Bytes(length) => end += length,
+                    Content::Elements(count) => values += count,
+                    Content::Entries(count) => values += 2 * count,
+                }
+            }
+        }
+    }
+    bytes.split_off(..end)
+}
+
+/// Returns whether two valid values are equal apart from the order within their lists and maps.
+pub(crate) fn is_permutation(one: &[u8], other: &[u8]) -> bool {
+    // Usually one hash map is all that differs in a struct, so the other fields need no hashing.
+    let has_same_fields = |mut one: &[u8], mut other: &[u8]| {
+        let headers = (take_header(&mut one)?, take_header(&mut other)?);
+        let (Content::Entries(count), Content::Entries(same)) = headers else { return None };
+        for _ in 0..count {
+            other = other.strip_prefix(skip_value(&mut one)?)?;
+            let value = skip_value(&mut one)?;
+            match other.strip_prefix(value) {
+                Some(rest) => other = rest,
+                None => (digest(value) == digest(skip_value(&mut other)?)).then_some(())?,
+            }
+        }
+        (count == same).then_some(())
+    };
+    one == other
+        || one.len() == other.len()
+            && (has_same_fields(one, other).is_some() || digest(one) == digest(other))
+}
+
 /// Checks that `bytes` are one whole value within the limit of the depth.
 pub(crate) fn check(mut bytes: &[u8]) -> Result<(), &'static str> {
     take_value(&mut bytes, DEPTH_MAX)?;
@@ -106,7 +145,7 @@ pub(super) fn has_some(bytes: &[u8]) -> bool {
 
 /// Returns whether a value within `bytes` begins with `header`.
 pub(super) fn has_extension(mut bytes: &[u8], header: &[u8]) -> bool {
-    if !bytes.contains(&header[0]) {
+    if !memchr_iter(header[0], bytes).any(|at| bytes[at..].starts_with(header)) {
         return false;
     }
     while !bytes.starts_with(header) {
@@ -215,7 +254,7 @@ fn take_digest(bytes: &mut &[u8]) -> u64 {
         }
         Some(Content::Entries(count)) => {
             let entry = |_| {
-                let key = hash64(take_value(bytes, DEPTH_MAX).unwrap_or_default());
+                let key = hash64(skip_value(bytes).unwrap_or_default());
                 hash64_seeded(&take_digest(bytes).to_le_bytes(), key)
             };
             let sum = (0..count).map(entry).fold(0, u64::wrapping_add);
@@ -241,8 +280,4 @@ pub(crate) fn is_same_value(one: &[u8], other: &[u8]) -> bool {
         }
         (_, _) => false,
     }
-}
-
-pub(super) fn hash(value: impl Hash) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }

@@ -98,7 +98,8 @@ use ordu_shards::EntityError;
 
 use crate::entity::api::Entity;
 use crate::entity::api::handle::EntityHandle;
-use crate::entity::call::route::{self, Query};
+use crate::entity::call::origin;
+use crate::entity::call::route::Query;
 use crate::entity::node_state::EntityStore;
 use crate::entity::protocol::KeysQuery;
 use crate::node::Node;
@@ -137,7 +138,12 @@ impl Node {
         after: Option<Name>,
         limit: usize,
     ) -> Operation<Result<Vec<Name>, EntityError>> {
-        route::operation(self, E::KIND, Name::new(E::KIND), Query::Keys(KeysQuery { after, limit }))
+        origin::operation(
+            self,
+            E::KIND,
+            Name::new(E::KIND),
+            Query::Keys(KeysQuery { after, limit }),
+        )
     }
 
     /// Returns the layer of this node. A node without a store creates it on first use.

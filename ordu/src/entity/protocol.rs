@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ordu_core::internal::RemoteCall;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
-use ordu_core::{CallFailure, Name, NodeId, wire};
+use ordu_core::{Blob, CallFailure, Name, NodeId, wire};
 use ordu_shards::{Control, EntityStatus, Request, Response};
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,8 @@ pub(crate) struct ShardCaller {
     /// `None` unless the caller uses the store of the shard.
     seen: Option<SeenCommit>,
     metered: Option<MeteredCall>,
+    /// The kind and the message of a request with an idempotency key.
+    keyed: Option<(&'static str, Blob)>,
 }
 
 enum ReplyTo {
@@ -100,11 +102,14 @@ enum ReplyTo {
 impl ShardCaller {
     pub(crate) fn local() -> (Self, oneshot::AsyncReceiver<ShardReply>) {
         let (sender, receiver) = oneshot::async_channel();
-        (Self { to: Some(ReplyTo::Local(sender)), seen: None, metered: None }, receiver)
+        (
+            Self { to: Some(ReplyTo::Local(sender)), seen: None, metered: None, keyed: None },
+            receiver,
+        )
     }
 
     pub(crate) fn remote(link: Arc<Link>, call: RemoteCall) -> Self {
-        Self { to: Some(ReplyTo::Remote(link, call)), seen: None, metered: None }
+        Self { to: Some(ReplyTo::Remote(link, call)), seen: None, metered: None, keyed: None }
     }
 
     /// Adds what the reply to a request for an entity needs.
@@ -112,10 +117,16 @@ impl ShardCaller {
         mut self,
         seen: Option<SeenCommit>,
         metered: Option<MeteredCall>,
+        keyed: Option<(&'static str, Blob)>,
     ) -> Self {
         self.seen = seen;
         self.metered = metered;
+        self.keyed = keyed;
         self
+    }
+
+    pub(crate) fn keyed_message(&self) -> Option<&(&'static str, Blob)> {
+        self.keyed.as_ref()
     }
 
     /// Answers a request that has passed no queue.

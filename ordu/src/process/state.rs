@@ -7,11 +7,11 @@ use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::wire::PackedState;
 
 use crate::encoding::codec::Codec;
-use crate::encoding::loss::Loss;
-use crate::encoding::preserved::Preserved;
+use crate::encoding::loss::{Difference, Loss};
+use crate::encoding::preserved::{Origin, Preserved};
 use crate::encoding::scope::Form;
 use crate::encoding::versions::Versions;
-use crate::encoding::{Data, EncodingError, buffers, decode, encode_as};
+use crate::encoding::{Data, EncodingError, buffers, census, decode, encode_as};
 use crate::node::Node;
 use crate::node::decoder::on_node;
 use crate::process::Actor;
@@ -59,7 +59,7 @@ impl<P: Actor> State<P> {
     /// error.
     pub const fn with_versions(self, versions: Versions<P>) -> Self {
         assert!(versions.current() == P::VERSION, "each version needs exactly one conversion");
-        Self { versions, ..self }
+        Self { codec: self.codec.with_removed(versions.removed()), versions, ..self }
     }
 
     pub(crate) fn encode(&self, state: &P) -> Result<Vec<u8>, EncodingError> {
@@ -88,9 +88,16 @@ impl<P: Actor> State<P> {
         self.versions.downgrade(Form::Compatible, state, &mark).map(Blob::from)
     }
 
-    fn recode(&self, form: Form, bytes: &[u8]) -> Result<Vec<u8>, EncodingError> {
-        self.versions.refuse_probe(bytes)?;
-        self.codec.recode(form, bytes)
+    /// Returns how this release would write the `packed` state differently, if it is in the current
+    /// version.
+    pub(crate) fn compare(
+        &self,
+        node: &Node,
+        packed: &[u8],
+    ) -> Result<Vec<Difference>, EncodingError> {
+        let packed = PackedState::decode(packed).map_err(EncodingError::of::<P>)?;
+        let current = packed.encodings().iter().find(|(version, _)| *version == P::VERSION);
+        current.map_or(Ok(Vec::new()), |(_, stored)| on_node(node, || self.codec.compare(stored)))
     }
 
     /// Reads the result of [`State::pack`] of any node.
@@ -109,14 +116,21 @@ impl<P: Actor> State<P> {
         }
         let readable = packed.encodings().iter().find(|(version, _)| self.versions.reads(*version));
         let (version, stored) = readable.unwrap_or(packed.own());
+        let decode = || match *version == P::VERSION {
+            true => (self.decode)(stored),
+            false => self.versions.upgrade(*version, stored),
+        };
         on_node(node, || {
-            if *version != P::VERSION {
-                return Ok((self.versions.upgrade(*version, stored)?, Preserved::default()));
-            }
-            let state = (self.decode)(stored)?;
+            let state = decode()?;
             let encode = |form| (self.encode)(form, &state);
-            let preserved =
-                Preserved::find(stored, &encode, &|form, bytes| self.recode(form, bytes))?;
+            let mut preserved = match *version == P::VERSION {
+                true => Preserved::find(stored, &encode, self.codec)?,
+                false => Preserved::of(Origin::Completed),
+            };
+            if preserved.origin() == Origin::Completed {
+                let again = self.encode_current(&census::paused(decode)?)?;
+                preserved.find_inventions(&encode(Form::Current)?, &again);
+            }
             Ok((state, preserved))
         })
     }
@@ -148,14 +162,15 @@ pub(crate) trait StateOwner<P: Actor>: AsRef<Node> {
         let mut overwritten = None;
         let result = on_node(self.as_ref(), || {
             if !preserved.is_empty() {
-                // The previous version would lack the preserved fields.
                 let encode = |form| (codec.encode)(form, state);
-                let written = preserved.write(&encode, &|form, bytes| codec.recode(form, bytes))?;
+                let written = preserved.write(&encode, codec.codec)?;
                 if must_read_back {
                     written.read_back?;
                 }
                 overwritten = written.overwritten;
-                return Ok((written.bytes, None));
+                // The previous version would lack the unknown fields.
+                let is_complete = preserved.losses().next().is_none();
+                return Ok((written.bytes, is_complete.then(|| codec.downgrade(state)).flatten()));
             }
             let bytes =
                 if must_read_back { codec.encode_checked(state)? } else { codec.encode(state)? };

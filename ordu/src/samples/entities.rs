@@ -9,6 +9,7 @@ use ordu_shards::{EntityGeneration, RollbackCause};
 
 use crate::builder::sandbox_rows::SandboxRows;
 use crate::encoding::codec::Codec;
+use crate::encoding::loss::Difference;
 use crate::encoding::message::NO_ARGUMENTS;
 use crate::encoding::scope::Form;
 use crate::encoding::{Data, encode};
@@ -92,13 +93,17 @@ fn write_state<E: Entity>(node: &Node, state: &E) -> Result<StateSample, String>
     ))
 }
 
-fn read_state<E: Entity>(node: &Node, (packed, entries): &StateSample) -> Result<(), String> {
+fn read_state<E: Entity>(
+    node: &Node,
+    (packed, entries): &StateSample,
+) -> Result<Vec<Difference>, String> {
     let rows = turn(node, Some(packed.clone()));
     let listings = rows.enter(|| {
-        let state: E = rows.with(Purpose::State, || unpack(node, packed))?;
-        rows.list(|| commit::visit(&state)).map_err(|cause| cause.to_string())
+        let (state, differences) = rows.with(Purpose::State, || unpack::<E>(node, packed))?;
+        let listings = rows.list(|| commit::visit(&state)).map_err(|cause| cause.to_string());
+        listings.map(|listings| (listings, differences))
     });
-    let listings = listings.map_err(|cause| cause.to_string())??;
+    let (listings, mut differences) = listings.map_err(|cause| cause.to_string())??;
     for collection in collections_of(packed) {
         let own = EntityGeneration::default().collection(collection.id());
         // An upgrade or a `removed` can drop a whole collection.
@@ -111,11 +116,14 @@ fn read_state<E: Entity>(node: &Node, (packed, entries): &StateSample) -> Result
             if let Some(keys) = &listing.codec.keys {
                 keys.to_value(own.key(row)).map_err(failed)?;
             }
-            on_node(node, || listing.codec.values.check_read(value))
-                .map_err(|error| failed(error.to_string()))?;
+            let values = listing.codec.values;
+            let compared = on_node(node, || values.check_read(value).and(values.compare(value)));
+            let name = collection.path().trim_start_matches('/').replace('/', ".");
+            let found = compared.map_err(|error| failed(error.to_string()))?;
+            differences.extend(found.into_iter().map(|found| found.within(&name)));
         }
     }
-    Ok(())
+    Ok(differences)
 }
 
 fn missing<E: Entity>(samples: &Samples<E>, present: &[&SampleLine]) -> Vec<String> {

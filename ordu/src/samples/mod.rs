@@ -13,6 +13,7 @@ use ordu_core::{Blob, NodeId, wire};
 use crate::builder::sandbox::idle_node;
 use crate::call::Call;
 use crate::encoding::codec::Codec;
+use crate::encoding::loss::{Difference, Loss, Verdict, first};
 use crate::encoding::message::Message;
 use crate::encoding::parts::digest;
 use crate::encoding::{Data, encode};
@@ -24,7 +25,8 @@ use crate::process::{Actor, Child};
 const BLESS: &str = "ORDU_BLESS";
 
 /// A compatibility test, which checks that the current types of `P` can read everything that
-/// earlier releases have written, without dropping or misreading any of it.
+/// earlier releases have written, without dropping any of it. Unlike a running node, it also
+/// reports a value that the types [spell differently](Self::allow_spelling), which can hide a loss.
 ///
 /// A file in your repository has a line for each encoding that a sample has ever had. Give a sample
 /// of each state, argument, call and reply that differs in its shape, such as one for each variant.
@@ -51,6 +53,8 @@ pub struct Samples<P> {
     node: Node,
     present: Vec<Result<SampleLine, String>>,
     flavor: Flavor<P>,
+    /// The fields whose spelling may change.
+    respelt: Vec<String>,
 }
 
 /// The entries of the maps and logs in a state, by the keys of their rows.
@@ -65,7 +69,7 @@ struct Flavor<P> {
     stores_calls: bool,
     jobs: Vec<(&'static str, Codec)>,
     write_state: fn(&Node, &P) -> Result<StateSample, String>,
-    read_state: fn(&Node, &StateSample) -> Result<(), String>,
+    read_state: fn(&Node, &StateSample) -> Result<Vec<Difference>, String>,
     /// Returns the samples that the test must still add.
     missing: fn(&Samples<P>, &[&SampleLine]) -> Vec<String>,
 }
@@ -98,7 +102,7 @@ impl<P: Actor> Samples<P> {
             stores_calls: false,
             jobs: Vec::new(),
             write_state: |node, state| Ok((pack(node, state)?, Entries::new())),
-            read_state: |node, (packed, _)| unpack::<P>(node, packed).map(drop),
+            read_state: |node, (packed, _)| Ok(unpack::<P>(node, packed)?.1),
             missing: |_, _| Vec::new(),
         };
         Self::with_flavor(path.into(), flavor)
@@ -106,7 +110,7 @@ impl<P: Actor> Samples<P> {
 
     fn with_flavor(path: PathBuf, flavor: Flavor<P>) -> Self {
         let node = idle_node(&NodeId::new("test").expect("valid name"), None);
-        Self { path, node, present: Vec::new(), flavor }
+        Self { path, node, present: Vec::new(), flavor, respelt: Vec::new() }
     }
 
     /// Adds a state, as a move passes it on and as a store keeps it. That includes the entries of
@@ -137,6 +141,17 @@ impl<P: Actor> Samples<P> {
         self.add_call(&call(&handle).into_message(), reply)
     }
 
+    /// Accepts that the present types write the `field` in another way than a kept sample has it.
+    ///
+    /// A timestamp that changes from `+00:00` to `Z` is harmless, but an `f64` that is read as an
+    /// `f32` loses digits. Only you can tell, so [`check`](Self::check) shows both spellings, and
+    /// fails until you call this. `field` is the path in that message, such as `"lines.price"`, and
+    /// covers all fields below it.
+    pub fn allow_spelling(mut self, field: &str) -> Self {
+        self.respelt.push(field.into());
+        self
+    }
+
     fn add_call(self, message: &Message, reply: &impl Data) -> Self {
         let reply = encode(reply).map_err(|error| error.to_string());
         self.add_arguments("call", message).add("reply", message.method(), reply)
@@ -165,7 +180,8 @@ impl<P: Actor> Samples<P> {
     ///
     /// # Errors
     ///
-    /// Fails if the present types refuse or misread a line, if a sample has no line yet, if an
+    /// Fails if the present types refuse a line, drop a part of it or spell it differently,
+    /// if a sample has no line yet, if an
     /// entity lacks a sample, or on an error of the file. The message says what to add.
     pub fn check(self) -> Result<(), SampleError> {
         let may_add = std::env::var_os(BLESS).is_some();
@@ -223,7 +239,7 @@ impl<P: Actor> Samples<P> {
             "state" => {
                 let result =
                     sample.state().and_then(|state| (self.flavor.read_state)(&self.node, &state));
-                return result.map_err(|error| sample.unreadable(&error));
+                return self.judge(sample, &result.map_err(|error| sample.unreadable(&error))?);
             }
             "args" => Some(Codec::of::<P::Args>()),
             "call" => method.map(|method| method.arguments),
@@ -241,9 +257,28 @@ impl<P: Actor> Samples<P> {
             return Ok(());
         }
         let is_stored = self.flavor.stores_calls || sort == "args";
-        let check = if is_stored { Codec::check_read } else { Codec::check_decodes };
-        on_node(&self.node, || check(codec, bytes))
-            .map_err(|error| sample.unreadable(&error.to_string()))
+        let differences = on_node(&self.node, || codec.compare(bytes))
+            .map_err(|error| sample.unreadable(&error.to_string()))?;
+        if is_stored { self.judge(sample, &differences) } else { Ok(()) }
+    }
+
+    fn judge(&self, sample: &SampleLine, differences: &[Difference]) -> Result<(), String> {
+        if let Some(loss) = first(differences, &[Verdict::Lost]) {
+            return Err(sample.unreadable(&format!("this release {loss}")));
+        }
+        let is_allowed = |loss: &Loss| {
+            let mut rests = self.respelt.iter().filter_map(|field| loss.field.strip_prefix(field));
+            rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        let respelt = differences.iter().filter(|found| found.verdict == Verdict::Respelt);
+        let Some(loss) = respelt.map(Difference::loss).find(|loss| !is_allowed(loss)) else {
+            return Ok(());
+        };
+        Err(format!(
+            "in the {} `{}`, this release {loss}; if that loses nothing, add \
+             `.allow_spelling({:?})`",
+            sample.sort, sample.name, loss.field
+        ))
     }
 }
 
@@ -254,10 +289,11 @@ fn pack<P: Actor>(node: &Node, state: &P) -> Result<Blob, String> {
     Ok(codec.pack(node, state, encoded))
 }
 
-fn unpack<P: Actor>(node: &Node, packed: &[u8]) -> Result<P, String> {
+fn unpack<P: Actor>(node: &Node, packed: &[u8]) -> Result<(P, Vec<Difference>), String> {
     let codec = P::STATE.ok_or("the kind is stateless")?;
-    let (state, preserved) = codec.unpack(node, packed).map_err(|error| error.to_string())?;
-    preserved.losses().next().map_or(Ok(state), |loss| Err(format!("this release {loss}")))
+    let result = codec.unpack(node, packed);
+    let result = result.and_then(|(state, _)| Ok((state, codec.compare(node, packed)?)));
+    result.map_err(|error| error.to_string())
 }
 
 impl SampleLine {

@@ -87,13 +87,15 @@ fn later_releases_must_read_each_kept_encoding() {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[ordu::ordered_key]
+#[derive(PartialEq, PartialOrd, Serialize, Deserialize)]
 enum Currency {
     Eur,
     Jpy,
 }
 
-#[derive(Serialize, Deserialize)]
+#[ordu::ordered_key]
+#[derive(PartialEq, PartialOrd, Serialize, Deserialize)]
 enum Reordered {
     Jpy,
     Eur,
@@ -150,4 +152,18 @@ fn blessing_hides_no_misread_data_and_no_missing_method() {
         assert!(parts.iter().all(|part| error.contains(part)), "{error}");
     }
     assert_eq!(fs::read_to_string(&path).unwrap(), before);
+}
+
+release! { Precise, [rate: f64, fee: f64], }
+release! { Rounded, [rate: f32, fee: f32], }
+
+#[test]
+fn changed_spelling_fails_until_it_is_allowed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("cart.txt");
+    Samples::new(&path).state(Precise { count: 1, rate: 0.1, fee: 0.5 }).compare(true).unwrap();
+    let error = Samples::<Rounded>::new(&path).allow_spelling("ra").compare(true).unwrap_err();
+    assert!(error.contains("reads 0.1 in the field `rate` as 0.1000"), "{error}");
+    assert!(error.ends_with("add `.allow_spelling(\"rate\")`"), "{error}");
+    assert_eq!(Samples::<Rounded>::new(&path).allow_spelling("rate").compare(false), Ok(()));
 }

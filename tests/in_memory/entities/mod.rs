@@ -3,6 +3,7 @@
 mod admission;
 mod call_cost;
 mod everyday;
+mod first_tests;
 mod handles;
 mod rows;
 mod servers;

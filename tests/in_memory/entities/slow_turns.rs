@@ -66,6 +66,11 @@ impl Customer {
         Later::new(pending())
     }
 
+    fn subscribe(&self, cx: &mut Turn<Self>) -> Later<()> {
+        cx.set_periodic_timer("charge", HOUR, cx.handle().charge(Duration::ZERO));
+        Later::new(async {})
+    }
+
     #[ordu(stop)]
     async fn stop(&mut self, cx: &mut Turn<Self>) {
         if !self.stop_takes.is_zero() {
@@ -299,6 +304,38 @@ async fn each_dropped_turn_message_and_task_has_a_log_line_and_a_metric() {
         [totals.dropped_turns, totals.dropped_tasks, node.stats().dropped_messages],
         [1, 1, 1]
     );
+}
+
+/// A turn that sets a periodic timer must first read that timer's row.
+#[tokio::test(start_paused = true)]
+async fn later_reply_that_times_out_while_its_turn_waits_for_the_store_leaves_nothing() {
+    let mut shop = Shop::new(1);
+    let delay = || Some(Fault::Delay(SECOND / 5));
+    shop.store = MemoryStore::new().with_faults(shop.rig.runtime(), delay);
+    let node = started(shop.node("a")).await;
+    customer(&node, 1).subscribe().await.unwrap();
+    for _ in 0..3 {
+        pass(5).await;
+        customer(&node, 1).subscribe().timeout(SECOND / 10).await.unwrap_err();
+    }
+    pass(5).await;
+    let dropped = node.stats().totals.dropped_tasks;
+    node.leave().await.unwrap();
+    assert_eq!((dropped, node.stats().totals.dropped_tasks), (3, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stale_reads_spare_the_round_trip_and_see_each_write() {
+    let shop = Shop::new(1);
+    let node = started(shop.node("a")).await;
+    let payments = || customer(&node, 1).payments();
+    payments().await.unwrap();
+    payments().await.unwrap();
+    customer(&node, 1).charge(Duration::ZERO).await.unwrap();
+    for (call, is_instant) in [(payments().max_staleness(SECOND), true), (payments(), false)] {
+        let began = Instant::now();
+        assert_eq!((call.await, began.elapsed().is_zero()), (Ok(1), is_instant));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -276,8 +276,8 @@ impl Room {
         self.last = Some((cx.node().id().to_string(), cx.wall_time().as_millis()));
         self.count += usize::from(self.guests.insert(guest));
         cx.set_timer("close", 7 * SECOND, cx.handle().close());
-        let others = cx.entity::<Self>("lobby").guests().await.ok()?;
-        Some(self.count + others.len())
+        let others = cx.entity::<Self>("lobby").guests().await.ok();
+        others.map(|others| self.count + others.len())
     }
 
     fn guests(&self) -> HashSet<u64> {

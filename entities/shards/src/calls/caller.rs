@@ -86,7 +86,7 @@ pub enum Next {
 }
 
 /// What a shard has found wrong with a request.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Correction {
     /// Close the id of the call, and open one with at least this number.
     Renumber(u64),
@@ -94,6 +94,8 @@ pub enum Correction {
     Shards(u32),
     /// The shard belongs to the store with this id. A caller that knows another store must give up.
     Store(u64),
+    /// The first call with this idempotency key had the same arguments, in these bytes.
+    Message(Blob),
 }
 
 impl Retries {
@@ -144,7 +146,10 @@ impl Retries {
             Response::RolledBack(cause) => self.fail(self.rolled_back(cause)),
             Response::Refused(failure) => self.fail(self.refused(failure)),
             Response::NotRun(cause) => self.fail(cause.into()),
-            Response::KeyReused => self.fail(NotRunCause::IdempotencyKeyReused.into()),
+            Response::KeyReused(Some(message)) => {
+                self.redirect(now, Some(Correction::Message(message)))
+            }
+            Response::KeyReused(None) => self.fail(NotRunCause::IdempotencyKeyReused.into()),
             Response::Superseded => self.fail(NotRunCause::JobSuperseded.into()),
             Response::WritesLost(shard) => self.fail(NotRunCause::WritesLost { shard }.into()),
             Response::ReplyLost(reason) => self.fail(in_doubt(&reason)),

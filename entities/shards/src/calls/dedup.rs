@@ -66,7 +66,9 @@ pub(crate) enum DedupResult {
     /// The call was handled, and the row with this key has its reply.
     HandledWithRow(Blob),
     BelowWatermark(u64),
-    KeyReused,
+    KeyReused(Option<Blob>),
+    /// The key was used, and nothing is left to tell whether by this call.
+    Incomparable,
 }
 
 impl DedupTable {

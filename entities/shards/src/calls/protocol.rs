@@ -35,6 +35,9 @@ pub struct Request {
     /// The highest [confirmed](crate::Output::Confirmed) commit of the shard that the caller knows.
     /// A shard that lacks it halts.
     pub seen: CommitId,
+    /// How old the evidence may be that the shard has no newer owner, if the request only reads.
+    /// With zero, the read is linearizable.
+    pub max_staleness_ms: u32,
 }
 
 impl Request {
@@ -167,7 +170,10 @@ pub enum Response {
     /// The entity cannot read the message. Nothing has run.
     Refused(CallFailure),
     /// An earlier call had this idempotency key, and another message. Nothing has run.
-    KeyReused,
+    ///
+    /// The machine adds that message if it has kept it. The shell must remove it, unless the two
+    /// have equal arguments. Otherwise the caller repeats the call with it, and gets the reply.
+    KeyReused(Option<Blob>),
     /// The entity's mailbox is full. Nothing has run.
     MailboxFull,
     /// The request has waited so long that its reply would be late. Nothing has run.

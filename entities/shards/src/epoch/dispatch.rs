@@ -12,7 +12,7 @@ use ordu_core::messages::shedding::latest_start;
 use ordu_core::{Blob, Time};
 
 use crate::calls::dedup::DedupResult;
-use crate::calls::idempotency::IdempotencyKey;
+use crate::calls::idempotency::{INCOMPARABLE, IdempotencyKey};
 use crate::calls::protocol::{Action, Request, Response};
 use crate::epoch::deletions::EXISTED;
 use crate::epoch::row_work::{damaged, invalid, is_current, lookup};
@@ -564,7 +564,12 @@ impl<S: Shell> ShardEpoch<S> {
         let Queued { arrival, idempotency_key, rows, .. } = *queued;
         self.unpin(key, &rows);
         let IncomingRequest { request, method, deadline, caller, context, .. } = arrival;
-        let waiter = Waiter { caller, deadline, sequence_number };
+        let mut waiter = Waiter { caller, deadline, sequence_number };
+        let max_staleness = Duration::from_millis(request.max_staleness_ms.into());
+        if self.reads.was_owner_within(cx.now, max_staleness) {
+            // The request counts as one that arrived before that check.
+            waiter.sequence_number = 0;
+        }
         if let Some(response) = known {
             // Rows can be written without a turn, which the record's last write does not reflect.
             // So a response that depends on rows waits for all pending commits (rule 3).
@@ -626,7 +631,8 @@ impl<S: Shell> ShardEpoch<S> {
             Ok(DedupResult::Handled(reply)) => reply,
             Ok(DedupResult::HandledWithRow(row)) => self.pinned.get(key, &row).cloned(),
             Ok(DedupResult::BelowWatermark(min)) => return Some(Response::BelowWatermark(min)),
-            Ok(DedupResult::KeyReused) => return Some(Response::KeyReused),
+            Ok(DedupResult::KeyReused(earlier)) => return Some(Response::KeyReused(earlier)),
+            Ok(DedupResult::Incomparable) => return Some(Response::ReplyLost(INCOMPARABLE.into())),
             Err(reason) => return Some(damaged(&reason)),
         };
         Some(match reply {

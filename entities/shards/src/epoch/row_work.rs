@@ -8,7 +8,7 @@ use ordu_core::{Blob, WallTime};
 
 use crate::calls::dedup::{DedupResult, DedupTable};
 use crate::calls::error::NotRunCause;
-use crate::calls::idempotency::IdempotencyKey;
+use crate::calls::idempotency::{INCOMPARABLE, IdempotencyKey};
 use crate::calls::protocol::{EntityCallId, Repair, Request, Response};
 use crate::commits::pinned_rows::PinnedRows;
 use crate::epoch::transaction::Transaction;
@@ -47,7 +47,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 return Ok(Response::Reply(Blob::default()));
             }
             DedupResult::BelowWatermark(min) => return Ok(Response::BelowWatermark(min)),
-            DedupResult::KeyReused => return Ok(Response::KeyReused),
+            DedupResult::KeyReused(earlier) => return Ok(Response::KeyReused(earlier)),
+            DedupResult::Incomparable => return Ok(Response::ReplyLost(INCOMPARABLE.into())),
         }
         if self.cx.store.is_full() {
             return Ok(Response::RolledBack(RollbackCause::StoreFull));

@@ -215,6 +215,10 @@ impl<S: Shell> ShardEpoch<S> {
         if is_edited || finished.change == StateChange::Delete || matches!(purpose, Purpose::Stop) {
             cx.outputs.drop_value(self.activation(&key).take_value());
         }
+        // Only a caller triggers this. A start hook could otherwise cause the next sleep itself.
+        let is_call =
+            matches!(&purpose, Purpose::Call(call) if call.id != EntityCallId::SUBSCRIBER);
+        let sleeps = finished.sleeps || is_call && cx.kind.config().sleep_after.is_zero();
         match purpose {
             Purpose::Call(RunningCall { waiter, .. }) => {
                 self.reply(cx, turn, &key, waiter, finished.reply);
@@ -224,7 +228,7 @@ impl<S: Shell> ShardEpoch<S> {
             Purpose::Start { .. } => self.advance(cx, &key),
             Purpose::Message | Purpose::Stop => (),
         }
-        if finished.sleeps {
+        if sleeps {
             self.put_to_sleep(cx, &key);
         }
     }

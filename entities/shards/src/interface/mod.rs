@@ -116,7 +116,8 @@ pub struct KindConfig {
     /// Whether this node runs the stored calls of the kind. A node that lacks the code can still
     /// own a shard, to repair its rows. Default: `true`.
     pub has_code: bool,
-    /// How long an idle entity stays in memory. Default: 60 s.
+    /// How long an idle entity stays in memory. With zero, it sleeps after each call, even if it
+    /// is not idle. Default: 60 s.
     pub sleep_after: Duration,
     /// How long a turn may take. Default: 60 s.
     pub turn_timeout: Duration,
@@ -303,8 +304,9 @@ pub struct IncomingRequest<S: Shell> {
     /// Tells the methods of a kind apart, so that the machine learns how long each takes.
     pub method: u16,
     /// For a call with an idempotency key, a hash of its method and its argument values. A retry is
-    /// recognised by this hash or by its bytes, so it can be `None` if equal values have equal
-    /// bytes.
+    /// recognised by this hash or by its bytes. It can be `None` if equal values have equal bytes,
+    /// or if the shell [compares](Response::KeyReused) a message that is
+    /// [small enough](crate::KEPT_MESSAGE_BYTES_MAX).
     pub fingerprint: Option<u64>,
     /// When the request reached this node.
     pub at: Time,

@@ -164,7 +164,7 @@ impl RowCleanup {
             let call = KeyedCall::decode(&bytes).ok();
             if call.as_ref().map_or(keys.last_expiry, KeyedCall::expiry) <= now.shard {
                 writes.push((row, None));
-            } else if let Some(rest) = call.and_then(|call| call.without_old_reply(self.first_kept))
+            } else if let Some(rest) = call.and_then(|call| call.without_old_data(self.first_kept))
             {
                 writes.push((row, Some(rest)));
             }

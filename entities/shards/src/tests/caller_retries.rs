@@ -45,7 +45,7 @@ fn error_is_safe_to_retry_only_if_no_attempt_may_have_taken_effect() {
     for (last, text) in [
         (Ok(Response::RolledBack(failure())), "on demand"),
         (Ok(Response::Refused(refusal())), "has no method"),
-        (Ok(Response::KeyReused), "idempotency key"),
+        (Ok(Response::KeyReused(None)), "idempotency key"),
         (Ok(Response::TooLate), "of kind \"cart\""),
         (Ok(Response::MailboxFull), "of kind \"cart\""),
         (Err(CallError::NotFound), "no node runs"),

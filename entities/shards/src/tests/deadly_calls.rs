@@ -2,8 +2,12 @@
 
 use alloc::vec::Vec;
 
+use ordu_core::Time;
+
+use crate::store::Key;
+use crate::stored_calls::suspects::{Crashes, Failover, Probations, Suspects};
 use crate::tests::model::{Do, JobCode, code, push, tell};
-use crate::tests::world::{Fate, World, config};
+use crate::tests::world::{Fate, World, config, ms};
 use crate::{CallRole, CallState, Repair, Response};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -67,6 +71,21 @@ fn long_job_is_not_blamed_for_a_series_of_deadly_calls() {
     assert_eq!(world.tokens(1), [1]);
     let stuck = Vec::from_iter(world.report().stuck.iter().map(|call| (call.role, call.state)));
     assert_eq!(stuck, [(CallRole::Timer, CallState::Paused); 3]);
+}
+
+/// Otherwise the next crash could be the other call's, and the suspect would be paused for it.
+#[test]
+fn solo_trial_waits_for_a_call_with_a_single_crash() {
+    let crashes = |count| {
+        let mut crashes = Crashes::default();
+        (0..count).for_each(|_| crashes.add(ms(1)));
+        crashes
+    };
+    let (mut suspects, mut probations) = (Suspects::new(Failover::No), Probations::default());
+    assert!(suspects.has_capacity(&probations, crashes(6)));
+    suspects.admit(&mut probations, Time::ZERO, (Key::new("1"), "row".into()), crashes(1));
+    assert!(suspects.has_capacity(&probations, crashes(3)));
+    assert!(!suspects.has_capacity(&probations, crashes(6)));
 }
 
 /// Starts `count` jobs that would run for an hour, and kills their node `crashes` times.

@@ -354,7 +354,8 @@ fn message_from_outside_is_stored_once_for_its_id_and_for_its_key() {
     let action = world.sending(&push(1), None);
     let call = world.prepare(0, action, 0);
     assert_eq!([world.repeat(call), world.repeat(call)], [stored(), stored()]);
-    for (token, response) in [(2, stored()), (2, stored()), (3, Response::KeyReused)] {
+    let reused = Response::KeyReused(Some(ordu_core::wire::encode(&push(2)).into()));
+    for (token, response) in [(2, stored()), (2, stored()), (3, reused)] {
         let action = world.sending(&push(token), Some("key"));
         assert_eq!(world.ask(0, action), response);
         world.move_to(0, &world.shard());

@@ -95,11 +95,14 @@ fn rows_beside_a_record_keep_their_golden_bytes() {
     let generation = EntityGeneration::default().next();
     assert_eq!(*generation.collection(7).row(b"k"), [2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 7, b'k']);
 
-    let key = IdempotencyKey::new(&Name::new("k").unwrap(), b"ordu", Some(9));
+    let key = IdempotencyKey::new(&Name::new("k").unwrap(), &"ordu".into(), Some(9));
     let row = key.handled(at(5), generation, Some("r".into()));
     let hash = hash64(b"ordu").to_le_bytes();
     assert_eq!(**key.row(), [1, b'k']);
-    assert_eq!(*row.bytes, [&[1, 0xfd], &hash[..], &[1, 9, 5, 1, 1, 1, b'r']].concat());
+    assert_eq!(
+        *row.bytes,
+        [&[1, 0xfd], &hash[..], &[1, 9, 5, 1, 1, 1, b'r', 1, 4], b"ordu"].concat()
+    );
 
     let mut shard = LiveShardRecord::new(Time::ZERO, ShardRecord::default(), 0);
     shard.add_key(Time::ZERO, at(5), Duration::from_millis(19));

@@ -247,6 +247,7 @@ impl World {
                 action,
                 attempt,
                 seen: CommitId::default(),
+                max_staleness_ms: 0,
             },
             method: u16::MAX,
             at: self.now,

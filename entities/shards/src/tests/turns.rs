@@ -78,6 +78,37 @@ fn check_proves_nothing_for_a_read_that_arrived_after_it_began() {
     assert_eq!([world.wait(early), world.wait(late)], [reply(&[1]), Response::Interrupted]);
 }
 
+fn begin_stale_read(world: &mut World, max_staleness_ms: u32) -> usize {
+    let call = world.prepare(0, action(&read()), 0);
+    world.calls[call].request.max_staleness_ms = max_staleness_ms;
+    world.attempt(world.node, call);
+    call
+}
+
+#[test]
+fn stale_read_needs_only_a_recent_check() {
+    let mut world = World::simple();
+    world.call(0, &push(1));
+    world.set_fate(Fate::Answer(0, 100));
+    world.call(0, &read());
+    world.store.open(&world.shard());
+    // The check began 100 ms ago.
+    let [patient, strict] = [101, 100].map(|millis| begin_stale_read(&mut world, millis));
+    assert_eq!([world.wait(patient), world.wait(strict)], [reply(&[1]), Response::Interrupted]);
+}
+
+#[test]
+fn stale_read_shows_no_unconfirmed_write() {
+    let mut world = World::simple();
+    world.call(0, &push(1));
+    world.call(0, &read());
+    world.set_fate(Fate::Answer(100, 0));
+    world.begin(0, &push(2));
+    world.store.open(&world.shard());
+    let stale = begin_stale_read(&mut world, 60_000);
+    assert_eq!(world.wait(stale), Response::Interrupted);
+}
+
 #[test]
 fn turns_do_not_wait_for_a_commit_and_share_the_next_one() {
     let mut world = World::simple();
@@ -134,7 +165,8 @@ fn idempotency_key_stands_for_one_message() {
     let mut world = World::simple();
     assert_eq!(world.ask(0, with_key(&push(1))), reply(&[1]));
     assert_eq!(world.ask(0, with_key(&push(1))), reply(&[1]));
-    assert_eq!(world.ask(0, with_key(&push(2))), Response::KeyReused);
+    let first = with_key(&push(1)).message().map(|(message, _)| message.clone());
+    assert_eq!(world.ask(0, with_key(&push(2))), Response::KeyReused(first));
 }
 
 #[test]

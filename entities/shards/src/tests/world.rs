@@ -460,6 +460,7 @@ impl World {
                 action,
                 attempt: None,
                 seen: CommitId::default(),
+                max_staleness_ms: 0,
             },
             method,
             deadline: self.now + ms(self.timeout),

@@ -4,6 +4,9 @@
 //! request arrived. Otherwise a former owner could answer with an outdated state. Each page from
 //! the store carries that proof, so a turn that has read a row needs no second round trip. For the
 //! other responses, the shard sends a check beside its commits.
+//!
+//! A caller can accept an earlier proof. Its response can then be outdated by that much, but only
+//! if it comes from a former owner. It still reveals no unconfirmed write.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -22,11 +25,13 @@ pub(crate) struct ReadGate<S: Shell> {
     waiting: Vec<(Waiter<S>, Response)>,
     /// Since when a check is in flight.
     checking_since: Option<Time>,
+    /// When the last successful check began.
+    checked_at: Option<Time>,
 }
 
 impl<S: Shell> ReadGate<S> {
     pub(crate) fn new() -> Self {
-        Self { proven: 0, waiting: Vec::new(), checking_since: None }
+        Self { proven: 0, waiting: Vec::new(), checking_since: None, checked_at: None }
     }
 
     pub(crate) fn respond(
@@ -52,7 +57,12 @@ impl<S: Shell> ReadGate<S> {
     }
 
     pub(crate) fn end_check(&mut self) {
-        self.checking_since = None;
+        self.checked_at = self.checking_since.take();
+    }
+
+    /// Returns whether this node is known to have owned the shard within the last `period`.
+    pub(crate) fn was_owner_within(&self, now: Time, period: Duration) -> bool {
+        self.checked_at.is_some_and(|at| now.since(at) < period)
     }
 
     /// Records that the store operation with `sequence_number` has found the epoch unchanged.

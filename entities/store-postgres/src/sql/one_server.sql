@@ -25,16 +25,24 @@ CREATE OR REPLACE PROCEDURE @schema@.ordu_check(
 DECLARE
     ignored text := @schema@.ordu_begin(store);
 BEGIN
-    FOR item IN 1..cardinality(kinds) LOOP
-        PERFORM FROM @schema@.ordu_shards
-        WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
-            AND sequences[item] - 1 <= sequence;
-        accepted[item] := FOUND;
-    END LOOP;
+    accepted := ARRAY(
+        SELECT (SELECT true FROM @schema@.ordu_shards
+            WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
+                AND sequences[item] - 1 <= sequence) IS NOT NULL
+        FROM generate_series(1, cardinality(kinds)) AS item
+    );
     COMMIT;
 END $$;
 
--- Locks the shards in the given order, and then the rows in the given order.
+-- Locks the shards in the given order, and then the rows in the given order, so two calls cannot
+-- deadlock. That follows from the statements, and not from their plans:
+--
+-- * One statement takes all locks on shards, and one all locks on rows. Each reads a series without
+--   a join or a sort, and finishes an item before it fetches the next.
+-- * `ON CONFLICT DO UPDATE` locks a row even if its condition is false. So the loop for the commits
+--   that have not advanced their shard waits for no further lock.
+-- * The statement that deletes rows skips any that it would have to wait for. Such a row did not
+--   exist at its place in the order, so the removal counts as having come first.
 CREATE OR REPLACE PROCEDURE @schema@.ordu_commit(
     store bigint,
     -- The commits.
@@ -42,8 +50,6 @@ CREATE OR REPLACE PROCEDURE @schema@.ordu_commit(
     -- The writes. Each has the place of its commit, and a removal has no contents.
     ordinals integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
     row_keys bytea[], contents bytea[], queues smallint[], dues bigint[], listed boolean[],
-    -- The place of the last write of each run, which has only removals or none.
-    run_ends integer[],
     -- The ordinals of the writes whose rows must exist.
     expected integer[],
     OUT accepted boolean[]
@@ -51,8 +57,8 @@ CREATE OR REPLACE PROCEDURE @schema@.ordu_commit(
 DECLARE
     ignored text := @schema@.ordu_begin(store);
     is_new boolean[];
-    run_start integer := 1;
-    run_end integer;
+    -- The epoch, the number and the kind of each shard that has taken its next commit.
+    advanced text[];
     locked tid[];
     -- The ordinals of the commits that miss an expected row.
     lacking integer[] := '{}';
@@ -67,8 +73,33 @@ BEGIN
         );
     END IF;
 
+    -- For a single commit, the plain statement in the loop is a third cheaper.
+    IF 1 < cardinality(kinds) THEN
+        -- This is an update, because only shards that exist get this far.
+        WITH updated AS (
+            INSERT INTO @schema@.ordu_shards AS stored (shard, kind, epoch, sequence)
+            SELECT shards[item], kinds[item], epochs[item],
+                CASE WHEN item = ANY (lacking) THEN -1 ELSE sequences[item] END
+            FROM generate_series(1, cardinality(kinds)) AS item
+            WHERE NOT is_check[item] AND epochs[item] = (
+                SELECT epoch FROM @schema@.ordu_shards WHERE shard = shards[item] AND kind = kinds[item]
+            )
+            ON CONFLICT (shard, kind) DO UPDATE
+            SET sequence = excluded.sequence, last_epoch = stored.epoch,
+                last_sequence = excluded.sequence
+            WHERE stored.epoch = excluded.epoch AND stored.sequence = excluded.sequence - 1
+            RETURNING concat_ws(' ', epoch, shard, kind) AS name
+        )
+        SELECT ARRAY(SELECT name FROM updated) INTO advanced;
+    END IF;
+
     FOR item IN 1..cardinality(kinds) LOOP
-        IF is_check[item] THEN
+        is_new[item] := NOT is_check[item]
+            AND concat_ws(' ', epochs[item], shards[item], kinds[item]) = ANY (advanced);
+        IF is_new[item] THEN
+            accepted[item] := true;
+            CONTINUE;
+        ELSIF is_check[item] THEN
             PERFORM FROM @schema@.ordu_shards
             WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
                 AND sequences[item] - 1 <= sequence;
@@ -88,29 +119,34 @@ BEGIN
         accepted[item] := FOUND;
     END LOOP;
 
-    FOREACH run_end IN ARRAY run_ends LOOP
-        IF contents[run_start] IS NULL THEN
-            -- A join could begin with the table. The second statement sees what the first locks.
-            locked := ARRAY(
-                SELECT (SELECT ctid FROM @schema@.ordu_rows
-                    WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
-                        AND row_key = row_keys[item]
-                    FOR UPDATE)
-                FROM generate_series(run_start, run_end) AS item WHERE is_new[ordinals[item]]
-            );
-            DELETE FROM @schema@.ordu_rows WHERE ctid = ANY (locked);
-        ELSE
-            INSERT INTO @schema@.ordu_rows
-                (hash, shard, queue, due, is_listed, kind, key, row_key, bytes)
-            SELECT hashes[item], row_shards[item], queues[item], dues[item], listed[item],
-                row_kinds[item], keys[item], row_keys[item], contents[item]
-            FROM generate_series(run_start, run_end) AS item WHERE is_new[ordinals[item]]
-            ON CONFLICT (hash, kind, key, row_key) DO UPDATE
-            SET queue = excluded.queue, due = excluded.due, is_listed = excluded.is_listed,
-                bytes = excluded.bytes;
-        END IF;
-        run_start := run_end + 1;
-    END LOOP;
+    -- A removal only locks its row here, at its place between the other writes.
+    INSERT INTO @schema@.ordu_rows (hash, shard, queue, due, is_listed, kind, key, row_key, bytes)
+    SELECT hashes[item], row_shards[item], queues[item], dues[item], listed[item],
+        row_kinds[item], keys[item], row_keys[item], contents[item]
+    FROM generate_series(1, cardinality(ordinals)) AS item
+    WHERE CASE
+        WHEN is_new[ordinals[item]] IS NOT TRUE THEN false
+        WHEN contents[item] IS NOT NULL THEN true
+        ELSE (SELECT false FROM @schema@.ordu_rows
+            WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
+                AND row_key = row_keys[item]
+            FOR UPDATE)
+    END
+    ON CONFLICT (hash, kind, key, row_key) DO UPDATE
+    SET queue = excluded.queue, due = excluded.due, is_listed = excluded.is_listed,
+        bytes = excluded.bytes;
+
+    IF array_position(contents, NULL) IS NOT NULL THEN
+        -- A join could begin with the table. The second statement sees what the first locks.
+        locked := ARRAY(
+            SELECT (SELECT ctid FROM @schema@.ordu_rows
+                WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
+                    AND row_key = row_keys[item]
+                FOR UPDATE SKIP LOCKED)
+            FROM unnest(array_positions(contents, NULL)) AS item WHERE is_new[ordinals[item]]
+        );
+        DELETE FROM @schema@.ordu_rows WHERE ctid = ANY (locked);
+    END IF;
     COMMIT;
 END $$;
 
@@ -133,6 +169,8 @@ DECLARE
     paged record;
     size bigint := 0;
     page_end bigint;
+    -- The last of the reads that share a statement.
+    shared integer := singles;
 BEGIN
     -- The start of a statement costs more than a row, so these reads share one.
     FOR entry IN
@@ -153,7 +191,46 @@ BEGIN
         EXIT WHEN answer_bytes <= size;
     END LOOP;
 
-    FOR item IN singles + 1..cardinality(kinds) LOOP
+    -- So do short ranges, such as inboxes. That statement cannot stop at the end of a page, but the
+    -- limit bounds the rows that it visits in vain, and `length` does not fetch a large value.
+    WHILE NOT reversed[shared + 1] AND limits[shared + 1] <= 512 LOOP
+        shared := shared + 1;
+    END LOOP;
+    IF shared <= singles + 1 THEN
+        shared := singles;
+    ELSE
+        FOR entry IN
+            SELECT item, place, row_key, bytes,
+                CASE WHEN coalesce(place, 1) = 1 THEN (
+                    SELECT ARRAY[epoch, last_epoch, last_sequence] FROM @schema@.ordu_shards
+                    WHERE shard = shards[item] AND kind = kinds[item]
+                ) END AS fence
+            FROM generate_series(singles + 1, shared) AS item LEFT JOIN LATERAL (
+                SELECT * FROM (
+                    SELECT row_key, bytes, row_number() OVER so_far AS place,
+                        sum(length(row_key) + length(bytes)) OVER so_far AS total
+                    FROM @schema@.ordu_rows
+                    WHERE hash = hashes[item] AND kind = kinds[item] AND key = keys[item]
+                        AND starts[item] <= row_key AND row_key < ends[item]
+                    WINDOW so_far AS (ORDER BY row_key ROWS UNBOUNDED PRECEDING)
+                    ORDER BY row_key LIMIT limits[item]
+                ) AS visited
+                WHERE total - length(row_key) - length(bytes) < page_bytes
+            ) AS page ON true
+        LOOP
+            IF coalesce(entry.place, 1) = 1 THEN
+                EXIT WHEN answer_bytes <= size;
+                fences := fences || coalesce(entry.fence, '{0, 0, 0}');
+            END IF;
+            CONTINUE WHEN entry.row_key IS NULL;
+            ordinals := ordinals || entry.item;
+            row_keys := row_keys || entry.row_key;
+            contents := contents || entry.bytes;
+            size := size + length(entry.row_key) + length(entry.bytes);
+        END LOOP;
+    END IF;
+
+    FOR item IN shared + 1..cardinality(kinds) LOOP
         EXIT WHEN answer_bytes <= size;
         page_end := size + page_bytes;
         FOR paged IN

@@ -51,6 +51,15 @@ CREATE TABLE @schema@.ordu_rows (
     toast.autovacuum_vacuum_scale_factor = 0.02
 );
 
+-- The default method, pglz, takes most of the time of a commit above 4 kB.
+DO $$
+BEGIN
+    ALTER TABLE @schema@.ordu_rows ALTER bytes SET COMPRESSION lz4;
+EXCEPTION WHEN feature_not_supported THEN
+    -- The server was built without lz4.
+    NULL;
+END $$;
+
 CREATE INDEX ordu_due_rows ON @schema@.ordu_rows (shard, kind, queue, due, hash, key, row_key)
 WHERE due IS NOT NULL;
 

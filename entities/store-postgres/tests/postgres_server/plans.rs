@@ -43,6 +43,8 @@ async fn run_all_operations(store: &Postgres, sequence: u64) {
     for rows in [Selection::One(id(20_000).row), range(false), range(true)] {
         store.read(&[Read { shard: shard(), key: key(5), rows }]).await.unwrap();
     }
+    let short = Read { shard: shard(), key: key(5), rows: range(false) };
+    store.read(&[short.clone(), short]).await.unwrap();
 
     let due = Due { queue: 1, at: WallTime::from_millis(5) };
     let after = Some(DueRow { due, key: key(5), row: id(30_000).row });

@@ -5,11 +5,6 @@ use ordu::internal::serde::{Deserialize, Serialize};
 struct Decimal(String);
 
 #[ordu::ordered_key]
-#[derive(PartialEq, PartialOrd, Serialize, Deserialize)]
-#[serde(crate = "ordu::internal::serde")]
-struct Bid(Decimal);
-
-#[ordu::ordered_key]
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(crate = "ordu::internal::serde")]
 struct OwnOrder(String);
@@ -22,15 +17,6 @@ enum Priority {
     Low = 1,
 }
 
-#[ordu::ordered_key]
-#[derive(PartialEq, PartialOrd, Serialize, Deserialize)]
-#[serde(crate = "ordu::internal::serde")]
-#[cfg_attr(all(), serde(tag = "type"))]
-enum Tagged {
-    Low,
-    High,
-}
-
 fn main() {
-    let _ = ordu::Map::<(u8, Decimal), ()>::new().range(..);
+    let _: ordu::Map<(u8, Decimal), ()>;
 }

@@ -52,6 +52,33 @@ impl WithTurn {
     fn add(&mut self, _cx: &mut ordu::Turn<Self>) {}
 }
 
+#[derive(Default, Serialize, Deserialize)]
+#[serde(crate = "ordu::internal::serde")]
+struct HalfDone {
+    balance: u64,
+    prices: Vec<u64>,
+}
+
+#[ordu::entity(kind = "cart")]
+impl HalfDone {
+    fn buy(&mut self, item: usize) -> Option<u64> {
+        self.balance -= 1;
+        self.balance -= self.prices.get(item)?;
+        Some(self.balance)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(crate = "ordu::internal::serde")]
+struct HalfTaken(Vec<u64>);
+
+#[ordu::entity(kind = "cart")]
+impl HalfTaken {
+    fn take(&mut self) -> Option<u64> {
+        Some(self.0.pop()?.checked_sub(1)?)
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(crate = "ordu::internal::serde")]
 struct WithoutDefault;

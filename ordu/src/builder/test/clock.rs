@@ -2,11 +2,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "this is a runtime")]
 
-use std::sync::Mutex;
+use std::future::pending;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use ordu_core::internal::Random;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Time, WallTime};
+use tokio::runtime::{Handle, Id};
 use tokio::time::{Instant, sleep};
 
 use crate::util::locks::lock;
@@ -14,16 +17,61 @@ use crate::util::locks::lock;
 /// 2030-01-01 00:00 UTC.
 const WALL_ORIGIN_MS: u64 = 1_893_456_000_000;
 
-pub(super) struct TokioClock {
+/// Each test has a tokio runtime of its own.
+static WORLDS: Mutex<Vec<(Id, Weak<World>)>> = Mutex::new(Vec::new());
+
+/// What all nodes of one test share, as real nodes share the world. A node that started with the
+/// same time and seed as its predecessor would also get its ids, and its calls would count as
+/// retries.
+struct World {
     /// The instant of [`Time::ZERO`].
     origin: Instant,
     /// Has a fixed seed, so each run of a test gets the same ids.
     random: Mutex<Random>,
+    /// How far [`advance`](crate::test::advance) has taken any node.
+    skipped: Mutex<Duration>,
+}
+
+impl World {
+    fn new() -> Arc<Self> {
+        let random = Mutex::new(Random::new(7));
+        Arc::new(Self { origin: Instant::now(), random, skipped: Mutex::default() })
+    }
+
+    fn of_test() -> Arc<Self> {
+        let Ok(tokio) = Handle::try_current() else { return Self::new() };
+        let mut worlds = lock(&WORLDS);
+        worlds.retain(|(_, world)| world.strong_count() > 0);
+        let own = worlds.iter().find(|(id, _)| *id == tokio.id());
+        own.and_then(|(_, world)| world.upgrade()).unwrap_or_else(|| {
+            let world = Self::new();
+            worlds.push((tokio.id(), Arc::downgrade(&world)));
+            // This task keeps the world between two nodes, and ends with the test.
+            let kept = Arc::clone(&world);
+            tokio.spawn(async move { (pending::<()>().await, kept) });
+            world
+        })
+    }
+}
+
+/// Lets the later nodes of this test begin at `time`, to which a node has jumped.
+pub(crate) fn note_jump(time: WallTime) {
+    let clock = TokioClock { world: World::of_test(), skipped: Duration::ZERO };
+    let mut skipped = lock(&clock.world.skipped);
+    *skipped = time.since(clock.wall()).max(*skipped);
+}
+
+pub(super) struct TokioClock {
+    world: Arc<World>,
+    /// The jumps of earlier nodes.
+    skipped: Duration,
 }
 
 impl TokioClock {
     pub(super) fn new() -> Self {
-        Self { origin: Instant::now(), random: Mutex::new(Random::new(7)) }
+        let world = World::of_test();
+        let skipped = *lock(&world.skipped);
+        Self { world, skipped }
     }
 }
 
@@ -33,11 +81,12 @@ impl Runtime for TokioClock {
     }
 
     fn now(&self) -> Time {
-        Time::ZERO + self.origin.elapsed()
+        Time::ZERO + self.world.origin.elapsed()
     }
 
     fn wall(&self) -> WallTime {
         WallTime::from_millis(WALL_ORIGIN_MS + self.now().as_micros() / 1_000)
+            .saturating_add(self.skipped)
     }
 
     fn sleep_until(&self, at: Time) -> BoxFuture<()> {
@@ -45,7 +94,7 @@ impl Runtime for TokioClock {
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
-        let mut random = lock(&self.random);
+        let mut random = lock(&self.world.random);
         bytes.fill_with(|| random.draw().to_le_bytes()[0]);
     }
 

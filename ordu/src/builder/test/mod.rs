@@ -1,6 +1,6 @@
 //! Nodes for users' tests, which the crate exports as [`test`](mod@crate::test).
 
-mod clock;
+pub(crate) mod clock;
 #[cfg(feature = "proptest")]
 pub(crate) mod laws;
 pub(crate) mod network;
@@ -25,6 +25,9 @@ pub async fn child<P: Child>(env: P::Env, args: P::Args) -> P::Handle {
 }
 
 /// Returns the builder of a node without a network, for tests with several kinds.
+///
+/// The nodes of one test share a clock and a sequence of random numbers. So a second node on the
+/// same store behaves like a restart.
 pub fn node() -> NodeBuilder {
     let runtime = Arc::new(TokioClock::new());
     Node::builder("test").runtime(runtime).transport(Arc::new(NoNetwork))

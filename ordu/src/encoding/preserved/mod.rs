@@ -1,17 +1,19 @@
 //! Preserves the parts of a state or an entry that the running code has not read in full.
 //!
-//! The top-level fields of a value behave like the columns of an SQL row. If the code does not know
-//! a column, or [misreads](super::loss) anything in it, each write puts the stored bytes back. The
-//! code may then append to that column if it is a list, and may not change it otherwise. A value
-//! that is not a struct counts as a single column.
+//! The top-level fields of a value behave like the columns of an SQL row: one that a turn leaves
+//! alone keeps its stored bytes. If the code doesn't know a column, or [drops](super::loss)
+//! anything in it, it may append to that column if it is a list, and may not change it otherwise. A
+//! column that the code only spells differently is free to change. A value that is not a struct
+//! counts as a single column.
 
 use ordu_core::internal::{Map, Set};
 
+use crate::encoding::codec::Codec;
 use crate::encoding::fingerprint::{UNORDERED, fingerprint};
-use crate::encoding::loss::{
-    Comparison, Loss, LossyField, Recode, first_difference, is_permutation,
+use crate::encoding::loss::{Difference, Loss, Verdict};
+use crate::encoding::parts::{
+    Entry, Parts, is_permutation, join_list, join_map, name_of, split, split_version,
 };
-use crate::encoding::parts::{Entry, Parts, join_list, join_map, name_of, split, split_version};
 use crate::encoding::scope::Form;
 use crate::encoding::{EncodingError, census};
 
@@ -29,16 +31,31 @@ pub(crate) struct Preserved {
     /// The fields that were not stored, with the fingerprints of their defaults. They stay absent
     /// until they change, because one of the columns may be the same field under a new name.
     absent: Vec<(Vec<u8>, u64)>,
+    origin: Origin,
+}
+
+/// Where the code's value has come from.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum Origin {
+    /// From the stored bytes alone.
+    #[default]
+    Stored,
+    /// Also from defaults or conversions.
+    Completed,
+    /// Also from defaults or conversions that differ each time, such as a random id.
+    Invented,
 }
 
 #[derive(Debug)]
 struct Column {
-    stored_key: Vec<u8>,
+    key: Vec<u8>,
     stored: Vec<u8>,
-    /// The name under which the code writes the column; `None` if it does not know the column.
-    known_key: Option<Vec<u8>>,
+    /// Whether the code has a field with this name, and can therefore try to change it.
+    is_known: bool,
     /// What the code has made of it, in [`Form::Marked`]; `None` if it does not write that value.
     read: Option<Vec<u8>>,
+    /// Whether the code has dropped something. Otherwise, it only spells the column differently.
+    is_lossy: bool,
     loss: Loss,
 }
 
@@ -57,29 +74,51 @@ impl Preserved {
     pub(crate) fn find(
         stored: &[u8],
         encode: Encode<'_>,
-        recode: Recode<'_>,
+        codec: Codec,
     ) -> Result<Self, EncodingError> {
-        let known = encode(Form::Current)?;
-        if is_permutation(stored, &known) {
-            return Ok(Self::default());
+        let differences = codec.reader().compare(stored, &encode(Form::Current)?);
+        let has =
+            |verdicts: [Verdict; 2]| differences.iter().any(|d| verdicts.contains(&d.verdict));
+        let is_completed = has([Verdict::Added, Verdict::Obsolete]);
+        let origin = if is_completed { Origin::Completed } else { Origin::Stored };
+        if !has([Verdict::Lost, Verdict::Respelt]) {
+            return Ok(Self::of(origin));
         }
-        let lossy = census::paused(|| lossy_columns(stored, &known, recode));
-        let Some(first) = lossy.first() else { return Ok(Self::default()) };
-        let is_whole = first.stored.0 == WHOLE;
         let marked = encode(Form::Marked)?;
+        let by_columns = group_by_columns(stored, &marked, &differences);
+        let is_whole = by_columns.contains_key(&WHOLE);
         let mut read = Map::from_iter(columns_of(&marked, is_whole));
-        let column =
-            |LossyField { stored: (key, value), known_key, loss }: LossyField<'_>| Column {
-                stored_key: key.to_vec(),
-                stored: value.to_vec(),
-                known_key: known_key.map(<[u8]>::to_vec),
-                read: known_key.and_then(|key| read.remove(key)).map(<[u8]>::to_vec),
-                loss,
-            };
-        let columns = lossy.into_iter().map(column).collect();
-        columns_of(stored, is_whole).into_iter().for_each(|(key, _)| _ = read.remove(key));
+        let mut columns = Vec::new();
+        for (key, value) in columns_of(stored, is_whole) {
+            let read = read.remove(&key);
+            let differences = by_columns.get(&key).map_or(&[][..], Vec::as_slice);
+            columns.extend(Column::new((key, value), read, differences));
+        }
         let absent = read.into_iter().map(|(key, value)| (key.to_vec(), fingerprint(value)));
-        Ok(Self { columns, absent: absent.collect() })
+        Ok(Self { columns, absent: absent.collect(), origin })
+    }
+
+    pub(crate) fn of(origin: Origin) -> Self {
+        Self { origin, ..Self::default() }
+    }
+
+    pub(crate) fn origin(&self) -> Origin {
+        self.origin
+    }
+
+    /// Compares the encodings of two runs of the decoder. The next write must store the fields in
+    /// which they differ.
+    pub(crate) fn find_inventions(&mut self, one: &[u8], other: &[u8]) {
+        if is_permutation(one, other) {
+            return;
+        }
+        self.origin = Origin::Invented;
+        let is_whole = self.columns.iter().any(|column| column.key == WHOLE);
+        let [one, other] = [one, other].map(|value| Map::from_iter(columns_of(value, is_whole)));
+        self.columns.retain(|column| {
+            let values = one.get(&&column.key[..]).zip(other.get(&&column.key[..]));
+            column.is_lossy || values.is_none_or(|(one, other)| is_permutation(one, other))
+        });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -88,26 +127,30 @@ impl Preserved {
 
     /// Returns the first loss in each column.
     pub(crate) fn losses(&self) -> impl Iterator<Item = &Loss> {
+        self.lossy_columns().map(|column| &column.loss)
+    }
+
+    /// Like [`losses`](Self::losses), and also for the columns that the code spells differently.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = &Loss> {
         self.columns.iter().map(|column| &column.loss)
     }
 
     /// Returns a loss in a column that the code knows, and can therefore try to change.
     pub(crate) fn misread(&self) -> Option<&Loss> {
-        self.columns.iter().find(|column| column.known_key.is_some()).map(|column| &column.loss)
+        self.lossy_columns().find(|column| column.is_known).map(|column| &column.loss)
     }
 
-    /// Returns whether all that `other` preserves is preserved here too.
+    /// Returns whether all unknown data that `other` preserves is preserved here too.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        let own =
-            Set::from_iter(self.columns.iter().map(|column| (&column.stored_key, &column.stored)));
-        other.columns.iter().all(|column| own.contains(&(&column.stored_key, &column.stored)))
+        let own = Set::from_iter(self.columns.iter().map(|column| (&column.key, &column.stored)));
+        other.lossy_columns().all(|column| own.contains(&(&column.key, &column.stored)))
     }
 
     /// Returns the [paths](field_paths) that are stored in the columns, and that the code lacks.
     pub(crate) fn unknown_paths(&self) -> Vec<String> {
         let mut unknown = Vec::new();
-        for Column { stored_key, stored, read, .. } in &self.columns {
-            let paths = |value: &[u8]| paths_below(path_to("", stored_key), value);
+        for Column { key, stored, read, .. } in self.lossy_columns() {
+            let paths = |value: &[u8]| paths_below(path_to("", key), value);
             let known = read.as_deref().map(paths).unwrap_or_default();
             unknown.extend(paths(stored).into_iter().filter(|path| !known.contains(path)));
         }
@@ -119,73 +162,115 @@ impl Preserved {
     pub(crate) fn write(
         &mut self,
         encode: Encode<'_>,
-        recode: Recode<'_>,
+        codec: Codec,
     ) -> Result<Written, EncodingError> {
-        let current = encode(Form::Current)?;
+        let own = self.own_encoding(encode)?;
         let marked = encode(Form::Marked)?;
-        let is_whole = self.columns.iter().any(|column| column.stored_key == WHOLE);
-        let has_columns = is_whole || matches!(split(split_version(&current).1), Parts::Map(_));
-        let values = Map::from_iter(columns_of(&current, is_whole));
+        let is_whole = self.columns.iter().any(|column| column.key == WHOLE);
+        let has_columns = is_whole || matches!(split(split_version(&own).1), Parts::Map(_));
+        let values = Map::from_iter(columns_of(&own, is_whole));
         let read = Map::from_iter(columns_of(&marked, is_whole));
-        let mut overwritten = None;
-        self.columns.retain_mut(|column| {
-            let value = values.get(column.key()).copied().zip(read.get(column.key()).copied());
-            let is_kept = has_columns && column.follow(value);
-            if !is_kept {
-                overwritten.get_or_insert_with(|| column.loss.clone());
-            }
-            is_kept
+        let mut overwritten = self.drop_columns(|column| {
+            let key = &column.key[..];
+            let value = values.get(&key).copied().zip(read.get(&key).copied());
+            !(has_columns && column.follow(value))
         });
-        let has_default = |values: &Map<&[u8], &[u8]>, (key, default): &(Vec<u8>, u64)| {
-            values.get(&key[..]).is_some_and(|value| fingerprint(value) == *default)
-        };
-        self.absent.retain(|field| has_default(&read, field));
 
-        let check = |bytes: &[u8]| match first_difference(&current, &recode(Form::Current, bytes)?)
-        {
-            None => Ok(()),
-            Some(loss) => {
-                Err(EncodingError(format!("a value that would not read back: the decoder {loss}")))
-            }
+        self.keep_absent(&marked);
+        let recode =
+            |this: &Self, form| census::paused(|| codec.recode(form, &this.added_to(&own)));
+        if !self.absent.is_empty() {
+            // One of these fields can have come from an alias, or have another default each time.
+            self.keep_absent(&recode(self, Form::Marked).unwrap_or_default());
+        }
+        let check = |this: &Self| {
+            codec.check_read_back(&codec.reader().compare(&own, &recode(this, Form::Current)?))
         };
-        let mut bytes = self.added_to(&current);
-        let read_back = check(&bytes).or_else(|_| {
-            // One of these fields came from an alias, or has another default each time.
-            let back = recode(Form::Marked, &bytes).unwrap_or_default();
-            let back = Map::from_iter(columns_of(&back, false));
-            self.absent.retain(|field| has_default(&back, field));
-            bytes = self.added_to(&current);
-            check(&bytes)
-        });
-        Ok(Written { bytes, overwritten, read_back })
+        let mut read_back = check(self);
+        // The code writes a column that it has read by an alias under another name. Once it has
+        // changed that field, the column is a duplicate, or brings the old value back.
+        for is_lossy in [false, true] {
+            if read_back.is_err() {
+                let is_alias = |column: &mut Column| {
+                    column.is_known && column.read.is_none() && column.is_lossy == is_lossy
+                };
+                overwritten = overwritten.or(self.drop_columns(is_alias));
+                read_back = check(self);
+            }
+        }
+        Ok(Written { bytes: self.added_to(&own), overwritten, read_back })
     }
 
-    fn added_to(&self, current: &[u8]) -> Vec<u8> {
+    fn lossy_columns(&self) -> impl Iterator<Item = &Column> {
+        self.columns.iter().filter(|column| column.is_lossy)
+    }
+
+    /// Encodes the value for the previous release too, unless it has data of a later one. The
+    /// columns belong to one version, so the value itself must keep that.
+    fn own_encoding(&self, encode: Encode<'_>) -> Result<Vec<u8>, EncodingError> {
+        let current = encode(Form::Current)?;
+        if self.losses().next().is_some() || split_version(&current).0 > 1 {
+            return Ok(current);
+        }
+        encode(Form::Compatible)
+    }
+
+    /// Returns the first loss in the dropped columns.
+    fn drop_columns(&mut self, is_dropped: impl FnMut(&mut Column) -> bool) -> Option<Loss> {
+        let dropped = Vec::from_iter(self.columns.extract_if(.., is_dropped));
+        dropped.into_iter().find(|column| column.is_lossy).map(|column| column.loss)
+    }
+
+    /// Lets only those fields stay absent that have their defaults in `marked`.
+    fn keep_absent(&mut self, marked: &[u8]) {
+        let values = Map::from_iter(columns_of(marked, false));
+        self.absent.retain(|(key, default)| {
+            values.get(&&key[..]).is_some_and(|value| fingerprint(value) == *default)
+        });
+    }
+
+    fn added_to(&self, own: &[u8]) -> Vec<u8> {
         match &self.columns[..] {
-            [] => return current.to_vec(),
-            [whole] if whole.stored_key == WHOLE => return whole.stored.clone(),
+            [] => return own.to_vec(),
+            [whole] if whole.key == WHOLE => return whole.stored.clone(),
             _ => (),
         }
         let absent = Set::from_iter(self.absent.iter().map(|(key, _)| &key[..]));
-        let mut kept = Map::from_iter(
-            self.columns
-                .iter()
-                .map(|column| (column.key(), (&column.stored_key[..], &column.stored[..]))),
-        );
-        let mut entries = columns_of(current, false);
+        let mut kept =
+            Map::from_iter(self.columns.iter().map(|column| (&column.key[..], &column.stored[..])));
+        let mut entries = columns_of(own, false);
         entries.retain(|(key, _)| !absent.contains(key));
-        for entry in &mut entries {
-            *entry = kept.remove(entry.0).unwrap_or(*entry);
+        for (key, value) in &mut entries {
+            *value = kept.remove(key).unwrap_or(value);
         }
-        entries.extend(kept.values());
-        let version = &current[..current.len() - split_version(current).1.len()];
+        entries.extend(kept);
+        let version = &own[..own.len() - split_version(own).1.len()];
         [version, &join_map(&entries)].concat()
     }
 }
 
 impl Column {
-    fn key(&self) -> &[u8] {
-        self.known_key.as_ref().unwrap_or(&self.stored_key)
+    /// Returns `None` if the code's own encoding of the column can replace the stored one.
+    fn new(
+        (key, stored): Entry<'_>,
+        read: Option<&[u8]>,
+        differences: &[&Difference],
+    ) -> Option<Self> {
+        let find = |verdict| differences.iter().find(|found| found.verdict == verdict);
+        // The next write must drop a removed field, and convert an earlier version.
+        let respelt = find(Verdict::Respelt).filter(|_| find(Verdict::Obsolete).is_none());
+        let first = find(Verdict::Lost).or(respelt)?;
+        let is_lossy = first.verdict == Verdict::Lost;
+        let loss = first.loss();
+        let is_dropped = is_lossy && first.path.len() == 1 && loss.change.is_none();
+        Some(Self {
+            key: key.to_vec(),
+            stored: stored.to_vec(),
+            is_known: read.is_some() || !is_dropped,
+            read: read.map(<[u8]>::to_vec),
+            is_lossy,
+            loss,
+        })
     }
 
     /// Takes the present value of the column, in the current and in the marked form. Returns
@@ -214,31 +299,26 @@ impl Column {
     }
 }
 
-fn lossy_columns<'a>(stored: &'a [u8], known: &'a [u8], recode: Recode<'a>) -> Vec<LossyField<'a>> {
-    let mut comparison = Comparison::new(stored, known, recode);
-    let (stored_version, plain) = split_version(stored);
-    let (known_version, known_plain) = split_version(known);
-    let has_plain_keys =
-        |all: &[Entry<'_>]| all.iter().all(|(key, _)| matches!(split(key), Parts::Scalar));
-    let result = match (split(plain), split(known_plain)) {
-        (Parts::Map(old), Parts::Map(new))
-            if stored_version == known_version && has_plain_keys(&old) =>
-        {
-            comparison.fields(plain, &old, &new, usize::MAX).and_then(|mut lossy| {
-                // An enum with `tag` or `untagged` looks like a struct, but its fields belong to
-                // one variant.
-                if !lossy.is_empty() && comparison.is_flat_enum(plain) {
-                    Err(lossy.swap_remove(0).loss)
-                } else {
-                    Ok(lossy)
-                }
-            })
+/// Returns the differences by the keys of their columns. If one that matters belongs to no single
+/// field, for example because a map has misread its keys, the whole value is one column.
+fn group_by_columns<'a>(
+    stored: &'a [u8],
+    known: &[u8],
+    differences: &'a [Difference],
+) -> Map<&'a [u8], Vec<&'a Difference>> {
+    let keys = Set::from_iter(columns_of(stored, false).into_iter().map(|(key, _)| key));
+    let has_fields = matches!(split(split_version(known).1), Parts::Map(_))
+        && keys.iter().all(|key| *key != WHOLE && matches!(split(key), Parts::Scalar));
+    let mut columns = Map::from_iter(keys.iter().map(|key| (*key, Vec::new())));
+    for found in differences {
+        let key = found.path.first().filter(|_| has_fields && found.has_column);
+        match key.and_then(|key| columns.get_mut(&&key[..])) {
+            Some(column) => column.push(found),
+            None if matches!(found.verdict, Verdict::Added | Verdict::Obsolete) => (),
+            None => return Map::from_iter([(WHOLE, differences.iter().collect())]),
         }
-        _ => comparison.values(stored, known).map(|()| Vec::new()),
-    };
-    result.unwrap_or_else(|loss| {
-        vec![LossyField { stored: (WHOLE, stored), known_key: Some(WHOLE), loss }]
-    })
+    }
+    columns
 }
 
 fn columns_of(value: &[u8], is_whole: bool) -> Vec<Entry<'_>> {

@@ -190,15 +190,15 @@ fn each_surviving_value_keeps_its_own_field_or_the_turn_is_refused() {
         for _ in 0..8 {
             let before = code.shelf.clone();
             let stored = encode(&before).unwrap();
-            let recode = |form, bytes: &[u8]| Codec::of::<Shelf<Old>>().recode(form, bytes);
+            let codec = Codec::of::<Shelf<Old>>();
             let mut preserved =
-                Preserved::find(&stored, &|form| recode(form, &stored), &recode).unwrap();
+                Preserved::find(&stored, &|form| codec.recode(form, &stored), codec).unwrap();
             let steps = Vec::from_iter((0..=code.below(3)).map(|_| code.random.below(STEPS)));
             steps.iter().for_each(|step| code.step(*step));
 
             let known = code.shelf.known();
             let case = format!("seed {seed}, steps {steps:?}: {before:?} to {:?}", code.shelf);
-            let written = preserved.write(&|form| recode(form, &known), &recode).unwrap();
+            let written = preserved.write(&|form| codec.recode(form, &known), codec).unwrap();
             assert_eq!(written.read_back, Ok(()));
             if let Some(loss) = written.overwritten {
                 assert!(loss.field.ends_with(".mark"), "{loss}; {case}");

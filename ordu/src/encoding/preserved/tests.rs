@@ -1,5 +1,6 @@
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::UnknownFields;
 use crate::encoding::arguments::fingerprint_of_arguments;
-use crate::encoding::codec::{Codec, loss_of};
+use crate::encoding::codec::Codec;
 use crate::encoding::{Data, decode, encode, encode_as};
 
 #[derive(Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
@@ -36,10 +37,10 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 fn rewritten<T: Data>(stored: &Value, change: fn(&mut T)) -> Result<Value, String> {
     let stored = encode(stored).unwrap();
     let mut state: T = decode(&stored).unwrap();
-    let recode = |form, bytes: &[u8]| Codec::of::<T>().recode(form, bytes);
-    let mut preserved = Preserved::find(&stored, &|form| encode_as(form, &state), &recode).unwrap();
+    let mut preserved =
+        Preserved::find(&stored, &|form| encode_as(form, &state), Codec::of::<T>()).unwrap();
     change(&mut state);
-    let written = preserved.write(&|form| encode_as(form, &state), &recode).unwrap();
+    let written = preserved.write(&|form| encode_as(form, &state), Codec::of::<T>()).unwrap();
     written.read_back.unwrap();
     written.overwritten.map_or_else(|| Ok(decode(&written.bytes).unwrap()), |loss| Err(loss.field))
 }
@@ -132,7 +133,7 @@ fn unknown_field_never_moves_to_another_variant() {
 }
 
 #[test]
-fn variant_that_is_never_written_is_kept_but_a_skipped_default_is_no_loss() {
+fn fields_that_are_read_but_not_written_keep_their_bytes_until_they_change() {
     #[derive(Default, PartialEq, Serialize, Deserialize)]
     enum Currency {
         #[default]
@@ -147,32 +148,112 @@ fn variant_that_is_never_written_is_kept_but_a_skipped_default_is_no_loss() {
         #[serde(skip_serializing_if = "is_default")]
         usual: Currency,
     }
-    let written = rewritten::<Price>(&json!({"never": "Jpy", "usual": "Eur"}), |_| ());
-    assert_eq!(written, Ok(json!({"never": "Jpy"})));
-}
-
-fn count_decodings<T: Data>(stored: &Value) -> (Option<Loss>, usize) {
-    let count = Cell::new(0);
-    let recode = |form, bytes: &[u8]| {
-        count.set(count.get() + 1);
-        Codec::of::<T>().recode(form, bytes)
-    };
-    (loss_of(&encode(stored).unwrap(), &recode).unwrap(), count.get())
+    let stored = json!({"never": "Jpy", "usual": "Eur"});
+    assert_eq!(rewritten::<Price>(&stored, |_| ()).as_ref(), Ok(&stored));
+    let written = rewritten::<Price>(&stored, |price| price.usual = Currency::Jpy);
+    assert_eq!(written, Ok(json!({"never": "Jpy", "usual": "Jpy"})));
 }
 
 #[test]
-fn search_decodes_a_state_a_limited_number_of_times() {
-    let bids = Value::from_iter((0..5_000).map(|bidder| json!({"by": bidder})));
-    assert_eq!(count_decodings::<HashSet<Bid>>(&bids), (None, 6));
+fn respelt_field_keeps_its_bytes_until_it_changes() {
+    #[derive(Serialize, Deserialize)]
+    struct Rates {
+        #[serde(alias = "tax")]
+        vat: f32,
+        fee: f32,
+    }
+    let after = |change| rewritten::<Rates>(&json!({"tax": 0.1, "fee": 0.1}), change);
+    assert_eq!(after(|rates| rates.fee = 0.5), Ok(json!({"tax": 0.1, "fee": 0.5})));
+    assert_eq!(after(|rates| rates.vat = 0.5), Ok(json!({"vat": 0.5, "fee": 0.1})));
+}
 
-    let stored = encode(&BTreeMap::from_iter((0..1_000).map(|key| (key.to_string(), 0)))).unwrap();
-    let count = Cell::new(0);
-    let recode = |_, _: &[u8]| {
-        count.set(count.get() + 1);
-        Ok(vec![0x80])
-    };
-    let preserved = Preserved::find(&stored, &|_| Ok(vec![0x80]), &recode).unwrap();
-    assert_eq!((preserved.losses().count(), count.get()), (1_000, 512 + 1));
+thread_local! {
+    /// All numbers that a [`Witness`] has been given.
+    static SEEN: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+}
+
+#[derive(Eq, Hash, PartialEq, Serialize, Deserialize)]
+#[serde(from = "Bid")]
+struct Witness {
+    bidder: u64,
+}
+
+impl From<Bid> for Witness {
+    fn from(Bid { bidder }: Bid) -> Self {
+        SEEN.with_borrow_mut(|seen| seen.push(bidder));
+        Self { bidder }
+    }
+}
+
+#[test]
+fn comparison_decodes_the_stored_bytes_twice_and_nothing_else() {
+    let bids = Value::from_iter((0..5_000).map(|bidder| json!({"by": bidder})));
+    assert_eq!(Codec::of::<HashSet<Witness>>().loss_of(&encode(&bids).unwrap()), Ok(None));
+    assert_eq!(SEEN.take(), Vec::from_iter((0..5_000).chain(0..5_000)));
+}
+
+fn loses<T: Data>(stored: Value) -> bool {
+    Codec::of::<T>().loss_of(&encode(&stored).unwrap()).unwrap().is_some()
+}
+
+#[test]
+fn buffered_content_loses_a_field_only_if_its_value_vanishes() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Event {
+        Bid(Bid),
+        Paid {
+            #[serde(default, skip_serializing_if = "String::is_empty")]
+            note: String,
+            card: Option<u8>,
+        },
+        #[serde(other)]
+        Other,
+    }
+    let loses = loses::<Vec<Event>>;
+    assert!(!loses(json!([{"type": "Bid", "by": 1}, {"type": "Paid", "note": ""}])));
+    assert!(loses(json!([{"type": "Gift", "cents": 1}])));
+    // The field of another variant hides nothing.
+    let unknown = json!({"type": "Bid", "bidder": 1, "card": 7});
+    assert!(loses(json!([unknown, {"type": "Paid", "card": null}, {"type": "Paid", "card": 7}])));
+}
+
+#[test]
+fn unknown_field_is_a_loss_unless_it_is_null_or_is_written_again() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    struct Tagged {
+        #[serde(default)]
+        new: u8,
+    }
+    assert!(!loses::<Tagged>(json!({"type": "Tagged", "note": null})));
+    assert!(loses::<Tagged>(json!({"type": "Tagged", "is_valid": false})));
+}
+
+#[test]
+fn renamed_struct_may_have_grown_and_can_be_cleared() {
+    #[derive(Serialize, Deserialize)]
+    struct Sale {
+        #[serde(alias = "lot", default, skip_serializing_if = "Option::is_none")]
+        auction: Option<Auction>,
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Event {
+        Sale(Sale),
+    }
+    assert!(!loses::<Event>(json!({"type": "Sale", "lot": {"views": 1}})));
+    assert!(loses::<Event>(json!({"type": "Sale", "lot": {"views": 1, "card": 7}})));
+    let cleared = rewritten::<Sale>(&json!({"lot": {"views": 1}}), |sale| sale.auction = None);
+    assert_eq!(cleared, Ok(json!({})));
+}
+
+#[test]
+fn keys_may_be_respelt_but_not_merged() {
+    type Hosts = BTreeMap<IpAddr, Bid>;
+    assert!(!loses::<Hosts>(json!({"0::1": {"by": 1}, "0::2": {"bidder": 2}})));
+    assert!(loses::<Hosts>(json!({"0::1": {"bidder": 1}, "::1": {"bidder": 2}})));
+    assert!(loses::<Hosts>(json!({"0::1": {"bidder": 1, "card": 7}})));
 }
 
 #[test]
@@ -196,6 +277,6 @@ fn fingerprint_keeps_its_value() {
     let arguments = encode(&json!({"all": [{"bidder": 1}], "views": 0})).unwrap();
     assert_eq!(
         fingerprint_of_arguments(Codec::of::<Auction>(), &arguments),
-        Some(3_077_191_354_733_439_815)
+        Some(12_376_675_035_067_907_648)
     );
 }

@@ -3,12 +3,11 @@
 //! The version of a state stands beside its encoding (`process::state`). The version of any other
 //! value is a part of its encoding (`value`). Both are read by the same [`Versions`].
 
-pub(super) mod removed;
 pub(crate) mod value;
 
 use std::fmt;
 
-use crate::encoding::codec::{Codec, loss_of};
+use crate::encoding::codec::Codec;
 use crate::encoding::fingerprint::{count_unordered, fingerprint};
 use crate::encoding::scope::{Form, FormGuard};
 use crate::encoding::{Data, EncodingError, decode, encode_as};
@@ -145,10 +144,8 @@ impl<T> Versions<T> {
         (self.oldest..=self.current()).contains(&version)
     }
 
-    /// Fails if `bytes` have a probe in a removed field, which tells that field from an unknown
-    /// one.
-    pub(crate) fn refuse_probe(&self, bytes: &[u8]) -> Result<(), EncodingError> {
-        removed::refuse_probe(bytes, self.removed)
+    pub(crate) const fn removed(&self) -> &'static [&'static str] {
+        self.removed
     }
 
     /// Returns `value` in the previous version, if an upgrade gives the same value back. That
@@ -215,15 +212,11 @@ impl Stored<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the value is not a `T`. Also fails if `T` misreads it, or lacks a field that is not
+    /// Fails if the value is not a `T`. Also fails if `T` lacks a variant, or a field that is not
     /// declared as removed, because the conversion would lose that data.
     pub fn decode<T: Data>(self) -> Result<T, EncodingError> {
         let value = decode(self.bytes)?;
-        let recode = |form, bytes: &[u8]| {
-            removed::refuse_probe(bytes, self.removed)?;
-            Codec::of::<T>().recode(form, bytes)
-        };
-        match loss_of(self.bytes, &recode)? {
+        match Codec::of::<T>().with_removed(self.removed).loss_of(self.bytes)? {
             None => Ok(value),
             Some(loss) => Err(EncodingError::of::<T>(format!(
                 "the upgrade {loss}; correct this type, or declare a dropped field as `removed`"

@@ -83,9 +83,8 @@ fn read_as<T: Data>(value: &impl Serialize) -> Result<T, String> {
 fn rewritten<T: Data>(stored: &[u8]) -> Result<Vec<u8>, String> {
     let value: T = decode(stored).map_err(|error| error.to_string())?;
     let encode = |form| encode_as(form, &value);
-    let recode = |form, bytes: &[u8]| Codec::of::<T>().recode(form, bytes);
-    let mut preserved = Preserved::find(stored, &encode, &recode).unwrap();
-    Ok(preserved.write(&encode, &recode).unwrap().bytes)
+    let mut preserved = Preserved::find(stored, &encode, Codec::of::<T>()).unwrap();
+    Ok(preserved.write(&encode, Codec::of::<T>()).unwrap().bytes)
 }
 
 #[test]
@@ -234,6 +233,21 @@ fn value_with_an_unknown_field_stays_in_its_version_beside_a_converted_one() {
     assert_eq!(written, stored);
     let alone = encode(&Extended { cents: 200, gift: true }).unwrap();
     assert_eq!(rewritten::<Second>(&alone), Ok(alone));
+}
+
+#[test]
+fn value_with_versions_hides_no_loss_beside_it_and_causes_none_behind_a_tag() {
+    let stored = encode(&(Second { cents: 5 }, json!({"euros": 1, "author": "ann"}))).unwrap();
+    assert!(Codec::of::<(Second, InEuros)>().check_read(&stored).is_err());
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Event {
+        Paid(Second),
+    }
+    // Only the first fits the previous version.
+    let stored = encode(&[200, 150].map(|cents| Event::Paid(Second { cents }))).unwrap();
+    assert_eq!(Codec::of::<Vec<Event>>().check_read(&stored), Ok(()));
 }
 
 #[test]

@@ -8,7 +8,8 @@ use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use crate::encoding::capture::capture;
-use crate::encoding::parts::{VERSION, split_version};
+use crate::encoding::loss::{Difference, Reader, Report, decode_with_report};
+use crate::encoding::parts::{VERSION, digest, join_map, split_version};
 use crate::encoding::scope::{Form, FormGuard, form};
 use crate::encoding::versions::{Upgrade, Versions};
 use crate::encoding::writer::Extension;
@@ -136,12 +137,26 @@ fn downgrade_without_loss<T: Versioned + Upgrade>(value: &T) -> Option<T::Previo
 
 fn decode_versioned<T: Versioned>(bytes: &[u8]) -> Result<T, EncodingError> {
     let (version, plain) = split_version(bytes);
-    let value = if version != T::VERSIONS.current() {
-        T::VERSIONS.upgrade(version, plain)?
-    } else {
-        T::VERSIONS.refuse_probe(plain)?;
-        decode_once::<Plain<T>>(plain).map_err(EncodingError::of::<T>)?.0
+    let is_current = version == T::VERSIONS.current();
+    let decode = || match is_current {
+        true => Ok(decode_once::<Plain<T>>(plain).map_err(EncodingError::of::<T>)?.0),
+        // The conversion fails if it would lose anything.
+        false => T::VERSIONS.upgrade(version, plain),
     };
+    let compare = |value: &T| {
+        let known = encode_as(Form::Current, &Plain(value)).unwrap_or_else(|_| plain.to_vec());
+        let reader = Reader { removed: T::VERSIONS.removed(), ..Reader::of::<Plain<T>>() };
+        let differences = match is_current {
+            true => reader.compare(plain, &known),
+            false => vec![Difference::earlier_version()],
+        };
+        let known = match T::VERSIONS.current() {
+            1 => known,
+            number => join_map(&[([VERSION, &number.to_be_bytes()].concat(), known)]),
+        };
+        Report { known: digest(&known), differences }
+    };
+    let value = decode_with_report(bytes, decode, compare)?;
     census::count(T::NAME, version);
     Ok(value)
 }

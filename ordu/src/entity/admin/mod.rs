@@ -30,7 +30,7 @@ pub use crate::entity::admin::stored::{
 };
 pub use crate::entity::admin::versions::VersionReport;
 use crate::entity::admin::versions::VersionScanner;
-use crate::entity::call::fence::{CallOrigin, check_write};
+use crate::entity::call::origin::{self, CallOrigin, check_write};
 use crate::entity::call::route::{self, Query};
 use crate::entity::cluster::placement::has_kind;
 use crate::entity::cluster::stranded;
@@ -344,7 +344,7 @@ impl EntityAdmin {
     }
 
     async fn ask<T: Data>(&self, key: Name, query: Query) -> Result<T> {
-        Ok(route::operation(&self.node, &self.kind, Ok(key), query).timeout(self.timeout).await?)
+        Ok(origin::operation(&self.node, &self.kind, Ok(key), query).timeout(self.timeout).await?)
     }
 
     fn code(&self) -> Result<Arc<EntityKind>> {

@@ -9,7 +9,8 @@ use ordu_core::{CallError, Name};
 use ordu_shards::{Action, EntityError, NotRunCause, UnknownCause};
 
 use crate::encoding::Data;
-use crate::entity::call::route::{self, Query};
+use crate::entity::call::origin;
+use crate::entity::call::route::Query;
 use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
 use crate::entity::protocol::KeysQuery;
 use crate::node::Node;
@@ -128,7 +129,7 @@ impl VersionScanner {
     /// Retries `query` unless the entity itself has failed. A second scan does no harm.
     async fn ask<T: Data>(&self, key: &Name, query: Query) -> Result<T, EntityError> {
         let attempt = || {
-            route::operation(&self.node, &self.kind, Ok(key.clone()), query.clone())
+            origin::operation(&self.node, &self.kind, Ok(key.clone()), query.clone())
                 .timeout(CALL_TIMEOUT)
         };
         for _ in 1..ATTEMPTS {

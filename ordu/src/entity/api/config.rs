@@ -39,7 +39,8 @@ impl EntityConfig {
         }
     }
 
-    /// Sets how long an entity stays in memory after its last turn. Default: 60 s.
+    /// Sets how long an entity stays in memory after its last turn. With zero, it is loaded again
+    /// for each call. Default: 60 s.
     pub const fn sleep_after(mut self, idle: Duration) -> Self {
         self.sleep_after = idle;
         self

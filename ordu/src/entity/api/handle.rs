@@ -14,8 +14,9 @@ use crate::entity::api::feed::LogMethod;
 use crate::entity::api::reply::ReplyTo;
 use crate::entity::api::reply_method::ReplyMethod;
 use crate::entity::call::entity_call::{EntityCall, Guards};
-use crate::entity::call::fence::{CallOrigin, JobFence};
-use crate::entity::call::route::{self, Query};
+use crate::entity::call::fence::JobFence;
+use crate::entity::call::origin::{self, CallOrigin};
+use crate::entity::call::route::Query;
 use crate::entity::call::subscriber::LogSubscriber;
 use crate::node::Node;
 use crate::node::decoder::decoding_node;
@@ -72,7 +73,7 @@ impl<E: Entity> EntityHandle<E> {
     /// Returns whether the entity has a stored state, without running hooks or writing anything.
     /// Default timeout: 5 s.
     pub fn exists(&self) -> Operation<Result<bool, EntityError>> {
-        route::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Exists))
+        origin::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Exists))
     }
 
     /// Deletes the entity like [`Turn::delete`](crate::Turn::delete), even if its state cannot be
@@ -86,7 +87,7 @@ impl<E: Entity> EntityHandle<E> {
     ///
     /// A turn cannot await this operation. A job can, but only for its own entity.
     pub fn delete(&self) -> Operation<Result<bool, EntityError>> {
-        route::operation_from(
+        origin::operation_from(
             &self.origin,
             &self.node,
             E::KIND,

@@ -19,7 +19,8 @@ use crate::call::simulate;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
 use crate::entity::api::job_call::{JobError, JobResult};
-use crate::entity::call::fence::{CallOrigin, JobFence, check_write};
+use crate::entity::call::fence::JobFence;
+use crate::entity::call::origin::{CallOrigin, check_write};
 use crate::entity::call::route::{self, Query};
 use crate::entity::store::Key;
 use crate::node::Node;
@@ -30,6 +31,9 @@ use crate::telemetry::spans;
 /// The default timeout of a call from a job. It is long enough to survive a failover, because an
 /// error would restart the whole job.
 const JOB_TIMEOUT: Duration = Duration::from_secs(60);
+
+const ONLY_READS_ARE_STALE: &str =
+    "only an awaited read without an idempotency key can be stale; remove `max_staleness`";
 
 /// A call of a method of the entity `E`, with the reply `R`. Await it for the reply, or
 /// [`send`](Self::send) it. Within a turn, you can only await read-only methods. Pass other calls
@@ -64,6 +68,7 @@ struct UntypedEntityCall {
     message: Message,
     timeout: Option<Duration>,
     idempotency_key: Option<Result<Name, NameError>>,
+    max_staleness: Option<Duration>,
     only_reads: bool,
     ignores_error: bool,
     is_for_every_attempt: bool,
@@ -106,7 +111,8 @@ impl<E, R> EntityCall<E, R> {
     ///
     /// A call with the same key and a different method or different arguments fails with
     /// [`NotRunCause::IdempotencyKeyReused`]. Arguments are compared by value, so the order of a
-    /// `HashMap` does not matter, nor does a new parameter that has its default.
+    /// `HashMap` does not matter. Up to 512 bytes, they are stored with the key, and a retry is
+    /// also recognised after a release has added a parameter with a default.
     ///
     /// An entity keeps each key with its reply for [24 hours](crate::EntityConfig) by default,
     /// however many keys arrive and even if a node's clock is wrong. A call with a key costs a read
@@ -114,6 +120,22 @@ impl<E, R> EntityCall<E, R> {
     /// was deleted, a retry fails with [`UnknownCause::ReplyLost`], and does not run.
     pub fn idempotency_key(mut self, key: impl TryInto<Name, Error: Into<NameError>>) -> Self {
         self.call.untyped.idempotency_key = Some(Name::new(key));
+        self
+    }
+
+    /// Lets a read-only method reply with a state that is outdated by up to `staleness`.
+    ///
+    /// By default, a read is linearizable: it costs a round trip to the store, which confirms that
+    /// no other node has taken the entity over. With this option, the entity's node replies at once
+    /// if it has had such a confirmation within `staleness`. So the reply is outdated only around a
+    /// failover, and **never shows a write that has not committed**. One second spares nearly all
+    /// round trips of a busy shard.
+    ///
+    /// The call fails with [`NotRunCause::Invalid`] if the method can write, or if the call is
+    /// stored or has an idempotency key. Through [`Job::handle`](crate::Job::handle), and in the
+    /// simulation kit, the read stays linearizable.
+    pub fn max_staleness(mut self, staleness: Duration) -> Self {
+        self.call.untyped.max_staleness = Some(staleness);
         self
     }
 
@@ -248,6 +270,7 @@ impl UntypedEntityCall {
             message,
             timeout: None,
             idempotency_key: None,
+            max_staleness: None,
             only_reads: guards.only_reads,
             ignores_error: false,
             is_for_every_attempt: false,
@@ -291,6 +314,9 @@ impl UntypedEntityCall {
                     .into(),
             );
         }
+        if self.max_staleness.is_some() {
+            return Err(ONLY_READS_ARE_STALE.into());
+        }
         if self.timeout.is_some() {
             return Err("a stored call never expires; remove its timeout".into());
         }
@@ -319,6 +345,11 @@ impl UntypedEntityCall {
                 "an awaited call returns its error; remove `ignore_error`, or use `send`".into();
             return Err(NotRunCause::Invalid { reason }.into());
         }
+        if self.max_staleness.is_some()
+            && (is_send || !self.only_reads || idempotency_key.is_some())
+        {
+            return Err(NotRunCause::Invalid { reason: ONLY_READS_ARE_STALE.into() }.into());
+        }
         if is_send || !self.only_reads {
             let is_marked = self.is_for_every_attempt;
             check_write(&self.origin, self.kind, self.message.method(), is_marked)?;
@@ -328,7 +359,12 @@ impl UntypedEntityCall {
         } else {
             Action::Call { message: Blob::from(&*self.message.encode()?), idempotency_key }
         };
-        let query = Query::new(action, self.fence.clone());
+        // The kit's checker takes each read for a linearizable one.
+        let may_be_stale = self.fence.is_none() && self.node.observer().is_none();
+        let query = match self.max_staleness.filter(|_| may_be_stale) {
+            Some(time) => Query::Stale(action, time.as_millis().try_into().unwrap_or(u32::MAX)),
+            None => Query::new(action, self.fence.clone()),
+        };
         route::request_as_caller(&self.node, self.kind.into(), &key, query, options).await
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod entity_call;
 mod error;
 pub(crate) mod fence;
 pub(crate) mod journal;
+pub(crate) mod origin;
 pub(crate) mod route;
 pub(crate) mod shard;
 pub(crate) mod subscriber;

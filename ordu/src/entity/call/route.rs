@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, Name, NameError, RequestError, wire};
+use ordu_core::{Blob, CallFailure, Name, RequestError, wire};
 use ordu_shards::{
-    Action, Correction, EntityCallId, EntityError, JobAttempt, JobReport, JobVerdict, Next,
-    NotRunCause, Request, Retries, UnknownCause,
+    Action, Correction, EncodedCall, EntityCallId, EntityError, JobAttempt, JobReport, JobVerdict,
+    Next, NotRunCause, Request, Retries, UnknownCause,
 };
 use tokio::select;
 
 use crate::call::options::CallOptions;
-use crate::encoding::{Data, decode_own, encode};
+use crate::encoding::encode;
 use crate::entity::call::admission::Permit;
 use crate::entity::call::deadlock;
-use crate::entity::call::fence::{CallOrigin, JobFence, check_write};
+use crate::entity::call::fence::JobFence;
 use crate::entity::call::shard::{self, malformed};
 use crate::entity::node_state::call_ids::OpenId;
 use crate::entity::node_state::shard_table::ShardEntry;
@@ -25,7 +25,7 @@ use crate::entity::protocol::{KeysQuery, ShardRequest};
 use crate::entity::store::Key;
 use crate::instance::current::{current_gate, current_process, is_entity_waiting};
 use crate::node::Node;
-use crate::node::operation::{Operation, TIMEOUT};
+use crate::node::operation::TIMEOUT;
 use crate::telemetry::observer::Fact;
 
 /// What a caller wants from a shard.
@@ -34,6 +34,8 @@ pub(crate) enum Query {
     Entity(Action),
     /// What a job wants from its own entity.
     Fenced(Action, Arc<JobFence>),
+    /// A read whose reply may be outdated by this many milliseconds.
+    Stale(Action, u32),
     /// The message of the subscriber of a log.
     Feed(Blob),
     /// The key of the call only selects the node that reads the page.
@@ -52,7 +54,9 @@ impl Query {
     /// Returns whether this is new load. Subscribers wait on purpose, reports end work that has
     /// already run, and operators must get through especially during an overload.
     fn needs_admission(&self) -> bool {
-        let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return false };
+        let (Self::Entity(action) | Self::Fenced(action, _) | Self::Stale(action, _)) = self else {
+            return false;
+        };
         matches!(
             action,
             Action::Call { .. } | Action::Send { .. } | Action::Exists | Action::Delete
@@ -60,7 +64,9 @@ impl Query {
     }
 
     fn message_bytes(&self) -> usize {
-        let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return 0 };
+        let (Self::Entity(action) | Self::Fenced(action, _) | Self::Stale(action, _)) = self else {
+            return 0;
+        };
         match action {
             Action::Call { message, .. } => message.len(),
             Action::Send { call, .. } => call.message.len(),
@@ -76,8 +82,19 @@ impl Query {
 
     /// Returns whether the reply tells queueing apart from the wait for a slow entity.
     fn shows_delay(&self) -> bool {
-        let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return false };
+        let (Self::Entity(action) | Self::Fenced(action, _) | Self::Stale(action, _)) = self else {
+            return false;
+        };
         matches!(action, Action::Call { .. } | Action::Send { .. })
+    }
+
+    fn set_message(&mut self, bytes: Blob) {
+        if let Self::Entity(action) | Self::Fenced(action, _) = self
+            && let Action::Call { message, .. }
+            | Action::Send { call: EncodedCall { message, .. }, .. } = action
+        {
+            *message = bytes;
+        }
     }
 
     fn into_request(
@@ -88,45 +105,25 @@ impl Query {
         id: EntityCallId,
     ) -> ShardRequest {
         let store_id = node.entity_store().id();
+        let max_staleness_ms = if let Self::Stale(_, millis) = self { millis } else { 0 };
         let (action, attempt) = match self {
-            Self::Entity(action) => (action, None),
+            Self::Entity(action) | Self::Stale(action, _) => (action, None),
             Self::Fenced(action, fence) => (action, Some(fence.attempt())),
             Self::Feed(message) => (Action::Call { message, idempotency_key: None }, None),
             Self::Keys(query) => return ShardRequest::Keys { store_id, query },
             Self::Locate => return ShardRequest::Locate(key.clone()),
         };
         let seen = shard.seen().get();
-        ShardRequest::Entity(Request { store_id, key: key.clone(), id, action, attempt, seen })
+        ShardRequest::Entity(Request {
+            store_id,
+            key: key.clone(),
+            id,
+            action,
+            attempt,
+            seen,
+            max_staleness_ms,
+        })
     }
-}
-
-pub(crate) fn operation<T: Data>(
-    node: &Node,
-    kind: &str,
-    key: Result<Name, NameError>,
-    query: Query,
-) -> Operation<Result<T, EntityError>> {
-    operation_from(&CallOrigin::Outside, node, kind, key, query)
-}
-
-/// Like [`operation`], for a handle that a turn or a job may have made.
-pub(crate) fn operation_from<T: Data>(
-    origin: &CallOrigin,
-    node: &Node,
-    kind: &str,
-    key: Result<Name, NameError>,
-    query: Query,
-) -> Operation<Result<T, EntityError>> {
-    let node = node.clone();
-    let kind = kind.to_owned();
-    let origin = origin.or_current();
-    Operation::new((), TIMEOUT, |(), timeout| async move {
-        let key = key.map_err(RequestError::from)?;
-        if let Query::Entity(Action::Delete) | Query::Fenced(Action::Delete, _) = query {
-            check_write(&origin, &kind, "delete", matches!(query, Query::Fenced(..)))?;
-        }
-        Ok(decode_own(&perform(&node, kind, key, query, timeout).await?).map_err(malformed)?)
-    })
 }
 
 pub(crate) fn perform(
@@ -188,7 +185,7 @@ pub(super) async fn request(
     node: &Node,
     kind: Cow<'static, str>,
     name: &Name,
-    query: Query,
+    mut query: Query,
     options: &CallOptions,
 ) -> Result<Blob, EntityError> {
     if !matches!(query, Query::Keys(_) | Query::Locate)
@@ -261,6 +258,7 @@ pub(super) async fn request(
                         // A node without a store needs the tasks of a caller from now on.
                         node.layer().start(node);
                     }
+                    Some(Correction::Message(bytes)) => query.set_message(bytes),
                     None => (),
                 }
                 runtime.sleep_until(at).await;

@@ -86,6 +86,7 @@ pub(crate) async fn discard(
         action: Action::Repair(row, Repair::Discard),
         attempt: None,
         seen: node.entity_store().shard_table().seen(&shard),
+        max_staleness_ms: 0,
     };
     let id = ShardId(0);
     let attempt = || {

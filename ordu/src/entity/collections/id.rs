@@ -1,5 +1,6 @@
 //! The ids of collections, and how to find them in an encoded state.
 
+use memchr::memchr_iter;
 use ordu_core::internal::Set;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -43,10 +44,10 @@ impl<'de> Deserialize<'de> for CollectionId {
 
 /// Returns the collections in an encoded state. A false match only keeps rows longer.
 pub(super) fn ids_in(state: &[u8]) -> Set<CollectionId> {
-    if !state.contains(&b'$') {
-        return Set::new();
-    }
-    let marks = state.windows(MARK.len() + ID_DIGITS).filter_map(|bytes| bytes.strip_prefix(MARK));
+    // The mark has a rare byte, for which a search is cheap to set up.
+    let marks = memchr_iter(MARK[1], state)
+        .filter_map(|at| state[at.checked_sub(1)?..].strip_prefix(MARK))
+        .filter_map(|rest| rest.get(..ID_DIGITS));
     let ids = marks.filter_map(|digits| CollectionId::parse(str::from_utf8(digits).ok()?));
     ids.filter(|id| *id != CollectionId::NONE).collect()
 }

@@ -45,8 +45,7 @@ pub(super) fn replace(
     new: Option<Blob>,
     place: EntryLabel<'_>,
 ) -> Result<Option<Blob>, RollbackCause> {
-    let recode = |form, bytes: &[u8]| as_entry(|| codec.recode(form, bytes));
-    let preserved = Preserved::find(old, &|form| recode(form, old), &recode);
+    let preserved = as_entry(|| Preserved::find(old, &|form| codec.recode(form, old), codec));
     let mut preserved = preserved.map_err(|error| undecodable(&place(), &error))?;
     let Some(new) = new else {
         return preserved.misread().map_or(Ok(None), |loss| Err(misread(&place(), loss)));
@@ -54,7 +53,8 @@ pub(super) fn replace(
     if preserved.is_empty() {
         return Ok(Some(new));
     }
-    let written = preserved.write(&|form| recode(form, &new), &recode).map_err(unencodable)?;
+    let written = as_entry(|| preserved.write(&|form| codec.recode(form, &new), codec));
+    let written = written.map_err(unencodable)?;
     if let Some(loss) = &written.overwritten {
         return Err(misread(&place(), loss));
     }

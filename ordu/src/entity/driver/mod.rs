@@ -8,6 +8,8 @@ mod events;
 mod job_task;
 pub(super) mod partitions;
 mod store_workers;
+#[cfg(test)]
+mod tests;
 mod turn_facts;
 mod turn_task;
 mod turn_workers;
@@ -19,8 +21,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu_core::internal::{Map, Set};
-use ordu_core::{Name, StartReason, Time};
-use ordu_shards::store::{Key, Shard};
+use ordu_core::{Blob, Name, StartReason, Time};
+use ordu_shards::store::{Attempt, Key, Shard};
 use ordu_shards::{
     AttemptId, Config, EntityId, EntityStatus, Event, EventKind, Input, JobAttempt, JobCommand,
     Now, Output, Receiver, Report, Response, ShardId, Shards, TurnId,
@@ -32,7 +34,7 @@ use tokio::sync::{Notify, SetOnce};
 use crate::engine::mail::Mail;
 use crate::entity::call::shard;
 use crate::entity::cluster::placement::members_up;
-use crate::entity::driver::combiner::{Combiner, submit};
+use crate::entity::driver::combiner::{InputQueue, combine};
 use crate::entity::driver::job_task::{JobSignals, JobTask};
 use crate::entity::driver::store_workers::StoreWorkers;
 use crate::entity::driver::turn_facts::EndingTurns;
@@ -41,6 +43,7 @@ use crate::entity::driver::turn_workers::TurnWorkers;
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::NodeShell;
 use crate::entity::node_state::LocalShards;
+use crate::entity::protocol::ShardCaller;
 use crate::entity::store::Store;
 use crate::entity::store_calls;
 use crate::instance::gate::Effect;
@@ -62,13 +65,13 @@ pub(super) struct ShardDriver {
     store: Arc<dyn Store>,
     kinds: Vec<Arc<EntityKind>>,
     state: Mutex<DriverState>,
-    combiner: Combiner,
+    inputs: Mutex<InputQueue<Input<NodeShell>>>,
     /// Wakes [`ShardDriver::run`].
     has_work: Notify,
     turn_workers: TurnWorkers,
     /// Counts how often a worker of either sort was woken or started.
     summonses: AtomicU64,
-    store_workers: Mutex<StoreWorkers>,
+    store_workers: Mutex<StoreWorkers<Attempt>>,
     /// Wakes an idle store worker.
     has_store_work: Notify,
     /// Whether the machine was last told that the store is full.
@@ -166,7 +169,7 @@ impl ShardDriver {
             store,
             kinds: kinds.to_vec(),
             state: Mutex::new(state),
-            combiner: Combiner::default(),
+            inputs: Mutex::default(),
             has_work: Notify::new(),
             has_store_work: Notify::new(),
             is_store_full: AtomicBool::new(false),
@@ -295,15 +298,25 @@ impl ShardDriver {
         state.wakes_at
     }
 
+    /// Never waits for the machine. If that is busy, it handles `input` after the earlier ones.
     pub(super) fn handle(self: &Arc<Self>, input: Input<NodeShell>) {
-        let mut duties = Duties::new();
-        self.step([input], &mut duties);
-        self.carry_out_all(duties);
+        self.carry_out_all(self.submit(Some(input)));
     }
 
-    /// Like [`handle`](Self::handle), for a task that serves calls. Never waits for the machine.
+    /// Like [`handle`](Self::handle), for a task that serves calls.
     pub(super) fn handle_request(self: &Arc<Self>, input: Input<NodeShell>) {
-        self.carry_out_safely(submit(self, Some(input)));
+        self.carry_out_safely(self.submit(Some(input)));
+    }
+
+    /// The only way into the machine. The outputs can follow from the inputs of other threads too.
+    fn submit(self: &Arc<Self>, input: Option<Input<NodeShell>>) -> Duties {
+        let mut duties = Duties::new();
+        if combine(|| lock(&self.inputs), input, |batch| self.step(batch, &mut duties)) {
+            let driver = Arc::clone(self);
+            let rest = async move { driver.carry_out_all(driver.submit(None)) };
+            self.node.runtime().spawn(Box::pin(rest));
+        }
+        duties
     }
 
     /// Keeps the destructors of users out of the current task, which serves other calls too.
@@ -360,7 +373,10 @@ impl ShardDriver {
             ResolvedOutput::Plain(output) => output,
         };
         match output {
-            Output::Respond(caller, response) => {
+            Output::Respond(caller, mut response) => {
+                if let Response::KeyReused(earlier) = &mut response {
+                    earlier.take_if(|earlier| !self.is_retry_of(&caller, earlier));
+                }
                 if matches!(response, Response::MailboxFull | Response::TooLate) {
                     self.node.reporter().counters().count_overloaded_call();
                 }
@@ -388,6 +404,13 @@ impl ShardDriver {
             | Output::Confirmed(..)
             | Output::Released(_) => unreachable!("`prepare` has handled this output"),
         }
+    }
+
+    /// Returns whether the request of `caller` has the same arguments as the `earlier` message.
+    fn is_retry_of(&self, caller: &ShardCaller, earlier: &Blob) -> bool {
+        let Some((kind, message)) = caller.keyed_message() else { return false };
+        let fingerprint = |message| self.kind(kind)?.fingerprint_of(&self.node, message);
+        fingerprint(message).is_some_and(|own| Some(own) == fingerprint(earlier))
     }
 
     fn send(self: &Arc<Self>, entity: EntityId, effect: Effect) {
@@ -538,7 +561,8 @@ impl DriverState {
                 if 0 < store_calls::written_records(&attempt) {
                     self.commits.insert(attempt.id, driver.node.open_calls().open_anyway());
                 }
-                lock(&driver.store_workers).push(attempt);
+                let is_batch = store_workers::is_batch(&attempt);
+                lock(&driver.store_workers).push(attempt, is_batch);
             }
             Output::Released(id) => {
                 self.releasing.remove(&id);

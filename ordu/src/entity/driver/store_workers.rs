@@ -17,10 +17,9 @@ use crate::entity::driver::ShardDriver;
 use crate::entity::store_calls;
 use crate::util::locks::lock;
 
-#[derive(Default)]
-pub(super) struct StoreWorkers {
+pub(super) struct StoreWorkers<A> {
     /// The attempts that no worker has taken yet. One flush can return several.
-    attempts: VecDeque<Attempt>,
+    attempts: VecDeque<A>,
     idle: usize,
     /// Whether a worker is about to flush and to take an attempt, so that no other one is needed.
     is_summoned: bool,
@@ -40,14 +39,43 @@ pub(super) enum Wakeup {
     New,
 }
 
-impl StoreWorkers {
-    pub(super) fn push(&mut self, attempt: Attempt) {
-        self.is_batching = match &attempt.operation {
-            Operation::Commit(commits) => !matches!(&commits[..], [only] if only.writes.len() <= 1),
-            Operation::Read(reads) => 1 < reads.len(),
-            Operation::Open(..) | Operation::Due(_) => true,
-        };
+impl<A> Default for StoreWorkers<A> {
+    fn default() -> Self {
+        Self {
+            attempts: VecDeque::new(),
+            idle: 0,
+            is_summoned: false,
+            needs_flush: false,
+            is_flushing: false,
+            is_batching: false,
+        }
+    }
+}
+
+impl<A> StoreWorkers<A> {
+    pub(super) fn push(&mut self, attempt: A, is_batch: bool) {
+        self.is_batching = is_batch;
         self.attempts.push_back(attempt);
+    }
+
+    /// Returns whether the summoned worker must flush the machine to get an attempt.
+    pub(super) fn begin_flush(&mut self) -> bool {
+        self.is_flushing |= self.attempts.is_empty();
+        self.attempts.is_empty()
+    }
+
+    /// Also summons the next worker if more work waits. Without an attempt, the caller is idle.
+    pub(super) fn take_attempt(&mut self) -> (Option<A>, Wakeup) {
+        let attempt = self.attempts.pop_front();
+        self.is_summoned = false;
+        self.idle += usize::from(attempt.is_none());
+        (attempt, self.summon())
+    }
+
+    /// A worker counts as idle before it passes its answer on. That often makes room for the next
+    /// batch, which must not start a new worker.
+    pub(super) fn end_attempt(&mut self) {
+        self.idle += 1;
     }
 
     /// Follows a step of the machine, whose lock keeps these updates in order.
@@ -71,6 +99,15 @@ impl StoreWorkers {
     }
 }
 
+/// Returns whether `attempt` has several requests.
+pub(super) fn is_batch(attempt: &Attempt) -> bool {
+    match &attempt.operation {
+        Operation::Commit(commits) => !matches!(&commits[..], [only] if only.writes.len() <= 1),
+        Operation::Read(reads) => 1 < reads.len(),
+        Operation::Open(..) | Operation::Due(_) => true,
+    }
+}
+
 /// Carries out `wakeup`. The state of the driver must not be locked.
 pub(super) fn summon(driver: &Arc<ShardDriver>, wakeup: Wakeup) {
     match wakeup {
@@ -84,20 +121,24 @@ pub(super) fn summon(driver: &Arc<ShardDriver>, wakeup: Wakeup) {
 async fn work(driver: Arc<ShardDriver>) {
     let mut stopped = pin!(driver.node.lifecycle().stopped());
     loop {
-        if lock(&driver.store_workers).attempts.is_empty() {
-            // The tasks that are ready add their requests to the same operations. A lone call would
-            // only pay for the yield, which polls the sockets and wakes another thread.
-            if lock(&driver.store_workers).is_batching {
-                tokio::task::yield_now().await;
-            }
-            lock(&driver.store_workers).is_flushing = true;
+        // The tasks that are ready add their requests to the same operations. A lone call would
+        // only pay for the yield, which polls the sockets and wakes another thread.
+        let must_yield = {
+            let workers = lock(&driver.store_workers);
+            workers.is_batching && workers.attempts.is_empty()
+        };
+        if must_yield {
+            tokio::task::yield_now().await;
+        }
+        if lock(&driver.store_workers).begin_flush() {
             driver.handle_request(Input::Flush);
         }
-        if let Some(attempt) = take_attempt(&driver) {
+        let (attempt, wakeup) = lock(&driver.store_workers).take_attempt();
+        summon(&driver, wakeup);
+        if let Some(attempt) = attempt {
             let result = store_calls::run(&driver.node, &*driver.store, &attempt).await;
             driver.follow_store_capacity();
-            // The answer often makes room for the next batch, which must not start a new worker.
-            lock(&driver.store_workers).idle += 1;
+            lock(&driver.store_workers).end_attempt();
             let answer = Input::Stored { attempt: attempt.id, result };
             driver.handle_request(answer);
         }
@@ -107,16 +148,4 @@ async fn work(driver: Arc<ShardDriver>) {
             _ = &mut stopped => return,
         }
     }
-}
-
-/// Summons the next worker if more work waits. Without an attempt, the caller counts as idle.
-fn take_attempt(driver: &Arc<ShardDriver>) -> Option<Attempt> {
-    let mut workers = lock(&driver.store_workers);
-    let attempt = workers.attempts.pop_front();
-    workers.is_summoned = false;
-    workers.idle += usize::from(attempt.is_none());
-    let wakeup = workers.summon();
-    drop(workers);
-    summon(driver, wakeup);
-    attempt
 }

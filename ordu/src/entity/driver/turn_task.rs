@@ -16,7 +16,6 @@ use tracing::Span;
 
 use crate::encoding::message::Message;
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
-use crate::entity::driver::combiner::submit;
 use crate::entity::driver::{ResolvedOutput, ShardDriver, ShardProcess, turn_facts};
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::{
@@ -103,7 +102,7 @@ impl TurnTask {
         }
         let mut next = None;
         let value = self.turn.value.take();
-        for resolved in submit(driver, Some(Input::TurnEnded { turn: id, value, outcome })) {
+        for resolved in driver.submit(Some(Input::TurnEnded { turn: id, value, outcome })) {
             match resolved {
                 ResolvedOutput::Run(task) if next.is_none() && later.is_none() => next = Some(task),
                 ResolvedOutput::Run(_)
@@ -133,6 +132,13 @@ impl TurnTask {
             Err(Interruption::Deadline) => Err("its caller has stopped waiting".to_owned()),
             Err(Interruption::Cancel) => return,
         };
+        // The deadline can pass while the turn still waits for rows. The machine would then ignore
+        // this input, and keep the call open for as long as it owns the shard.
+        select! {
+            biased;
+            _ = signals.reply_allowed.wait() => (),
+            _ = signals.cancelled.wait() => return,
+        }
         if let Err(cause) = &reply {
             let kind = signals.shard.kind.name();
             let key = self.turn.entity.key.bytes();

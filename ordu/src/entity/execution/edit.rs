@@ -170,7 +170,10 @@ impl<S: Shell> Editor<'_, S> {
             return Err(no_field(field));
         }
         let old_losses = self.check(*version, old).map(|old| old.losses).unwrap_or_default();
-        let is_slip = |loss: &&Loss| loss.change.is_some() && !old_losses.contains(loss);
+        // What an encrypted field is read as differs each time, so only the stored side counts.
+        let stored = |loss: &Loss| Some((loss.field.clone(), loss.change.clone()?.0));
+        let is_old = |loss: &Loss| old_losses.iter().any(|old| stored(old) == stored(loss));
+        let is_slip = |loss: &&Loss| loss.change.is_some() && !is_old(loss);
         if let Some(loss) = rewritten.losses.iter().find(is_slip) {
             return Err(misread(loss));
         }

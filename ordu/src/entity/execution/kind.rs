@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ordu_core::Blob;
 use ordu_core::internal::hash64_seeded;
-use ordu_shards::{Action, EncodedCall, KindConfig, Repeat, RollbackCause, Timer};
+use ordu_shards::{Action, KindConfig, Repeat, RollbackCause, Timer};
 
 use crate::encoding::EncodingError;
 use crate::encoding::arguments::fingerprint_of_arguments;
@@ -202,13 +202,8 @@ impl EntityKind {
         index.try_into().ok()
     }
 
-    /// Returns a hash of the method and its argument values, if the request has an idempotency key.
-    pub(crate) fn fingerprint_of(&self, node: &Node, action: &Action) -> Option<u64> {
-        let (Action::Call { message, idempotency_key: Some(_) }
-        | Action::Send { call: EncodedCall { message, .. }, idempotency_key: Some(_) }) = action
-        else {
-            return None;
-        };
+    /// Returns a hash of the method and the argument values in `message`.
+    pub(crate) fn fingerprint_of(&self, node: &Node, message: &Blob) -> Option<u64> {
         let (index, offset) =
             self.methods.accept(&Message::Encoded(message.clone().into())).ok()?;
         let (names, arguments) = message.split_at(offset);

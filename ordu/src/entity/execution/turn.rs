@@ -13,6 +13,7 @@ use ordu_shards::{
 };
 
 use crate::encoding::message::{AnyData, Message};
+use crate::encoding::preserved::Origin;
 use crate::encoding::{EncodingError, buffers, encode};
 use crate::entity::api::job_call::JobOutcome;
 #[cfg(feature = "cron")]
@@ -123,8 +124,12 @@ impl<E: Entity> Awake<E> {
 
     async fn run_hook(&mut self, run: &mut TurnRun<'_>) -> TurnResult {
         // The stored state can differ from this, for example in the order of a hash map.
-        let before = run.rows.with(Purpose::State, || self.encode())?;
         let is_start = run.turn.work == Work::Start;
+        let has_hook = !is_start || E::HAS_START_HOOK;
+        let encode = |this: &Self, run: &TurnRun<'_>| {
+            has_hook.then(|| run.rows.with(Purpose::State, || this.encode())).transpose()
+        };
+        let before = encode(self, run)?;
         let caller = self.begin(run, 0);
         let Self { value, cx, .. } = self;
         let hook = Box::pin(async move {
@@ -140,7 +145,8 @@ impl<E: Entity> Awake<E> {
         })?;
         // A default value can differ each time, and must then be stored before anybody sees it.
         let may_have_changed = run.turn.state.is_none()
-            || run.rows.with(Purpose::State, || self.encode())? != before
+            || is_start && self.cx.preserved().origin() == Origin::Invented
+            || encode(self, run)? != before
             || run.rows.has_met_changes();
         self.finish(run, may_have_changed, Reply::Now(Blob::default()))
     }
@@ -346,7 +352,7 @@ impl<'a> TurnRun<'a> {
                 Turn::<E>::new(self.shard.node().clone(), Arc::clone(self.kind), key.clone());
             let value = Contained::new(cx.unpack(packed)?);
             let unknown_fields = cx.preserved().unknown_paths();
-            let losses = cx.preserved().losses().cloned().collect();
+            let losses = cx.preserved().changes().cloned().collect();
             let packed = cx.pack(&value, true)?.expect("an entity has a state");
             Ok(Rewritten { packed, version: E::VERSION, unknown_fields, losses })
         };

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use ordu_core::{Blob, Name, Time};
-use ordu_shards::{Control, EntityCallId, IncomingRequest, Input, Request, Response, ShardId};
+use ordu_shards::{
+    Action, Control, EncodedCall, EntityCallId, IncomingRequest, Input, KEPT_MESSAGE_BYTES_MAX,
+    Request, Response, ShardId,
+};
 use tokio::sync::Semaphore;
 
 use crate::entity::call::deadlock::VISITS_MAX;
@@ -84,13 +87,19 @@ impl RequestHandler {
         // A subscriber waits on purpose.
         let is_metered = method.is_some() && request.id != EntityCallId::SUBSCRIBER;
         let metered = is_metered.then(|| self.kind.meter().begin_call(node.runtime(), at));
+        let keyed = keyed_message(&request.action);
+        // The row of a send doesn't know the entity's generation, so an earlier deletion can erase
+        // its message.
+        let is_send = matches!(request.action, Action::Send { .. });
+        let hashed = keyed.filter(|message| is_send || KEPT_MESSAGE_BYTES_MAX < message.len());
+        let keyed = keyed.map(|message| (self.kind.name(), message.clone()));
         let arrival = IncomingRequest {
             method: method.unwrap_or(u16::MAX),
-            fingerprint: self.kind.fingerprint_of(node, &request.action),
+            fingerprint: hashed.and_then(|message| self.kind.fingerprint_of(node, message)),
             request,
             at,
             deadline: context.until,
-            caller: caller.for_entity(seen, metered),
+            caller: caller.for_entity(seen, metered, keyed),
             context,
         };
         self.driver.handle_request(Input::Request(self.id, arrival));
@@ -155,4 +164,14 @@ impl RequestHandler {
             caller.respond(response);
         }));
     }
+}
+
+/// Returns the method and the arguments of a request with an idempotency key.
+fn keyed_message(action: &Action) -> Option<&Blob> {
+    let (Action::Call { message, idempotency_key: Some(_) }
+    | Action::Send { call: EncodedCall { message, .. }, idempotency_key: Some(_) }) = action
+    else {
+        return None;
+    };
+    Some(message)
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ordu_core::WallTime;
 use ordu_shards::{CallState, Input, Queue};
 
+use crate::builder::test::clock::note_jump;
 use crate::entity::cluster::placement::all_shards;
 use crate::entity::driver::ShardDriver;
 use crate::entity::node_state::LocalShards;
@@ -32,7 +33,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Only idle time is skipped, so the cost depends on the number of firings and of shards. While a
 /// turn or a job waits, time passes normally; use `#[tokio::test(start_paused = true)]` to make
 /// that fast. The monotonic clock does not jump, so timeouts and the timers of children are not
-/// affected. Each test node has its own clock, which begins on 2030-01-01.
+/// affected. A test begins on 2030-01-01, and a node that it starts later begins after the jump.
 ///
 /// ```
 /// use std::time::Duration;
@@ -80,6 +81,7 @@ pub async fn advance(node: &Node, duration: Duration) {
             driver.handle(Input::TimeSkipped(jump));
         }
     }
+    note_jump(node.cluster_time());
 }
 
 /// Returns a moment at which all due work was done, or `None` once `end` has passed.

@@ -121,7 +121,7 @@ async fn health_names_an_entity_that_nears_its_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn collection_cannot_leave_its_state_or_be_there_twice() {
-    let page = ordu::test::entity::<Page>(()).await;
+    let page = ordu::test::entity_with::<Page>((), ordu::EntityConfig::new()).await;
     page.append().await.unwrap();
     assert!(cause(page.nest().await).to_string().contains("cannot be passed out"));
     assert!(cause(page.give_away().await).to_string().contains("cannot be passed out"));

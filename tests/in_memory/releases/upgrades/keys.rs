@@ -5,12 +5,13 @@ use std::mem;
 
 use ordu::collections::OrderedKey;
 use ordu::{Map, RollbackCause, Turn};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::harness::pass;
 use crate::releases::upgrades::pages::{Deploys, cause};
 
-#[derive(Serialize, Deserialize)]
+#[ordu::ordered_key]
+#[derive(PartialEq, PartialOrd, Serialize, Deserialize)]
 enum OldCurrency {
     Eur,
     Jpy,
@@ -127,18 +128,21 @@ enum Priority {
 }
 
 /// A false promise, which `#[ordu::ordered_key]` would refuse.
-impl OrderedKey for Priority {}
+impl OrderedKey for Priority {
+    fn serialize_key<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.serialize(to)
+    }
+
+    fn deserialize_key<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::deserialize(from)
+    }
+}
 
 #[derive(Default, Serialize, Deserialize)]
 struct Tasks(Map<Priority, ()>);
 
 #[ordu::entity(kind = "tasks")]
 impl Tasks {
-    async fn after(&mut self, last: Option<Priority>) -> Option<Priority> {
-        self.0.extend([(Priority::High, ()), (Priority::Low, ())]).await;
-        Some(self.0.scan(last.as_ref()).next().await?.0)
-    }
-
     async fn list(&mut self, has_bounds: bool) -> Vec<(Priority, ())> {
         self.0.extend([(Priority::High, ()), (Priority::Low, ())]).await;
         let range =
@@ -155,15 +159,6 @@ async fn range_refuses_keys_with_an_order_of_their_own() {
         let cause = cause(tasks.list(has_bounds).await);
         assert!(matches!(cause, RollbackCause::Failed { reason } if reason.contains("order")));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn scan_lists_each_key_once_whatever_its_order() {
-    let mut deploys = Deploys::new();
-    let tasks = deploys.next::<Tasks>().await.entity::<Tasks>("1");
-    assert_eq!(tasks.after(None).await, Ok(Some(Priority::High)));
-    assert_eq!(tasks.after(Some(Priority::High)).await, Ok(Some(Priority::Low)));
-    assert_eq!(tasks.after(Some(Priority::Low)).await, Ok(None));
 }
 
 /// The stored yen lie before `Dem`, which no key has used.

@@ -17,6 +17,9 @@ pub(super) enum Reading {
     /// Without loss, so all writes must work. Only a map may refuse it as a key.
     Full,
     AlsoAsKey,
+    /// It decodes as another value, which only `Samples` reports. The stored one stays until the
+    /// code changes it.
+    Respelt,
     /// It decodes with a loss. Writes beside it work, but it cannot be overwritten.
     Partial,
     Refused,
@@ -89,14 +92,14 @@ impl Holder {
 
     /// Reads the first value, and writes or appends a copy.
     async fn touch(&mut self, place: Place) -> Option<Value> {
-        self.writes += 1;
         let value = match place {
             Place::State | Place::Field | Place::SavedReply => self.field.clone()?,
             Place::List => self.list.first()?.clone(),
             Place::Entry => self.map.get(&0).await?,
             Place::Log => self.log.read(None, 1).await.unwrap().pop()?.1,
-            Place::Key => self.keys.scan(None).next().await?.0,
+            Place::Key => self.keys.iter().next().await?.0,
         };
+        self.writes += 1;
         self.put(place, value.clone()).await;
         assert!(self.keys.len() <= 1, "one key has two entries");
         Some(value)
@@ -142,13 +145,17 @@ pub(super) async fn check(writer: Type, json: serde_json::Value, reader: Type, r
     let mut deploys = Deploys::new();
     let node = deploy(&mut deploys, writer).await;
     let original = Value::deserialize(&json).unwrap();
-    let places = fill(&node, &original, reading).await;
-    let is_full = matches!(reading, Reading::Full | Reading::AlsoAsKey);
+    let mut places = fill(&node, &original, reading).await;
+    // A hash set has no order, so it is no key.
+    if format!("{writer:?} {reader:?}").contains("HashSet") {
+        places.retain(|place| *place != Place::Key);
+    }
+    let is_full = matches!(reading, Reading::Full | Reading::AlsoAsKey | Reading::Respelt);
     for is_first in [true, false] {
         let node = deploy(&mut deploys, reader).await;
         // JSON is an independent witness of what the value means to the reader.
-        let expected =
-            is_full.then(|| Value::deserialize(serde_json::to_value(&original).unwrap()).unwrap());
+        let expected = (is_full && reading != Reading::Respelt)
+            .then(|| Value::deserialize(serde_json::to_value(&original).unwrap()).unwrap());
         for place in &places {
             check_reader(&node, *place, reading, expected.as_ref()).await;
         }
@@ -157,10 +164,9 @@ pub(super) async fn check(writer: Type, json: serde_json::Value, reader: Type, r
             pass(10).await;
             let stuck = node.admin().stuck_calls();
             assert_eq!(stuck.len(), if is_full { 0 } else { STORED_CALLS }, "{stuck:?}");
-            assert_eq!(
-                RECEIVED.take(),
-                expected.map_or(Vec::new(), |value| vec![value; STORED_CALLS])
-            );
+            let received = RECEIVED.take();
+            assert_eq!(received.len(), STORED_CALLS - stuck.len());
+            assert!(expected.is_none_or(|value| received == vec![value; STORED_CALLS]));
         }
 
         let node = deploy(&mut deploys, writer).await;
@@ -170,7 +176,8 @@ pub(super) async fn check(writer: Type, json: serde_json::Value, reader: Type, r
             // The copy that a partial reader has appended is new data, which the writer may refuse.
             let refuses_copy =
                 result.as_ref().is_err_and(|error| error.to_string().contains("list[1]"));
-            if !is_full && !refuses_copy {
+            let is_kept = reading == Reading::Respelt && *place != Place::SavedReply;
+            if (!is_full || is_kept) && !refuses_copy {
                 assert_eq!(result, Ok(Some(original.clone())), "{writer:?} in {place:?}");
             }
         }
@@ -218,13 +225,14 @@ async fn check_reader(node: &Node, place: Place, reading: Reading, expected: Opt
     let cell = format!("{:?} in {place:?}: {result:?}", RELEASE.get());
     match (reading, place) {
         (Reading::Full, Place::Key) if is_refusal(&result) => (),
+        (Reading::Respelt, Place::Key) => return assert!(is_refusal(&result), "{cell}"),
         (Reading::Full | Reading::AlsoAsKey, _) => {
             assert_eq!(result, Ok(expected.cloned()), "{cell}")
         }
         (Reading::Refused, _) | (Reading::Partial, Place::Key) => {
             assert!(is_refusal(&result), "{cell}")
         }
-        (Reading::Partial, _) => assert!(result.is_ok(), "{cell}"),
+        (Reading::Partial | Reading::Respelt, _) => assert!(result.is_ok(), "{cell}"),
     }
     if reading == Reading::Partial && matches!(place, Place::Field | Place::List) {
         let result = holder(node, place).take().await;

@@ -9,4 +9,6 @@ mod matrix;
 mod pages;
 mod retries;
 mod round_trips;
+mod spellings;
+mod time_keys;
 mod type_changes;

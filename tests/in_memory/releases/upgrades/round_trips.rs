@@ -23,7 +23,6 @@ const CARD: Payment = Payment::Card { cents: 1, card: 4_111 };
 struct Register {
     last: Option<Payment>,
     entries: Map<u8, Payment>,
-    keys: Map<Payment, ()>,
     log: Log<Payment>,
     outcome: String,
 }
@@ -35,7 +34,6 @@ impl Register {
         match place.as_str() {
             "state" => self.last = Some(CARD),
             "entry" => _ = self.entries.insert(0, CARD).await,
-            "key" => _ = self.keys.insert(CARD, ()).await,
             "log" => _ = self.log.append(CARD),
             "message" => cx.send(own.pay(CARD)),
             "timer" => cx.set_timer("pay", Duration::ZERO, own.pay(CARD)),
@@ -70,9 +68,7 @@ impl Register {
 async fn value_that_reads_back_differently_is_never_stored() {
     let mut deploys = Deploys::new();
     let register = deploys.next::<Register>().await.entity::<Register>("1");
-    for place in
-        ["state", "entry", "key", "log", "message", "timer", "job", "reply method", "reply"]
-    {
+    for place in ["state", "entry", "log", "message", "timer", "job", "reply method", "reply"] {
         let text = cause(register.store(place.into()).await).to_string();
         assert!(text.contains("card`"), "{place}: {text}");
     }

@@ -1,9 +1,11 @@
 //! The rows of the [matrix](super::matrix): ordinary changes of a type, with serde's attributes.
 
 use std::cell::Cell;
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use ordu::UnknownFields;
+use ordu::collections::OrderedKey;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
 
@@ -34,12 +36,12 @@ changes! {
     rename_all: One({"a": 1}) Refused, Shouted({"A": 2}) Refused;
     skipped_default: WithDefault({"a": 1, "b": 0}) Full, SkipsZero({"a": 2}) Full;
     skip: WithDefault({"a": 1, "b": 2}) Partial, Skipped({"a": 2}) Full;
-    skip_serializing: WithDefault({"a": 1, "b": 2}) Partial, NeverWritten({"a": 2}) Full;
+    skip_serializing: WithDefault({"a": 1, "b": 2}) Respelt, NeverWritten({"a": 2}) Full;
     skip_deserializing: Two({"a": 1, "b": 2}) Partial, NeverRead({"a": 2}) Full;
     deny_unknown_fields: Strict({"a": 1}) Full, WithDefault({"a": 1, "b": 2}) Refused;
     flatten: Two({"a": 1, "b": 2}) Full, Flattened({"a": 3, "b": 4}) Full;
     carried_field: Carrier({"a": 1}) Full, WithDefault({"a": 1, "b": 2}) Full;
-    lossy_deserialize_with: One({"a": 9}) Partial, Clamped({"a": 2}) AlsoAsKey;
+    lossy_deserialize_with: One({"a": 9}) Respelt, Clamped({"a": 2}) AlsoAsKey;
     transparent: U8(1) AlsoAsKey, Transparent(2) AlsoAsKey;
     newtype: U8(1) AlsoAsKey, Newtype(2) AlsoAsKey;
     longer_tuple: U8U8([1, 2]) Full, Triple([1, 2, 3]) Refused;
@@ -47,10 +49,10 @@ changes! {
     wider_integer: U8(200) AlsoAsKey, U64(70_000) Refused;
     widest_integer: U64(7) AlsoAsKey, U128(8) AlsoAsKey;
     signed_integer: U8(200) AlsoAsKey, I64(5) AlsoAsKey;
-    wider_float: F32(0.5) AlsoAsKey, F64(0.1) Partial;
-    integer_to_float: U64(9_007_199_254_740_993_u64) Partial, F64(0.5) Refused;
+    wider_float: F32(0.5) AlsoAsKey, F64(0.1) Respelt;
+    integer_to_float: U64(9_007_199_254_740_993_u64) Respelt, F64(0.5) Refused;
     integer_to_text: U8(1) Refused, String("1") Refused;
-    integer_to_enum: U8(1) Partial, Short("Jpy") Refused;
+    integer_to_enum: U8(1) Respelt, Short("Jpy") Refused;
     text_to_enum: String("Jpy") Full, Short("Eur") Full;
     last_variant: Short("Jpy") AlsoAsKey, Appended("Chf") Refused;
     first_variant: Short("Jpy") Full, Prepended("Eur") Full;
@@ -132,6 +134,23 @@ fn at_most_five<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Err
 thread_local! {
     /// The type that a [`Value`] has in the running release.
     pub(super) static RELEASE: Cell<Type> = const { Cell::new(Type::U8) };
+}
+
+/// A map has one key here, so its order doesn't matter.
+impl PartialOrd for Value {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        (self == other).then_some(Ordering::Equal)
+    }
+}
+
+impl OrderedKey for Value {
+    fn serialize_key<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.serialize(to)
+    }
+
+    fn deserialize_key<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::deserialize(from)
+    }
 }
 
 macro_rules! types {

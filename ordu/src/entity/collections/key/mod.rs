@@ -10,14 +10,15 @@ mod shape;
 mod writer;
 
 use std::any::type_name;
+use std::fmt::Display;
 
 use ordu_core::Blob;
 use ordu_shards::{ENTRY_KEY_BYTES_MAX, RollbackCause};
-use serde::Serialize;
 
-use crate::encoding::codec::loss_of;
+use crate::encoding::loss::{Reader, Verdict, first};
 use crate::encoding::scalar::Shown;
 use crate::encoding::{self, Data, EncodingError};
+use crate::entity::collections::key::ordered::{FromParts, OrderedKey, PartsOf};
 pub(crate) use crate::entity::collections::key::shape::Shape;
 use crate::util::panics::catch;
 
@@ -28,9 +29,9 @@ pub(crate) struct EncodedKey {
 }
 
 impl EncodedKey {
-    pub(crate) fn new<K: Serialize + ?Sized>(key: &K) -> Result<Self, RollbackCause> {
+    pub(crate) fn new<K: OrderedKey>(key: &K) -> Result<Self, RollbackCause> {
         let mut raw = Vec::new();
-        let shape = writer::write(key, &mut raw).map_err(unencodable::<K>)?;
+        let shape = writer::write(&PartsOf(key), &mut raw).map_err(unencodable::<K>)?;
         if ENTRY_KEY_BYTES_MAX < raw.len() {
             return Err(RollbackCause::KeyTooLong { bytes: raw.len(), limit: ENTRY_KEY_BYTES_MAX });
         }
@@ -38,7 +39,7 @@ impl EncodedKey {
     }
 
     /// Like [`new`](Self::new), but fails unless the key reads back.
-    pub(super) fn for_insert<K: Data>(key: &K) -> Result<Self, RollbackCause> {
+    pub(super) fn for_insert<K: OrderedKey>(key: &K) -> Result<Self, RollbackCause> {
         let encoded = Self::new(key)?;
         decode_in_place::<K>(&encoded.shape, &encoded.raw).map_err(unencodable::<K>)?;
         Ok(encoded)
@@ -46,7 +47,7 @@ impl EncodedKey {
 
     /// Adds the key to the `shape` of a map, and returns its bytes. Fails if the stored keys use
     /// those bytes for another key, or other bytes for this key.
-    pub(super) fn fit<K: Data>(mut self, shape: &mut Shape) -> Result<Blob, String> {
+    pub(super) fn fit<K: OrderedKey>(mut self, shape: &mut Shape) -> Result<Blob, String> {
         let mut renamed = None;
         let old_name = self.old_variant_name::<K>(shape);
         shape.merge(self.shape, &mut renamed).map_err(misfit::<K>)?;
@@ -60,7 +61,7 @@ impl EncodedKey {
     }
 
     /// A variant that the map has not seen can be a stored one with an alias. Returns that alias.
-    fn old_variant_name<K: Data>(&mut self, stored: &mut Shape) -> Option<String> {
+    fn old_variant_name<K: OrderedKey>(&mut self, stored: &mut Shape) -> Option<String> {
         let stored = stored.variant_names();
         let own = self.shape.variant_names().into_iter().enumerate();
         let unseen =
@@ -76,10 +77,10 @@ impl EncodedKey {
 
 /// Fails if `K` has moved a variant or a field of the stored keys. A range must find that out in
 /// advance, because it never reads the keys that lie outside its bounds by mistake.
-pub(super) fn check_layout<K: Data>(stored: &Shape) -> Result<(), String> {
+pub(super) fn check_layout<K: OrderedKey>(stored: &Shape) -> Result<(), String> {
     for example in stored.examples(&mut 0) {
         // A key that `K` cannot read has no place in its order, and is refused when it is met.
-        if let Ok(key) = rmp_serde::from_slice::<K>(&example)
+        if let Ok(FromParts::<K>(key)) = rmp_serde::from_slice(&example)
             && let Ok(encoded) = EncodedKey::new(&key)
         {
             encoded.fit::<K>(&mut stored.clone())?;
@@ -89,14 +90,14 @@ pub(super) fn check_layout<K: Data>(stored: &Shape) -> Result<(), String> {
 }
 
 /// Reads a stored key. Fails unless a lookup of the result would find its entry.
-pub(super) fn decode<K: Data>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
+pub(super) fn decode<K: OrderedKey>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
     decode_in_place(shape, raw).map_err(misfit::<K>)
 }
 
-fn decode_in_place<K: Data>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
+fn decode_in_place<K: OrderedKey>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
     let key = decode_by_names(shape, raw)?;
     let mut again = Vec::with_capacity(raw.len());
-    let own = writer::write(&key, &mut again).map_err(|error| error.to_string())?;
+    let own = writer::write(&PartsOf(&key), &mut again).map_err(|error| error.to_string())?;
     shape.clone().merge(own, &mut None)?;
     if again != raw {
         return Err(format!(
@@ -108,15 +109,16 @@ fn decode_in_place<K: Data>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
 }
 
 /// Reads a stored key without loss, even if `K` would encode it differently.
-pub(super) fn decode_by_names<K: Data>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
+pub(super) fn decode_by_names<K: OrderedKey>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
     let named = with_names(shape, raw)?;
-    // Unlike values, keys use the binary forms of their types.
-    let read = |bytes: &[u8]| rmp_serde::from_slice::<K>(bytes).map_err(EncodingError::of::<K>);
-    let recode =
-        |_, bytes: &[u8]| rmp_serde::to_vec_named(&read(bytes)?).map_err(EncodingError::of::<K>);
-    match loss_of(&named, &recode).map_err(|error| error.to_string())? {
+    let reason = |error: &dyn Display| EncodingError::of::<K>(error).to_string();
+    let FromParts::<K>(key) = rmp_serde::from_slice(&named).map_err(|error| reason(&error))?;
+    let known = rmp_serde::to_vec_named(&PartsOf(&key)).map_err(|error| reason(&error))?;
+    let reader = Reader { is_human_readable: false, ..Reader::of::<FromParts<K>>() };
+    // Unlike a value, a key that is spelt in another way is another key.
+    match first(&reader.compare(&named, &known), &[Verdict::Lost, Verdict::Respelt]) {
         Some(loss) => Err(format!("this release {loss}")),
-        None => read(&named).map_err(|error| error.to_string()),
+        None => Ok(key),
     }
 }
 
@@ -141,7 +143,7 @@ fn misfit<K>(reason: String) -> String {
     )
 }
 
-fn unencodable<K: ?Sized>(reason: impl std::fmt::Display) -> RollbackCause {
+fn unencodable<K: ?Sized>(reason: impl Display) -> RollbackCause {
     RollbackCause::Unencodable {
         reason: format!("a key of a map: {}", EncodingError::of::<K>(reason)),
     }
@@ -156,7 +158,7 @@ pub(crate) struct KeyCodec {
 }
 
 impl KeyCodec {
-    pub(super) fn of<K: Data>(shape: Shape) -> Self {
+    pub(super) fn of<K: OrderedKey + Data>(shape: Shape) -> Self {
         Self {
             shape,
             to_value: |shape, raw| {

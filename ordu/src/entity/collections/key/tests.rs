@@ -1,15 +1,15 @@
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashSet};
 use std::marker::PhantomData;
 use std::net::IpAddr;
+use std::time::SystemTime;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use serde::Deserialize;
 
 use super::*;
 
-#[derive(Clone, Debug, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[ordu::ordered_key]
+#[derive(Clone, Debug, PartialEq, PartialOrd)]
 enum Key {
     Empty,
     Typed(PhantomData<u8>),
@@ -18,6 +18,7 @@ enum Key {
     Pair(Reverse<(bool, Reverse<u8>, String)>, u128),
     Named { list: Vec<Option<i8>>, address: IpAddr },
     Float(f32, char),
+    Time(Reverse<SystemTime>, [u8; 2]),
 }
 
 fn key() -> impl Strategy<Value = Key> {
@@ -37,7 +38,8 @@ fn key() -> impl Strategy<Value = Key> {
         signed,
         pair,
         named,
-        float
+        float,
+        any::<(SystemTime, [u8; 2])>().prop_map(|(time, pair)| Key::Time(Reverse(time), pair))
     ]
 }
 
@@ -57,27 +59,21 @@ proptest! {
 }
 
 #[test]
-fn key_without_one_encoding_is_refused() {
-    #[derive(crate::Versioned)]
-    #[ordu(version = 2, oldest = 2)]
-    struct Price {
-        cents: u8,
-    }
-    assert!(EncodedKey::new(&Price { cents: 5 }).is_err());
-    assert!(EncodedKey::new(&(1, HashSet::from([1]))).is_err());
-    assert!(EncodedKey::new(&BTreeMap::from([(1, 1)])).is_err());
+fn key_that_would_not_read_back_is_refused() {
     assert!(EncodedKey::for_insert(&Some(None::<u8>)).is_err());
 }
 
 #[test]
 fn swapped_fields_are_found_without_reading_a_key() {
-    #[derive(Serialize, Deserialize)]
+    #[ordu::ordered_key]
+    #[derive(PartialEq, PartialOrd)]
     struct Old {
         row: bool,
         gap: u8,
         column: bool,
     }
-    #[derive(Serialize, Deserialize)]
+    #[ordu::ordered_key]
+    #[derive(PartialEq, PartialOrd)]
     struct New {
         column: bool,
         gap: u8,

@@ -4,13 +4,10 @@
 //! [FoundationDB's tuples](https://github.com/apple/foundationdb/blob/main/design/tuple.md), which
 //! does not depend on their width, so a release can widen them.
 
-use std::any::type_name;
-
 use memcomparable::Error;
 use serde::ser::{self, Error as _, Impossible, Serialize, Serializer};
 
-use crate::encoding::fingerprint::is_unordered;
-use crate::encoding::scope::{Form, FormGuard};
+use crate::entity::collections::key::ordered::REVERSE;
 use crate::entity::collections::key::shape::{Shape, Variant, ZERO};
 
 type Label = &'static str;
@@ -18,21 +15,7 @@ type Result<T = Shape> = std::result::Result<T, Error>;
 
 /// Appends `value` to `bytes`.
 pub(super) fn write<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> Result {
-    let name = type_name::<T>().trim_start_matches('&');
-    if is_unordered(name) {
-        return Err(Error::custom("its elements have no fixed order; use a `BTreeSet`"));
-    }
-    // A `Versioned` type then shows its version, and is refused: keys cannot upgrade in place.
-    let _scope = FormGuard::enter(Form::Current);
-    let start = bytes.len();
-    let shape = value.serialize(Writer(bytes))?;
-    // Serde hides this wrapper, which leaderboards and "newest first" lists rely on.
-    let reversals = name.split('<').take_while(|outer| *outer == "core::cmp::Reverse").count();
-    if reversals % 2 == 1 {
-        bytes[start..].iter_mut().for_each(|byte| *byte = !*byte);
-        return Ok(Shape::Reverse(Box::new(shape)));
-    }
-    Ok(shape)
+    value.serialize(Writer(bytes))
 }
 
 struct Writer<'a>(&'a mut Vec<u8>);
@@ -120,8 +103,14 @@ impl<'a> Serializer for Writer<'a> {
         Ok(Shape::Tuple(Vec::new()))
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Label, value: &T) -> Result {
-        write(value, self.0)
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: Label, value: &T) -> Result {
+        let start = self.0.len();
+        let shape = write(value, self.0)?;
+        if name != REVERSE {
+            return Ok(shape);
+        }
+        self.0[start..].iter_mut().for_each(|byte| *byte = !*byte);
+        Ok(Shape::Reverse(Box::new(shape)))
     }
 
     fn serialize_unit_variant(mut self, _: Label, index: u32, name: Label) -> Result {
@@ -179,7 +168,7 @@ impl<'a> Serializer for Writer<'a> {
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Self::SerializeMap> {
-        Err(Error::custom("a key cannot contain a map, a flattened field or a type with versions"))
+        Err(Error::custom("a key cannot contain a map or a flattened field"))
     }
 
     /// An IP address then sorts by its numbers instead of its text.

@@ -6,7 +6,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::{Bound, RangeBounds};
+use std::ops::RangeBounds;
 
 use futures_util::future::try_join_all;
 use ordu_core::Blob;
@@ -34,8 +34,8 @@ const READS_MAX: usize = 128;
 /// An access to one key takes one round trip to the store, unless the turn has used that key
 /// before. The entity runs no other turn meanwhile.
 ///
-/// A key can be a number, a string, bytes, or a tuple, struct, enum, `Option` or `Vec` of these.
-/// Ranges need an [`OrderedKey`]. Encoding makes a string about an eighth longer.
+/// A key can be a number, a string, a UUID, a timestamp, or a tuple, struct or enum of these; see
+/// [`OrderedKey`]. Encoding makes a string about an eighth longer.
 ///
 /// A release can widen a number in the key, add a variant at the end of an enum, or rename a part
 /// with an alias. After other changes, a turn that would misread a key is rolled back until
@@ -70,7 +70,7 @@ const READS_MAX: usize = 128;
 /// # Ok(())
 /// # }
 /// ```
-pub struct Map<K, V> {
+pub struct Map<K: OrderedKey, V> {
     table: EntryTable,
     len: u64,
     keys: Shape,
@@ -88,7 +88,7 @@ struct MapHeader {
     keys: Shape,
 }
 
-impl<K, V> Map<K, V> {
+impl<K: OrderedKey, V> Map<K, V> {
     /// Creates an empty map. It takes no space in the store before its first entry.
     pub fn new() -> Self {
         Self { table: EntryTable::default(), len: 0, keys: Shape::Unused, entry: PhantomData }
@@ -119,12 +119,12 @@ impl<K, V> Map<K, V> {
     }
 }
 
-impl<K: Data, V: Data> Map<K, V> {
+impl<K: OrderedKey + Data, V: Data> Map<K, V> {
     /// Returns a copy of the value of `key`. To change the value, [insert](Self::insert) it again.
     pub fn get<Q>(&self, key: &Q) -> impl Future<Output = Option<V>> + Send + use<'_, K, V, Q>
     where
         K: Borrow<Q>,
-        Q: Serialize + ToOwned<Owned = K> + ?Sized,
+        Q: ToOwned<Owned = K> + ?Sized,
     {
         let key = self.lookup_key(key);
         or_discard(async move {
@@ -137,7 +137,7 @@ impl<K: Data, V: Data> Map<K, V> {
     pub fn contains_key<Q>(&self, key: &Q) -> impl Future<Output = bool> + Send + use<'_, K, V, Q>
     where
         K: Borrow<Q>,
-        Q: Serialize + ToOwned<Owned = K> + ?Sized,
+        Q: ToOwned<Owned = K> + ?Sized,
     {
         let key = self.lookup_key(key);
         or_discard(async move { Ok(self.table.get(&key?).await?.is_some()) })
@@ -164,7 +164,7 @@ impl<K: Data, V: Data> Map<K, V> {
     ) -> impl Future<Output = Option<V>> + Send + use<'_, K, V, Q>
     where
         K: Borrow<Q>,
-        Q: Serialize + ToOwned<Owned = K> + ?Sized,
+        Q: ToOwned<Owned = K> + ?Sized,
     {
         let key = self.lookup_key(key);
         or_discard(async move {
@@ -179,7 +179,7 @@ impl<K: Data, V: Data> Map<K, V> {
     pub fn discard<Q>(&mut self, key: &Q) -> impl Future<Output = bool> + Send + use<'_, K, V, Q>
     where
         K: Borrow<Q>,
-        Q: Serialize + ToOwned<Owned = K> + ?Sized,
+        Q: ToOwned<Owned = K> + ?Sized,
     {
         let key = self.lookup_key(key);
         or_discard(async move {
@@ -223,7 +223,7 @@ impl<K: Data, V: Data> Map<K, V> {
     /// }
     /// ```
     #[must_use = "`old` can have more entries than one batch"]
-    pub async fn move_from<Old: Data>(
+    pub async fn move_from<Old: OrderedKey + Data>(
         &mut self,
         old: &mut Map<Old, V>,
         mut convert: impl FnMut(Old) -> K,
@@ -285,27 +285,14 @@ impl<K: Data, V: Data> Map<K, V> {
     /// ask for an entry. A range that ends before it starts is empty.
     ///
     /// The turn is rolled back if this release has moved a variant or a field of the stored keys.
-    pub fn range(&self, keys: impl RangeBounds<K>) -> Range<'_, K, V>
-    where
-        K: OrderedKey,
-    {
+    pub fn range(&self, keys: impl RangeBounds<K>) -> Range<'_, K, V> {
         key::check_layout::<K>(&self.keys).unwrap_or_else(|reason| fail(self.misfit(&reason)));
-        Range::new(self, &keys, K::partial_cmp)
+        Range::new(self, &keys)
     }
 
     /// Returns all entries, like `range(..)`.
-    pub fn iter(&self) -> Range<'_, K, V>
-    where
-        K: OrderedKey,
-    {
+    pub fn iter(&self) -> Range<'_, K, V> {
         self.range(..)
-    }
-
-    /// Returns the entries in a fixed but unspecified order, for keys of any type. To continue in a
-    /// later turn, pass the last key as `after`. Reads nothing yet.
-    pub fn scan(&self, after: Option<&K>) -> Range<'_, K, V> {
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        Range::new(self, &(start, Bound::Unbounded), |_, _| None)
     }
 
     /// Returns the value that `old` encodes.
@@ -336,8 +323,8 @@ impl<K: Data, V: Data> Map<K, V> {
         }
     }
 
-    fn lookup_key<Q: Serialize + ?Sized>(&self, key: &Q) -> Result<Blob, RollbackCause> {
-        EncodedKey::new(key)?
+    fn lookup_key<Q: ToOwned<Owned = K> + ?Sized>(&self, key: &Q) -> Result<Blob, RollbackCause> {
+        EncodedKey::new(&key.to_owned())?
             .fit::<K>(&mut self.keys.clone())
             .map_err(|reason| self.misfit(&reason))
     }
@@ -392,13 +379,13 @@ fn all_keys() -> RowRange {
     RowRange { start: Blob::default(), end: end_of_keys() }
 }
 
-impl<K, V> Default for Map<K, V> {
+impl<K: OrderedKey, V> Default for Map<K, V> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<K: Data, V: Data> FromIterator<(K, V)> for Map<K, V> {
+impl<K: OrderedKey + Data, V: Data> FromIterator<(K, V)> for Map<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::new();
         for (key, new) in map.encode_all(entries).map_err(fail).unwrap_or_default() {
@@ -408,7 +395,7 @@ impl<K: Data, V: Data> FromIterator<(K, V)> for Map<K, V> {
     }
 }
 
-impl<K: Data, V: Data> Serialize for Map<K, V> {
+impl<K: OrderedKey + Data, V: Data> Serialize for Map<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let codec = || EntryCodec {
             keys: Some(KeyCodec::of::<K>(self.keys.clone())),
@@ -420,14 +407,14 @@ impl<K: Data, V: Data> Serialize for Map<K, V> {
     }
 }
 
-impl<'de, K, V> Deserialize<'de> for Map<K, V> {
+impl<'de, K: OrderedKey, V> Deserialize<'de> for Map<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let MapHeader { id, len, keys } = MapHeader::deserialize(deserializer)?;
         Ok(Self { table: EntryTable::stored(id, 0 < len)?, len, keys, entry: PhantomData })
     }
 }
 
-impl<K, V> fmt::Debug for Map<K, V> {
+impl<K: OrderedKey, V> fmt::Debug for Map<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Map").field("len", &self.len).finish()
     }

@@ -1,6 +1,5 @@
 //! Reads the entries of a map in pages, and checks that they come in the order of the key type.
 
-use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::{Bound, RangeBounds};
@@ -10,6 +9,7 @@ use ordu_shards::RollbackCause;
 use ordu_shards::store::RowRange;
 
 use crate::encoding::Data;
+use crate::entity::collections::key::ordered::OrderedKey;
 use crate::entity::collections::key::{self, EncodedKey};
 use crate::entity::collections::map::Map;
 use crate::entity::collections::table::end_of_keys;
@@ -20,12 +20,11 @@ use crate::entity::collections::turn_rows::{fail, or_discard};
 const PAGE_MIN: usize = 32;
 const PAGE_MAX: usize = 1_000;
 
-/// Entries of a [`Map`], from [`Map::range`] or [`Map::scan`]. It reads them in pages of
+/// Entries of a [`Map`], from [`Map::range`]. It reads them in pages of
 /// up to 1,000 entries or 256 KiB, and holds one page.
 #[must_use = "a range reads nothing before `next` or `take`"]
-pub struct Range<'a, K, V> {
+pub struct Range<'a, K: OrderedKey, V> {
     map: &'a Map<K, V>,
-    compare: Compare<K>,
     /// The keys that no page has covered.
     rest: Option<RowRange>,
     is_reversed: bool,
@@ -39,14 +38,10 @@ pub struct Range<'a, K, V> {
 
 type RawAndKey<K> = (Blob, K);
 
-/// Returns `None` for keys that may come in any order.
-type Compare<K> = fn(&K, &K) -> Option<Ordering>;
-
-impl<'a, K: Data, V: Data> Range<'a, K, V> {
-    pub(super) fn new(map: &'a Map<K, V>, keys: &impl RangeBounds<K>, compare: Compare<K>) -> Self {
+impl<'a, K: OrderedKey + Data, V: Data> Range<'a, K, V> {
+    pub(super) fn new(map: &'a Map<K, V>, keys: &impl RangeBounds<K>) -> Self {
         let mut range = Range {
             map,
-            compare,
             rest: None,
             is_reversed: false,
             page: VecDeque::new(),
@@ -146,22 +141,22 @@ impl<'a, K: Data, V: Data> Range<'a, K, V> {
     fn check_order(&self, (raw, key): &RawAndKey<K>) -> Result<(), RollbackCause> {
         let previous = self.page.back().map(|(key, _)| key).or(self.last.as_ref());
         let agrees = |(other_raw, other): &RawAndKey<K>| {
-            (self.compare)(key, other).is_none_or(|order| order == raw.cmp(other_raw))
+            key.partial_cmp(other).is_none_or(|order| order == raw.cmp(other_raw))
         };
         if self.bounds.iter().chain(previous).all(agrees) {
             return Ok(());
         }
         Err(RollbackCause::Failed {
             reason: format!(
-                "a range has found {} out of order, because the key type does not compare as it \
-                 serializes; migrate to keys of plain numbers or texts with `move_from`",
+                "a range has found {} out of order, because the key type does not compare as its \
+                 `serialize_key` writes it; correct that type, and migrate with `move_from`",
                 self.map.describe(raw)
             ),
         })
     }
 }
 
-impl<K, V> fmt::Debug for Range<'_, K, V> {
+impl<K: OrderedKey, V> fmt::Debug for Range<'_, K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Range").field("is_reversed", &self.is_reversed).finish_non_exhaustive()
     }

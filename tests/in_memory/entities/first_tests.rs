@@ -1,0 +1,83 @@
+//! What a user's first tests of an entity show.
+
+use std::time::Duration;
+
+use ordu::store::MemoryStore;
+use ordu::{EntityConfig, EntityError, NotRunCause, Turn, WallTime};
+use serde::{Deserialize, Serialize};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Share {
+    visits: u64,
+    /// The mistake of a struct that also serves an HTTP API.
+    #[serde(skip_serializing)]
+    password: Option<String>,
+}
+
+#[ordu::entity(kind = "share")]
+impl Share {
+    fn protect(&mut self, password: String) {
+        self.password = Some(password);
+    }
+
+    fn is_protected(&self) -> bool {
+        self.password.is_some()
+    }
+
+    fn visit(&mut self, cx: &mut Turn<Self>) -> (u64, WallTime) {
+        self.visits += 1;
+        (self.visits, cx.wall_time())
+    }
+
+    /// The macro accepts each `?` here, because nothing can have changed before it.
+    fn take_length(&mut self, text: Option<String>) -> Option<usize> {
+        let own = text?.find('x')?;
+        self.visits = self.visits.checked_sub(1)?;
+        Some(own)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn field_that_is_not_stored_is_gone_at_the_next_call_unless_the_test_opts_out() {
+    let reloaded = ordu::test::entity::<Share>(()).await;
+    let awake = ordu::test::entity_with::<Share>((), EntityConfig::new()).await;
+    for (share, is_protected) in [(reloaded, false), (awake, true)] {
+        share.protect("right".into()).await.unwrap();
+        assert_eq!(share.is_protected().await, Ok(is_protected));
+        assert_eq!(share.take_length(None).await, Ok(None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_test_node_runs_its_calls_and_does_not_go_back_in_time() {
+    let store = MemoryStore::new();
+    let mut earliest = WallTime::default();
+    for round in 1..=6 {
+        let builder = ordu::test::node().store(store.clone()).shards(1);
+        let node = builder.entity::<Share>(()).start().await.unwrap();
+        let (visits, time) = node.entity::<Share>("1").visit().await.unwrap();
+        assert_eq!(visits, round);
+        assert!(earliest <= time);
+        if round > 3 {
+            ordu::test::advance(&node, DAY).await;
+            earliest = time.saturating_add(DAY);
+        }
+        node.leave().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_plain_read_can_be_stale() {
+    let share = ordu::test::entity::<Share>(()).await;
+    let read = || share.is_protected().max_staleness(DAY);
+    assert_eq!(read().await, Ok(false));
+    for error in [
+        share.visit().max_staleness(DAY).await.unwrap_err(),
+        read().idempotency_key("1").await.unwrap_err(),
+        read().send().await.unwrap_err(),
+    ] {
+        assert!(matches!(error, EntityError::NotRun(NotRunCause::Invalid { .. })), "{error}");
+    }
+}
