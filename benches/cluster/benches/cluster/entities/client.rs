@@ -26,8 +26,8 @@ impl Connection {
         Self { socket: BufReader::new(socket), line: String::new() }
     }
 
-    /// Panics unless the status of the answer is 200.
-    pub(crate) async fn call(&mut self, request: &str) {
+    /// Returns the body of the answer. Panics unless its status is 200.
+    pub(crate) async fn call(&mut self, request: &str) -> String {
         self.socket.write_all(request.as_bytes()).await.unwrap();
         let is_ok = self.next_line().await.starts_with("HTTP/1.1 200");
         let mut length = 0;
@@ -38,7 +38,9 @@ impl Connection {
         }
         let mut body = vec![0; length];
         self.socket.read_exact(&mut body).await.unwrap();
-        assert!(is_ok, "a call has failed: {}", String::from_utf8_lossy(&body));
+        let body = String::from_utf8(body).unwrap();
+        assert!(is_ok, "a call has failed: {body}");
+        body
     }
 
     /// Asks for server-sent events, and waits until the server has accepted that.

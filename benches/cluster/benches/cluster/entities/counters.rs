@@ -1,5 +1,6 @@
 //! The rows about counters with 1 kB of state. Each call takes a random key.
 
+use std::fs;
 use std::time::Instant;
 
 use super::client::{CONNECTIONS, LoneCaller, call_at_once, request};
@@ -53,6 +54,27 @@ pub(crate) async fn idempotency(backend: &Backend, scale: Scale) {
     let rates = take_turns(&headers, async |headers| counters.write_rate(*headers).await).await;
     let row = format!("{backend}: rate with an idempotency key on each call, against none");
     print_row(&row, Unit::PerSecond, rates.each_ref(), Aim::RatioAtLeast(0.75));
+}
+
+pub(crate) async fn stale_reads(backend: &Backend, scale: Scale) {
+    let counters = Counters::fill(Service::ordu(backend), KEYS, scale).await;
+    let times = take_turns(&["stale", "counters"], async |route| {
+        let mut caller = LoneCaller::new(&counters.service.addresses()).await;
+        let next = || request(&format!("GET /{route}/{}", fastrand::usize(..counters.keys)), "");
+        let before = processor_seconds();
+        caller.time(2 * scale.turn(), next).await;
+        (processor_seconds() - before) / caller.calls() as f64
+    });
+    let row = format!("{backend}: processor time of a lone stale read, against a linearizable one");
+    print_row(&row, Unit::Seconds, times.await.each_ref(), Aim::RatioAtMost(0.5));
+}
+
+/// Returns how long the whole machine has worked, which includes the store and the client.
+fn processor_seconds() -> f64 {
+    let text = fs::read_to_string("/proc/stat").unwrap();
+    let ticks = text.split_whitespace().skip(1).take(7).map(|ticks| ticks.parse::<f64>().unwrap());
+    // The fourth and the fifth number are idle time.
+    ticks.enumerate().filter(|(at, _)| !matches!(at, 3 | 4)).map(|(_, ticks)| ticks / 100.0).sum()
 }
 
 pub(crate) async fn against_etcd(backend: &Backend, scale: Scale) {

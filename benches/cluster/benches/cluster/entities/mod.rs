@@ -6,6 +6,7 @@ mod capacity;
 mod client;
 mod counters;
 mod local;
+mod orders;
 mod overload;
 mod rooms;
 pub(crate) mod service;
@@ -20,8 +21,10 @@ use tokio::runtime::Builder;
 use self::service::{Backend, Workload};
 use crate::table::{self, Scale};
 
-pub(crate) const PARTS: [&str; 18] = [
+pub(crate) const PARTS: [&str; 20] = [
     "threads",
+    "orders",
+    "stale",
     "append",
     "idempotency",
     "followers",
@@ -88,13 +91,15 @@ pub(crate) fn run(
 async fn run_part(part: &str, store: &str, scale: Scale) {
     if matches!(
         (part, store),
-        ("etcd" | "keys", "postgres") | ("sql" | "capacity" | "transaction", "raft")
+        ("etcd" | "keys", "postgres") | ("orders" | "sql" | "capacity" | "transaction", "raft")
     ) {
         return;
     }
     let backend = if store == "raft" { Some(Backend::raft()) } else { Backend::postgres() };
     let Some(backend) = backend else { return table::print_skipped(part, "PostgreSQL") };
     match part {
+        "orders" => orders::against_sql(&backend, scale).await,
+        "stale" => counters::stale_reads(&backend, scale).await,
         "append" => rooms::append(&backend, scale).await,
         "idempotency" => counters::idempotency(&backend, scale).await,
         "followers" => rooms::followers(&backend, scale).await,

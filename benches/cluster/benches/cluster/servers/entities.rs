@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bank::{Account, Bank, Branch};
 use super::load::{self, Worker};
+use super::orders::{self, Order, Product};
 use super::{Answer, STATE_BYTES, TIMEOUT, failure, node_builder, serve, text};
 use crate::entities::service::{NODES, Request, SHARDS};
 use crate::protocol::{Location, NodeSetup, Options};
@@ -24,7 +25,7 @@ use crate::protocol::{Location, NodeSetup, Options};
 /// Rooms sleep soon, so that a run can wake them many times.
 const ROOM_SLEEPS_AFTER: Duration = Duration::from_millis(300);
 
-const KINDS: usize = 3;
+const KINDS: usize = 5;
 
 #[derive(Default, Deserialize, Serialize)]
 struct Counter {
@@ -78,6 +79,8 @@ pub(super) async fn run(setup: NodeSetup) {
     let builder = builder
         .shards(SHARDS)
         .entity_with::<Counter>((), counters)
+        .entity::<Order>(())
+        .entity::<Product>(())
         .child::<Worker>(())
         .entity_with::<Room>((), EntityConfig::new().sleep_after(ROOM_SLEEPS_AFTER))
         .entity_with::<Account>(branch.clone(), EntityConfig::new().turn_timeout(TIMEOUT));
@@ -88,10 +91,12 @@ pub(super) async fn run(setup: NodeSetup) {
     let node = builder.start().await.unwrap();
     let router = Router::new()
         .route("/counters/{key}", post(add).get(count))
+        .route("/stale/{key}", get(stale_count))
         .route("/rooms/{name}/{count}/{bytes}", post(publish))
         .route("/rooms/{name}", get(follow));
     let bank = Bank::new(&node, branch);
-    let http_address = serve(router.with_state(node.clone()).merge(bank.router())).await;
+    let router = router.with_state(node.clone()).merge(bank.router());
+    let http_address = serve(router.merge(orders::with_ordu(&node))).await;
     for (request, caller) in ordu_launcher::requests(node.local_addr()) {
         match request {
             Request::HttpAddress => caller.answer(&http_address),
@@ -135,6 +140,11 @@ async fn add(State(node): State<Node>, Path(key): Path<String>, headers: HeaderM
 
 async fn count(State(node): State<Node>, Path(key): Path<String>) -> Answer {
     Ok(node.entity::<Counter>(key).count().timeout(TIMEOUT).await.map_err(failure)?.to_string())
+}
+
+async fn stale_count(State(node): State<Node>, Path(key): Path<String>) -> Answer {
+    let call = node.entity::<Counter>(key).count().max_staleness(Duration::from_secs(1));
+    Ok(call.timeout(TIMEOUT).await.map_err(failure)?.to_string())
 }
 
 async fn publish(State(node): State<Node>, Path(path): Path<(String, usize, usize)>) -> Answer {

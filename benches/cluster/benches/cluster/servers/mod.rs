@@ -1,7 +1,9 @@
 //! The programs that the benchmark launches. All but [`children`] serve HTTP, each with those of
 //! these routes that its rows need:
 //!
-//! * `POST /counters/{key}` raises a counter, and `GET` reads it.
+//! * `POST /counters/{key}` raises a counter, and `GET` reads it. `GET /stale/{key}` may be a
+//!   second behind.
+//! * The routes of [`orders`].
 //! * `POST /rooms/{name}/{count}/{bytes}` appends messages, and `GET /rooms/{name}` follows them.
 
 mod bank;
@@ -9,6 +11,7 @@ mod children;
 mod entities;
 mod etcd;
 mod load;
+mod orders;
 mod plain;
 
 use std::iter::repeat_with;
@@ -92,7 +95,7 @@ async fn node_builder(setup: NodeSetup) -> Result<(NodeBuilder, FaultControl), F
 async fn run_http(setup: Setup) {
     let router = match setup {
         Setup::Node(setup) => return entities::run(setup).await,
-        Setup::Sql { url } => plain::sql(&url).await,
+        Setup::Sql { url } => plain::sql(&url).await.merge(orders::by_hand(&url).await),
         Setup::Etcd { members } => etcd::router(&members).await,
         Setup::Broadcast => plain::broadcast(),
     };

@@ -12,7 +12,7 @@ use tokio_postgres::{Client, NoTls, Statement};
 
 use super::{STATE_BYTES, text};
 
-const POOL_SIZE: usize = 16;
+pub(super) const POOL_SIZE: usize = 16;
 
 /// One connection, with its prepared statements.
 struct Database {
