@@ -580,7 +580,7 @@ pub use crate::entity::api::handle::EntityHandle;
 #[cfg(feature = "entities")]
 pub use crate::entity::api::job::Job;
 #[cfg(feature = "entities")]
-pub use crate::entity::api::job_call::{JobCall, JobError, JobOutcome, JobResult, OrFail};
+pub use crate::entity::api::job_call::{JobCall, JobOutcome};
 #[cfg(feature = "entities")]
 pub use crate::entity::api::reply::ReplyTo;
 #[cfg(feature = "cron")]
@@ -589,6 +589,8 @@ pub use crate::entity::api::schedule::{Schedule, ScheduleError};
 pub use crate::entity::api::turn::Turn;
 #[cfg(feature = "entities")]
 pub use crate::entity::call::entity_call::EntityCall;
+#[cfg(feature = "entities")]
+pub use crate::entity::call::job_error::{JobError, JobResult, OrFail};
 #[cfg(feature = "entities")]
 pub use crate::entity::call::subscriber::{LogSubscriber, SubscribeError};
 #[doc(inline)]

@@ -5,3 +5,4 @@ pub(crate) mod locks;
 pub(crate) mod panics;
 pub(crate) mod scheduler;
 pub(crate) mod striped;
+pub(crate) mod text;

@@ -18,8 +18,9 @@ use crate::encoding::message::{AnyData, Message, Value};
 use crate::encoding::{Data, EncodingError};
 use crate::entity::api::Entity;
 use crate::entity::api::handle::EntityHandle;
-use crate::entity::api::job_call::{JobCall, JobError, JobOutput, JobResult};
+use crate::entity::api::job_call::{JobCall, JobOutput};
 use crate::entity::call::fence::JobFence;
+use crate::entity::call::job_error::{JobError, JobResult};
 use crate::entity::call::journal::{Begun, Journal};
 use crate::instance::kind::Kind;
 use crate::node::Node;
@@ -243,7 +244,7 @@ impl<E: Entity> Job<E> {
     }
 
     /// Returns whether the node is shutting down, and will soon drop this attempt. A long job
-    /// should then return a [`JobError::Retry`](crate::JobError::Retry), which restarts it on
+    /// should then return a [`JobError::Retry`], which restarts it on
     /// another node right away.
     pub fn is_node_leaving(&self) -> bool {
         self.scope.notices.leave.initialized()

@@ -5,6 +5,7 @@ pub(crate) mod deadlock;
 pub(crate) mod entity_call;
 mod error;
 pub(crate) mod fence;
+pub(crate) mod job_error;
 pub(crate) mod journal;
 pub(crate) mod origin;
 pub(crate) mod route;

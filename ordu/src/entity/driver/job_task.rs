@@ -17,12 +17,12 @@ use crate::entity::call::journal::Journal;
 use crate::entity::call::route;
 use crate::entity::driver::ShardDriver;
 use crate::entity::execution::kind::EntityKind;
-use crate::entity::execution::turn::shortened;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::log_limiter::counted;
 use crate::telemetry::spans;
 use crate::util::locks::lock;
 use crate::util::panics::{Contained, catch_future};
+use crate::util::text::shortened;
 
 /// The backoff before a report is retried.
 const REPORT_BACKOFF: Duration = Duration::from_millis(100);

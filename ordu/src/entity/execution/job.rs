@@ -12,11 +12,11 @@ use crate::encoding::message::{AnyData, Message};
 use crate::encoding::parts::{Parts, describe, split};
 use crate::entity::api::Entity;
 use crate::entity::api::job::{Job, JobScope};
-use crate::entity::execution::turn::shortened;
 use crate::instance::current::{Aside, Caller, run_as};
 use crate::node::Node;
 use crate::node::decoder::on_node;
 use crate::telemetry::observer::{Activity, Fact};
+use crate::util::text::shortened;
 
 /// The largest result. It leaves room in a request for the key of its entity.
 const RESULT_BYTES_MAX: usize = REPLY_BYTES_MAX - 2_048;

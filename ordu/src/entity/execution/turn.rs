@@ -32,9 +32,7 @@ use crate::node::local::LocalProcess;
 use crate::process::state::StateOwner;
 use crate::telemetry::observer::{self, Activity, Fact, TurnSeed, Watch};
 use crate::util::panics::{Contained, discard};
-
-/// The maximum number of characters of user-supplied text in an error.
-const TEXT_MAX: usize = 2_000;
+use crate::util::text::shortened;
 
 /// The types that this crate stores in the shard machine.
 pub(crate) struct NodeShell;
@@ -493,8 +491,4 @@ pub(crate) fn panicked(message: &str) -> RollbackCause {
 
 fn unencodable(error: EncodingError) -> RollbackCause {
     RollbackCause::Unencodable { reason: shortened(&error.to_string()) }
-}
-
-pub(crate) fn shortened(text: &str) -> String {
-    text.chars().take(TEXT_MAX).collect()
 }
