@@ -223,6 +223,22 @@ fn job_that_its_own_turn_cancels_never_begins() {
 }
 
 #[test]
+fn successor_that_is_cancelled_while_it_waits_gets_its_own_outcome() {
+    for by_operator in [false, true] {
+        let mut world = World::simple();
+        world.call(0, &start(job(100)));
+        world.call(0, &code([Do::Cancel(0), Do::Start(0, job(100))]));
+        if by_operator {
+            world.repair(&world.view(CallRole::Job), Repair::Discard);
+        } else {
+            world.call(0, &cancel());
+        }
+        assert_eq!(endings(&mut world), [Ending::NeverBegan(CANCELLED), Ending::Done]);
+        assert_eq!(starts(&world).len(), 1);
+    }
+}
+
+#[test]
 fn cancellation_of_no_job_creates_no_entity() {
     let mut world = World::simple();
     world.call(0, &cancel());

@@ -169,6 +169,20 @@ fn idempotency_key_stands_for_one_message() {
     assert_eq!(world.ask(0, with_key(&push(2))), Response::KeyReused(first));
 }
 
+/// The other bytes may be the same arguments, so the caller must not hear that nothing has run.
+#[test]
+fn key_whose_message_was_erased_cannot_tell_a_retry_from_another_call() {
+    let mut world = World::simple();
+    world.ask(0, with_key(&push(1)));
+    world.ask(0, Action::Delete);
+    world.pass(180_000);
+    let send = world.sending(&push(2), Some("key"));
+    for action in [with_key(&push(2)), send] {
+        assert!(matches!(world.ask(0, action), Response::ReplyLost(_)));
+    }
+    assert_eq!(world.tokens(0), []);
+}
+
 #[test]
 fn repeated_deletion_gets_its_first_answer_and_is_refused_once_the_record_is_gone() {
     let mut world = World::simple();
