@@ -14,11 +14,13 @@ pub(super) struct Exact<T> {
     depth: usize,
     /// How many `Some` lie directly around the value.
     somes: u8,
+    /// Returns the name of the type that is being serialized, which can reveal a hash set.
+    type_name: fn() -> &'static str,
 }
 
 impl<T> Exact<T> {
     pub(super) fn at(depth: usize, inner: T) -> Self {
-        Self { inner, depth, somes: 0 }
+        Self { inner, depth, somes: 0, type_name: type_name::<()> }
     }
 }
 
@@ -28,12 +30,37 @@ impl<S: Serializer> Exact<S> {
         let depth = self.depth + levels;
         if DEPTH_MAX < depth { Err(S::Error::custom(TOO_DEEP)) } else { Ok(depth) }
     }
+
+    #[inline]
+    fn open_list(
+        self,
+        length: Option<usize>,
+        mark: Option<Extension<'_>>,
+    ) -> Result<Exact<S::SerializeSeq>, S::Error> {
+        let length = length.map(|length| length + usize::from(mark.is_some()));
+        let mut list = Exact::at(self.deeper(1)?, self.inner.serialize_seq(length)?);
+        mark.map_or(Ok(()), |mark| list.serialize_element(&mark))?;
+        Ok(list)
+    }
+
+    #[inline]
+    fn open_map(
+        self,
+        length: Option<usize>,
+        mark: Option<Extension<'_>>,
+    ) -> Result<Exact<S::SerializeMap>, S::Error> {
+        let length = length.map(|length| length + usize::from(mark.is_some()));
+        let mut map = Exact::at(self.deeper(1)?, self.inner.serialize_map(length)?);
+        mark.map_or(Ok(()), |mark| map.serialize_entry(&mark, &()))?;
+        Ok(map)
+    }
 }
 
 impl<T: Serialize + ?Sized> Serialize for Exact<&T> {
     #[inline]
     fn serialize<S: Serializer>(&self, inner: S) -> Result<S::Ok, S::Error> {
-        self.inner.serialize(Exact { inner, depth: self.depth, somes: self.somes })
+        let Self { depth, somes, .. } = *self;
+        self.inner.serialize(Exact { inner, depth, somes, type_name: type_name::<T> })
     }
 }
 
@@ -91,6 +118,8 @@ macro_rules! collections {
 impl<S: Serializer> Serializer for Exact<S> {
     type Ok = S::Ok;
     type Error = S::Error;
+    type SerializeSeq = Exact<S::SerializeSeq>;
+    type SerializeMap = Exact<S::SerializeMap>;
 
     scalars! {
         serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64)
@@ -100,8 +129,6 @@ impl<S: Serializer> Serializer for Exact<S> {
     }
 
     collections! {
-        1 SerializeSeq serialize_seq(len: Option<usize>)
-        1 SerializeMap serialize_map(len: Option<usize>)
         1 SerializeTuple serialize_tuple(len: usize)
         1 SerializeStruct serialize_struct(name: Label, len: usize)
         1 SerializeTupleStruct serialize_tuple_struct(name: Label, len: usize)
@@ -125,13 +152,22 @@ impl<S: Serializer> Serializer for Exact<S> {
         }
     }
 
+    /// Some collections write their elements one by one, instead of calling `collect_seq`.
+    fn serialize_seq(self, length: Option<usize>) -> Result<Self::SerializeSeq, S::Error> {
+        let mark = mark_for((self.type_name)(), None);
+        self.open_list(length, mark)
+    }
+
+    /// A struct with a flattened field comes here too, so this is not marked as an ordered map.
+    fn serialize_map(self, length: Option<usize>) -> Result<Self::SerializeMap, S::Error> {
+        let mark = mark_for((self.type_name)(), None);
+        self.open_map(length, mark)
+    }
+
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<S::Ok, S::Error> {
         let mut elements = elements.into_iter();
         let mark = mark_for(type_name::<I>(), None);
-        let mut list = self.serialize_seq(length(elements.size_hint(), mark.is_some()))?;
-        if let Some(mark) = mark {
-            list.serialize_element(&mark)?;
-        }
+        let mut list = self.open_list(length(elements.size_hint()), mark)?;
         elements.try_for_each(|element| list.serialize_element(&element))?;
         list.end()
     }
@@ -142,10 +178,7 @@ impl<S: Serializer> Serializer for Exact<S> {
     ) -> Result<S::Ok, S::Error> {
         let mut entries = entries.into_iter();
         let mark = mark_for(type_name::<I>(), Some(ORDERED));
-        let mut map = self.serialize_map(length(entries.size_hint(), mark.is_some()))?;
-        if let Some(mark) = mark {
-            map.serialize_entry(&mark, &())?;
-        }
+        let mut map = self.open_map(length(entries.size_hint()), mark)?;
         entries.try_for_each(|(key, value)| map.serialize_entry(&key, &value))?;
         map.end()
     }
@@ -153,7 +186,7 @@ impl<S: Serializer> Serializer for Exact<S> {
     #[inline]
     fn serialize_some<T: Serialize + ?Sized>(self, inner: &T) -> Result<S::Ok, S::Error> {
         let somes = self.somes.checked_add(1).ok_or_else(|| S::Error::custom(TOO_DEEP))?;
-        Exact { inner, depth: self.depth, somes }.serialize(self.inner)
+        Exact { somes, ..Exact::at(self.depth, inner) }.serialize(self.inner)
     }
 
     fn serialize_none(self) -> Result<S::Ok, S::Error> {
@@ -180,7 +213,7 @@ impl<S: Serializer> Serializer for Exact<S> {
     where
         T: Serialize + ?Sized,
     {
-        let value = Exact { inner, depth: self.depth, somes: self.somes };
+        let value = Exact { somes: self.somes, ..Exact::at(self.depth, inner) };
         self.inner.serialize_newtype_struct(name, &value)
     }
 
@@ -206,8 +239,8 @@ fn mark_for(type_name: &str, if_ordered: Option<&'static [u8]>) -> Option<Extens
 }
 
 #[inline]
-fn length((least, most): (usize, Option<usize>), has_mark: bool) -> Option<usize> {
-    (most == Some(least)).then(|| least + usize::from(has_mark))
+fn length((least, most): (usize, Option<usize>)) -> Option<usize> {
+    (most == Some(least)).then_some(least)
 }
 
 macro_rules! elements {

@@ -167,3 +167,27 @@ fn changed_spelling_fails_until_it_is_allowed() {
     assert!(error.ends_with("add `.allow_spelling(\"rate\")`"), "{error}");
     assert_eq!(Samples::<Rounded>::new(&path).allow_spelling("rate").compare(false), Ok(()));
 }
+
+#[test]
+fn blank_field_that_a_tagged_enum_drops_is_reported() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Detailed {
+        Card { is_saved: bool },
+    }
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Brief {
+        Card {},
+    }
+
+    release! { Later, [payment: Option<Detailed>], }
+    release! { Earlier, [payment: Option<Brief>], }
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("cart.txt");
+    let payment = Some(Detailed::Card { is_saved: false });
+    Samples::new(&path).state(Later { count: 1, payment }).compare(true).unwrap();
+    let error = Samples::<Earlier>::new(&path).compare(true).unwrap_err();
+    assert!(error.contains("`payment.is_saved`"), "{error}");
+}

@@ -280,3 +280,27 @@ fn fingerprint_keeps_its_value() {
         Some(12_376_675_035_067_907_648)
     );
 }
+
+#[test]
+fn fingerprint_ignores_the_order_of_a_hash_set_with_its_own_serializer() {
+    /// Like that of the crate `im`.
+    #[derive(Deserialize)]
+    struct HashSet(Vec<u8>);
+
+    impl Serialize for HashSet {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            use serde::ser::SerializeSeq as _;
+            let mut list = serializer.serialize_seq(Some(self.0.len()))?;
+            self.0.iter().try_for_each(|element| list.serialize_element(element))?;
+            list.end()
+        }
+    }
+
+    let is_retry = |codec, other: [u8; 2]| {
+        let of = |elements| fingerprint_of_arguments(codec, &encode(&[elements]).unwrap()).unwrap();
+        of([1, 2]) == of(other)
+    };
+    assert!(is_retry(Codec::of::<[HashSet; 1]>(), [2, 1]));
+    assert!(!is_retry(Codec::of::<[HashSet; 1]>(), [2, 3]));
+    assert!(!is_retry(Codec::of::<[Vec<u8>; 1]>(), [2, 1]));
+}
