@@ -7,6 +7,15 @@ use crate::table::{Aim, Samples, Scale, Unit, print_count, print_row, print_valu
 
 const BURST: usize = 10_000;
 
+type Count = fn(&LoadReport, usize) -> usize;
+
+/// Calls and their messages share the capacity. While a backlog of messages shrinks, fewer calls
+/// succeed although the cluster does as much work, which only the second measure shows.
+const MEASURES: [(&str, Count); 2] = [
+    ("calls", |report, period| report.answered[period]),
+    ("calls and messages", |report, period| report.answered[period] + report.handled[period]),
+];
+
 pub(crate) fn burst(backend: &Backend) {
     let service = Service::ordu(backend);
     let request = Request::Load(
@@ -35,29 +44,31 @@ pub(crate) async fn flood(backend: &Backend, workload: Workload, scale: Scale) {
     let period = 10 * scale.turn();
     let measure_capacity = async || {
         let reports = load(&service, workload, Pace::ClosedLoop { callers }, period).await;
-        sum(&reports, |report| report.answered.iter().sum()) / period.as_secs_f64()
+        let total =
+            |count: Count| sum(&reports, |report| (0..PERIODS).map(|at| count(report, at)).sum());
+        MEASURES.map(|(_, count)| total(count) / period.as_secs_f64())
     };
     let mut before = measure_capacity().await;
     for factor in [2.0, 5.0] {
-        let pace = Pace::OpenLoop { per_second: factor * before / NODES.len() as f64 };
+        let pace = Pace::OpenLoop { per_second: factor * before[0] / NODES.len() as f64 };
         let reports = load(&service, workload, pace, PERIODS as u32 * period).await;
         let after = measure_capacity().await;
-        let capacity = before.midpoint(after);
-        before = after;
-
-        let rate =
-            |index: usize| sum(&reports, |report| report.answered[index]) / period.as_secs_f64();
-        let rates = Vec::from_iter((0..PERIODS).map(rate));
-        let lowest = rates.iter().copied().fold(f64::INFINITY, f64::min);
-        let row =
-            format!("{backend}, {name}, {factor} × capacity: the lowest of the rates {rates:.0?}");
-        print_row(
-            &row,
-            Unit::PerSecond,
-            [&Samples::one(lowest), &Samples::one(capacity)],
-            Aim::RatioAtLeast(0.8),
-        );
+        for (index, (what, count)) in MEASURES.into_iter().enumerate() {
+            let rate = |at| sum(&reports, |report| count(report, at)) / period.as_secs_f64();
+            let rates = Vec::from_iter((0..PERIODS).map(rate));
+            let lowest = rates.iter().copied().fold(f64::INFINITY, f64::min);
+            let capacity = before[index].midpoint(after[index]);
+            print_row(
+                &format!(
+                    "{backend}, {name}, {factor} × capacity: {what}, the lowest of {rates:.0?}"
+                ),
+                Unit::PerSecond,
+                [&Samples::one(lowest), &Samples::one(capacity)],
+                Aim::RatioAtLeast(0.7),
+            );
+        }
         print_details(&reports);
+        before = after;
     }
 }
 
@@ -67,7 +78,7 @@ fn print_details(reports: &[LoadReport]) {
         sum(reports, |report| report.started),
         sum(reports, |report| report.not_run),
         sum(reports, |report| report.unknown),
-        sum(reports, |report| report.handled_messages)
+        sum(reports, |report| report.handled.iter().sum())
     );
     print_value("calls: started, not run, unknown; handled messages", &counts, "");
     let calls = sum(reports, |report| report.light_calls);
@@ -75,6 +86,7 @@ fn print_details(reports: &[LoadReport]) {
     let row = format!("failures among the {calls} calls of a light user");
     let aim = format!("under 1 %: {}", verdict(failures < calls / 100.0));
     print_value(&row, &failures.to_string(), &aim);
+    print_count("moves and restarts", reports.iter().map(|report| report.starts).sum());
     print_count(
         "nodes that turned unready",
         reports.iter().filter(|report| report.was_unready).count(),

@@ -64,7 +64,10 @@ pub(crate) struct LoadReport {
     pub(crate) light_calls: usize,
     pub(crate) light_failures: usize,
     pub(crate) was_unready: bool,
-    pub(crate) handled_messages: usize,
+    /// The stored messages that were handled in each period.
+    pub(crate) handled: [usize; PERIODS],
+    /// The children and the shards that have started on the node.
+    pub(crate) starts: usize,
 }
 
 /// What the benchmark asks of the accounts of a node.

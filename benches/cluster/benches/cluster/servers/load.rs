@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ordu::Node;
+use ordu::inspect::Stats;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -52,7 +53,8 @@ pub(super) async fn run(node: &Node, workload: Workload, pace: Pace, time: Durat
             }
         }
     }
-    let handled_before = node.stats().entities.handled_messages;
+    let mut before = node.stats();
+    let starts_before = starts(&before);
     let load = Arc::new(Load {
         node: node.clone(),
         workers,
@@ -69,16 +71,26 @@ pub(super) async fn run(node: &Node, workload: Workload, pace: Pace, time: Durat
         }
         Pace::OpenLoop { per_second } => drop(tokio::spawn(Arc::clone(&load).flood(per_second))),
     }
-    while load.began.elapsed() < time {
-        tokio::spawn(Arc::clone(&load).call_as_light_user());
-        sleep(LIGHT_PAUSE).await;
+    let mut handled = [0; PERIODS];
+    for (period, handled) in (1..).zip(&mut handled) {
+        while load.began.elapsed() < time * period / PERIODS as u32 {
+            tokio::spawn(Arc::clone(&load).call_as_light_user());
+            sleep(LIGHT_PAUSE).await;
+        }
+        let now = node.stats();
+        *handled = (now.entities.handled_messages - before.entities.handled_messages) as usize;
+        before = now;
     }
-    let handled_messages = (node.stats().entities.handled_messages - handled_before) as usize;
     // Each open call holds a reference.
     while 1 < Arc::strong_count(&load) {
         sleep(LIGHT_PAUSE).await;
     }
-    LoadReport { handled_messages, ..*load.report.lock().unwrap() }
+    let starts = starts(&node.stats()) - starts_before;
+    LoadReport { handled, starts, ..*load.report.lock().unwrap() }
+}
+
+fn starts(stats: &Stats) -> usize {
+    (stats.totals.moves + stats.totals.failovers + stats.totals.restarts) as usize
 }
 
 impl Load {
