@@ -27,7 +27,7 @@ export function signature({ name, parameters }) {
 }
 
 function latency(kind, ms) {
-  return kind.calls_per_second > 0 ? duration(ms) : "–";
+  return kind.calls_per_second > 0 && kind.max_ms > 0 ? duration(ms) : "–";
 }
 
 /** After a pause that has reached only some shards, both buttons make sense. */

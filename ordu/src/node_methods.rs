@@ -234,8 +234,9 @@ impl Node {
     /// is cut off, and the leave returns [`LeaveError::StateLost`].
     ///
     /// The node starts no new [jobs](crate::Job), and notifies the running ones. It waits for them
-    /// while their shards move, and drops them after half of the timeout. They then restart on
-    /// other nodes. The last node with a kind of entity keeps its shards until its jobs have ended.
+    /// before it moves its children, and drops them after half of the timeout, or if the store is
+    /// out of reach. They then restart on other nodes. Meanwhile, its shards move only to members
+    /// that are not stopping too, so all nodes can leave at once and still finish their jobs.
     ///
     /// A shard moves once its running turns and its stop hooks have committed. After three quarters
     /// of the timeout it cuts them off, and the leave returns [`LeaveError::CutOff`].

@@ -77,6 +77,9 @@ pub struct Limits {
     pub handshake: Duration,
     /// How long a write may stall before the session ends. Default: 10 s.
     pub write_stall: Duration,
+    /// How long the [second connection](crate::Tcp::separate_messages) may deliver nothing of what
+    /// the peer has sent, before the session ends. Default: 1.5 s.
+    pub read_stall: Duration,
     /// Maximum number of accepted connections that are waiting for their first message. The same
     /// limit applies separately to connections in the rest of the handshake. New connections evict
     /// stalled ones. Default: 64.
@@ -92,6 +95,7 @@ impl Limits {
         let limits = [
             ("handshake", self.handshake.is_zero()),
             ("write_stall", self.write_stall.is_zero()),
+            ("read_stall", self.read_stall.is_zero()),
             ("unauthenticated", self.unauthenticated == 0),
             ("sessions", self.sessions == 0),
         ];
@@ -105,6 +109,7 @@ impl Default for Limits {
         Self {
             handshake: HANDSHAKE_TIMEOUT,
             write_stall: Duration::from_secs(10),
+            read_stall: Duration::from_millis(1_500),
             unauthenticated: UNAUTHENTICATED_MAX,
             sessions: SESSIONS_MAX,
         }

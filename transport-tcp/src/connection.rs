@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::task::coop;
 
 use crate::net::{Net, within};
+use crate::progress::Progress;
 use crate::session::{MessageDuty, Session};
 use crate::shared::{Delivery, Shared};
 use crate::writer_queue::WriterQueue;
@@ -62,7 +63,14 @@ pub(crate) fn carry<N: Net>(
     }));
     Box::pin(async move {
         let Session { peer, end, .. } = &*connection.session;
-        let ended = end.cancels(connection.read(incoming, reader)).await;
+        let read = async {
+            tokio::select! {
+                biased;
+                ended = connection.read(incoming, reader) => ended,
+                error = connection.stalled(), if is_second => Err(error),
+            }
+        };
+        let ended = end.cancels(read).await;
         tracing::debug!(%peer, is_second, ?ended, "session ended");
         end.raise();
     })
@@ -82,6 +90,20 @@ impl<N: Net> Connection<N> {
 
     fn writer_queue(&self) -> &WriterQueue {
         if self.is_second { &self.session.second.writer_queue } else { &self.session.writer_queue }
+    }
+
+    /// Returns `None` for the first connection, which the heartbeats watch.
+    fn progress(&self) -> Option<&Progress> {
+        self.is_second.then_some(&self.session.second.progress)
+    }
+
+    /// Completes when the second connection has stalled.
+    async fn stalled(&self) -> io::Error {
+        let Session { peer, second, writer_queue, .. } = &*self.session;
+        second.progress.stalled(self.net(), self.shared.limits.read_stall, writer_queue).await;
+        tracing::warn!(%peer, "the message connection has stalled; replacing the session");
+        self.shared.suspend_second(peer);
+        io::ErrorKind::TimedOut.into()
     }
 
     /// Sends `out`, and then the frames of the writer queue. Sends one record at a time, so that a
@@ -105,8 +127,8 @@ impl<N: Net> Connection<N> {
             // `Notice::Finished` are sent.
             let (notice, acks) = writer_queue.take_notices();
             writer.handle_acks(acks, &mut out);
-            if notice == Some(Notice::NeedsSecond) {
-                writer.write_notice(Notice::NeedsSecond, &mut out);
+            if let Some(notice @ (Notice::NeedsSecond | Notice::Written(_))) = notice {
+                writer.write_notice(notice, &mut out);
             }
             let duty =
                 if self.is_second { MessageDuty::Leave } else { session.second.duty_of_first() };
@@ -153,6 +175,7 @@ impl<N: Net> Connection<N> {
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
+            self.progress().inspect(|progress| progress.add_written(written));
             rest = &rest[written..];
         }
         within(net, limit, stream.flush()).await.ok_or(stalled)?
@@ -184,10 +207,14 @@ impl<N: Net> Connection<N> {
                     Some(Notice::Finished) => return Ok(()),
                     Some(Notice::NeedsSecond) => self.session.second.request(),
                     Some(Notice::Switched) => self.handle_switch().await?,
+                    Some(Notice::Written(bytes)) => self.session.second.progress.expect(bytes),
                     Some(Notice::Ack) | None => (),
                 }
             }
-            if stream.read_buf(reader.buffer()).await? == 0 {
+            self.progress().inspect(|progress| progress.begin_read());
+            let bytes = stream.read_buf(reader.buffer()).await?;
+            self.progress().inspect(|progress| progress.end_read(bytes));
+            if bytes == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }

@@ -26,6 +26,7 @@ mod first;
 mod greet;
 mod net;
 mod permits;
+mod progress;
 mod runtime;
 mod second;
 mod session;

@@ -12,6 +12,10 @@
 //!    its last message there.
 //! 2. The acceptor answers with the same notice, following its own last message.
 //! 3. Each side uses the second connection once its caller has handled all earlier frames.
+//!
+//! If the connection [stalls](crate::progress), the session ends, and the next one keeps its
+//! messages on the first connection for a while. So if the fault is still there, it stops the
+//! heartbeats too, and the node treats it like any broken link.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +58,11 @@ pub(crate) async fn open<N: Net>(
         }
     };
     let opened = async {
+        if let Some(until) = shared.second_suspended_until(&session.peer) {
+            second.set_failure("the previous one stalled, and was replaced".into());
+            session.fall_back();
+            net.sleep_until(until).await;
+        }
         second.needed().await;
         session.writer_queue.post(Notice::NeedsSecond);
         tokio::join!(fall_back, connect);
@@ -98,6 +107,9 @@ pub(crate) fn start<N: Net>(
     mut stream: N::Stream,
     mut handshake: Handshake,
 ) -> Result<(), ConnectError> {
+    if shared.second_suspended_until(&session.peer).is_some() {
+        return Err(ConnectError::Closing);
+    }
     let state = shared.open_state()?;
     state.endpoint.check_credentials(&handshake)?;
     // This node has already admitted a second connection, but the dialer gave up on it and is

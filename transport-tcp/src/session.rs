@@ -6,6 +6,7 @@ use ordu_core::NodeId;
 use ordu_core::internal::connection::{Handshake, Peer, Proof, SessionId};
 use tokio::sync::{Mutex, MutexGuard, SetOnce, watch};
 
+use crate::progress::Progress;
 use crate::signal::Signal;
 use crate::writer_queue::WriterQueue;
 
@@ -74,6 +75,7 @@ pub(crate) enum MessageDuty {
 pub(crate) struct MessageConnection {
     /// Accepts frames before the connection opens.
     pub(crate) writer_queue: WriterQueue,
+    pub(crate) progress: Progress,
     /// The credential that authenticated the peer. Set when the connection is admitted.
     pub(crate) proof: SetOnce<Proof>,
     /// Raised once the caller has handled all frames before the peer's `Notice::Switched`.

@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
 
 use ordu_core::internal::Map;
 use ordu_core::internal::connection::{ConnectError, Endpoint, Entropy, Identity};
 use ordu_core::transport::TransportEvent;
-use ordu_core::{Address, Blob, NodeId};
+use ordu_core::{Address, Blob, NodeId, Time};
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::config::Limits;
@@ -22,6 +23,9 @@ const RUNNING_MAX: u32 = 1 << 20;
 
 /// How many ended connections may still hold a socket before new second connections are refused.
 const ENDED_MAX: usize = 64;
+
+/// How long the first connection carries the messages after the second one has stalled.
+const SUSPENSION: Duration = Duration::from_secs(30);
 
 pub(crate) struct Shared<N: Net> {
     pub(crate) net: Arc<N>,
@@ -47,6 +51,8 @@ pub(crate) struct TransportState {
     pub(crate) dials: Map<Address, Arc<Signal>>,
     /// A session holds the lock of its peer from its `Connected` event to its `Disconnected` event.
     report_locks: Map<NodeId, Arc<AsyncMutex<()>>>,
+    /// Until when each peer gets no second connection.
+    suspensions: Map<NodeId, Time>,
 }
 
 /// The arguments of [`Tcp::separate_messages`](crate::Tcp::separate_messages).
@@ -98,6 +104,7 @@ impl<N: Net> Shared<N> {
                 endpoint,
                 dials,
                 report_locks,
+                suspensions: Map::new(),
             }),
             routes: Mutex::default(),
         }
@@ -105,6 +112,18 @@ impl<N: Net> Shared<N> {
 
     pub(crate) fn second_net(&self) -> &N {
         self.messages.get().map_or(&self.net, |messages| &messages.net)
+    }
+
+    /// Keeps the messages of `peer` on the first connection for a while.
+    pub(crate) fn suspend_second(&self, peer: &NodeId) {
+        let now = self.net.now();
+        let suspensions = &mut self.state().suspensions;
+        suspensions.retain(|_, until| now < *until);
+        suspensions.insert(peer.clone(), now + SUSPENSION);
+    }
+
+    pub(crate) fn second_suspended_until(&self, peer: &NodeId) -> Option<Time> {
+        self.state().suspensions.get(peer).copied().filter(|until| self.net.now() < *until)
     }
 
     /// Returns the identity with the current credentials.

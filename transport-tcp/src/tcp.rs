@@ -114,6 +114,9 @@ impl<N: Net> Tcp<N> {
     /// ends if either connection breaks. [`Transport::close`] does not wait for the second. A
     /// session with an embedded node has no second connection.
     ///
+    /// The session also ends if the second connection [stalls](crate::Limits::read_stall). For the
+    /// next 30 s, frames then use the first connection.
+    ///
     /// The task that reads the second connection calls `receive` directly for each frame, which
     /// avoids a task switch. To preserve order, these calls start only once `next` has returned all
     /// earlier data frames and is called again. They stop before `Disconnected`, or when `receive`
@@ -134,8 +137,8 @@ impl<N: Net> Tcp<N> {
         assert!(self.shared.messages.set(messages).is_ok(), "the messages are already separate");
     }
 
-    /// Returns each peer whose [second connection](Tcp::separate_messages) fails to open, with the
-    /// reason.
+    /// Returns each peer whose [second connection](Tcp::separate_messages) fails to open or has
+    /// stalled, with the reason.
     ///
     /// The node that dialled the session lists its peer after the first failed attempt. The other
     /// node does so after the handshake timeout.

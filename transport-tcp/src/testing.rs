@@ -8,13 +8,14 @@ use std::{io, mem};
 
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Time, WallTime};
-use tokio::io::{DuplexStream, duplex};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use tokio::time::Instant;
 
 use crate::net::Net;
 
 type Accepted = (DuplexStream, SocketAddr);
+type Wire = Arc<AsyncMutex<()>>;
 
 /// The view of one host on the network.
 #[derive(Clone)]
@@ -26,6 +27,9 @@ pub(crate) struct VirtualNet {
     pub(crate) connections: Arc<Mutex<usize>>,
     /// Whether the tasks of this view never run.
     pub(crate) is_blocked: bool,
+    /// If set, each new connection gets a wire here, in the order of their dials. While a test
+    /// holds the lock of a wire, no bytes pass.
+    pub(crate) wires: Option<Arc<Mutex<Vec<Wire>>>>,
 }
 
 impl VirtualNet {
@@ -37,6 +41,7 @@ impl VirtualNet {
             listeners: Arc::default(),
             connections: Arc::default(),
             is_blocked: false,
+            wires: None,
         }
     }
 
@@ -86,12 +91,34 @@ impl Net for VirtualNet {
     }
 
     async fn connect(&self, address: &str) -> io::Result<DuplexStream> {
-        let (near, far) = duplex(64 << 10);
+        let (near, mut far) = duplex(64 << 10);
+        if let Some(wires) = &self.wires {
+            let wire = Arc::default();
+            wires.lock().unwrap().push(Arc::clone(&wire));
+            let (middle, end) = duplex(64 << 10);
+            tokio::spawn(forward(mem::replace(&mut far, end), middle, wire));
+        }
         let listeners = self.listeners.lock().unwrap();
         let sent = listeners.get(address).and_then(|to| to.send((far, self.address())).ok());
         *self.connections.lock().unwrap() += usize::from(sent.is_some());
         sent.map(|()| near).ok_or(io::ErrorKind::ConnectionRefused.into())
     }
+}
+
+/// Copies bytes in both directions, whenever `wire` is not locked.
+async fn forward(near: DuplexStream, far: DuplexStream, wire: Wire) {
+    let copy = async |mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>| {
+        let mut bytes = Vec::with_capacity(1_000);
+        while from.read_buf(&mut bytes).await? != 0 {
+            drop(wire.lock().await);
+            to.write_all(&bytes).await?;
+            bytes.clear();
+        }
+        drop(wire.lock().await);
+        to.shutdown().await
+    };
+    let [(from_near, to_near), (from_far, to_far)] = [near, far].map(split);
+    drop(tokio::join!(copy(from_near, to_far), copy(from_far, to_near)));
 }
 
 /// Lets time pass. On a paused clock, all other tasks first run until they wait.

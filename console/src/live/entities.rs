@@ -85,7 +85,7 @@ fn kinds(node: &Node, reports: &Reports) -> Vec<Kind> {
             methods: methods.iter().map(method).collect(),
             shards: stats.shards,
             awake: stats.awake,
-            calls_per_second: rounded(stats.calls_per_second),
+            calls_per_second: rounded(stats.calls_per_second + stats.stored_calls_per_second),
             failures_per_second: rounded(stats.failures_per_second),
             mean_ms: rounded(stats.mean_latency.as_secs_f64() * 1e3),
             max_ms: rounded(stats.max_latency.as_secs_f64() * 1e3),

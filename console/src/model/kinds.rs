@@ -29,7 +29,7 @@ pub struct Kind {
     pub shards: usize,
     /// The entities in memory.
     pub awake: usize,
-    /// The rate of completed calls.
+    /// The rate of completed calls, including messages and timers.
     pub calls_per_second: f64,
     /// The rate of calls that have failed without a reply from their method.
     pub failures_per_second: f64,
@@ -37,7 +37,7 @@ pub struct Kind {
     pub mean_ms: f64,
     /// The highest such latency.
     pub max_ms: f64,
-    /// The calls and the timers that wait for their turns.
+    /// The calls, timers and messages that wait for their turns.
     pub waiting: usize,
     /// The age of the oldest message that is next for its entity.
     pub message_delay_ms: u64,

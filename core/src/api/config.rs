@@ -16,9 +16,10 @@ use crate::ring::Weight;
 use crate::spec::{UserStrategies, VoterSet, VoterStore, Voters, VotersError};
 use crate::types::limits::{
     DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, JOURNAL_BYTES_MAX, KINDS_MAX, MEMBERS_MAX,
-    METADATA_ENTRIES_MAX, NAMESPACES_MAX, STRATEGIES_MAX, VALUE_BYTES_MAX,
+    METADATA_ENTRIES_MAX, METHODS_MAX, NAMESPACES_MAX, STRATEGIES_MAX, VALUE_BYTES_MAX,
 };
 use crate::types::{Address, Blob, Labels, Name, Namespace, NodeId, Role, Scope, hash64};
+use crate::wire::entry::MethodHash;
 
 /// The configuration of a [`Node`](crate::Node), fixed at its start.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -41,6 +42,10 @@ pub struct Config {
     /// The version of the code of each kind, by which rollouts place children. A kind that is not
     /// listed has version 1.
     pub versions: Vec<(String, u32)>,
+    /// The methods that the code of each kind has, for
+    /// [`MemberView::has_method`](crate::MemberView::has_method). A kind that is not listed is
+    /// assumed to have all methods. Maximum: 16,384 kinds and methods together.
+    pub methods: Vec<(String, Vec<String>)>,
     /// The role of the node. Default: [`Role::Worker`], which runs children.
     pub role: Role,
     /// Labels set by the operator, visible to all members.
@@ -221,6 +226,7 @@ impl Config {
             may_create_cluster: true,
             kinds: Vec::new(),
             versions: Vec::new(),
+            methods: Vec::new(),
             role: Role::default(),
             labels: Labels::new(),
             metadata: BTreeMap::new(),
@@ -278,6 +284,7 @@ impl Config {
             ("max_journal_bytes", self.max_journal_bytes, JOURNAL_BYTES_MAX),
             ("max_all_journals_bytes", self.max_all_journals_bytes, usize::MAX),
             ("kinds", self.kinds.len().max(self.versions.len()).max(1), KINDS_MAX),
+            ("methods", self.method_hashes().count().max(1), METHODS_MAX),
             ("modes", self.modes.len().max(1), KINDS_MAX),
             ("namespaces", self.namespaces.len().max(1), NAMESPACES_MAX),
             ("strategies", self.strategies.names().count().max(1), STRATEGIES_MAX),
@@ -385,6 +392,14 @@ impl Config {
             Some((_, name)) => format!("this node declares supervisor {name:?} as {mode:?}"),
             None => format!("this node declares supervisor {scope:?} as {mode:?}"),
         }
+    }
+
+    /// Each kind also counts with an empty name, which shows that its methods are listed.
+    pub(crate) fn method_hashes(&self) -> impl Iterator<Item = MethodHash> {
+        self.methods.iter().flat_map(|(kind, methods)| {
+            let names = methods.iter().map(String::as_str).chain([""]);
+            names.map(|method| MethodHash::of(kind, method))
+        })
     }
 
     pub(crate) fn delta_limits(&self) -> DeltaLimits {

@@ -21,7 +21,7 @@ use crate::types::{
     Address, Blob, ChildId, Generation, Incarnation, Labels, Name, Namespace, NodeId, ProcessId,
     Role, Scope, Time,
 };
-use crate::wire::entry::DeletionReason;
+use crate::wire::entry::{DeletionReason, MethodHash};
 use crate::wire::message::{ClaimKey, Envelope};
 
 /// An output of a [`Node`](crate::Node). The caller must carry out all outputs, in order.
@@ -335,6 +335,8 @@ pub struct MemberView {
     /// The kinds of processes that the member can run. The list is empty if the member's role does
     /// not allow it to run children.
     pub kinds: Vec<String>,
+    #[serde(skip)]
+    pub(crate) methods: Vec<MethodHash>,
     /// Labels set by the member's operator.
     pub labels: Labels,
     /// Whether the member has reached its maximum number of children
@@ -355,6 +357,13 @@ impl MemberView {
         self.kinds.iter().any(|own| own == kind).then(|| Fitness::find(&self.fitness, kind))
     }
 
+    /// Returns whether the member's code for `kind` has `method`; `None` if it has no such code.
+    /// See [`Config::methods`](crate::Config::methods).
+    pub fn has_method(&self, kind: &str, method: &str) -> Option<bool> {
+        let lists = |method| self.methods.contains(&MethodHash::of(kind, method));
+        self.kinds.iter().any(|own| own == kind).then(|| lists(method) || !lists(""))
+    }
+
     /// Returns the view of a member with `Role::Worker`, no address, and empty `kinds` and
     /// `labels`.
     pub fn new(node: NodeId, incarnation: Incarnation, status: MemberStatus) -> Self {
@@ -365,6 +374,7 @@ impl MemberView {
             status,
             role: Role::Worker,
             kinds: Vec::new(),
+            methods: Vec::new(),
             labels: Labels::new(),
             full: false,
             weight: Weight::DEFAULT,

@@ -75,6 +75,7 @@ impl Announcement {
             address: config.address.clone(),
             kinds: if runs_children { config.kinds.clone() } else { Vec::new() },
             versions: if runs_children { config.versions.clone() } else { Vec::new() },
+            methods: if runs_children { config.method_hashes().collect() } else { Vec::new() },
             presence: self.presence,
             role: config.role,
             labels: config.labels.clone(),

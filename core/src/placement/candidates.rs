@@ -185,7 +185,7 @@ impl CandidateSet {
     /// Returns whether `node` is unfit for any kind.
     pub(crate) fn is_unfit(&self, node: &NodeId) -> bool {
         let mut kinds = self.members.get(node).into_iter().flat_map(|member| &member.fitness);
-        kinds.any(|(_, fitness)| *fitness == Fitness::Unfit)
+        kinds.any(|(_, fitness)| fitness.is_unfit())
     }
 
     /// Returns an exclusion if `node` is doubtful or unfit for `kind`, and a fit member can run the
@@ -199,7 +199,7 @@ impl CandidateSet {
         let exclusion = match self.members.get(node)?.fitness_for(kind) {
             Fitness::Fit => return None,
             Fitness::Doubtful => Exclusion::Doubtful,
-            Fitness::Unfit => Exclusion::Unfit,
+            Fitness::Unfit | Fitness::Blocked | Fitness::Stopping => Exclusion::Unfit,
         };
         let is_alternative = |(other, member): (&NodeId, &MemberEntry)| {
             member.fitness_for(kind) == Fitness::Fit && is_able(other)

@@ -94,9 +94,19 @@ pub enum Fitness {
     Doubtful,
     /// Its children move away, as in a drain.
     Unfit,
+    /// Like `Unfit`, because no task runs on the member's runtime. Such a member cannot answer
+    /// questions about its health, so its peers report that for it.
+    Blocked,
+    /// Like `Unfit`, because the member is finishing its work, and will then leave.
+    Stopping,
 }
 
 impl Fitness {
+    /// Returns whether the member's children move away.
+    pub const fn is_unfit(self) -> bool {
+        matches!(self, Self::Unfit | Self::Blocked | Self::Stopping)
+    }
+
     pub(crate) fn find(by_kind: &[(String, Self)], kind: &str) -> Self {
         by_kind.iter().find(|(name, _)| name == kind).map_or(Self::Fit, |(_, fitness)| *fitness)
     }

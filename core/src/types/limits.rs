@@ -57,6 +57,8 @@ pub const JOURNAL_BYTES_MAX: usize = 1 << 30;
 pub const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// Maximum number of process kinds that one node can register in `Config::kinds`.
 pub const KINDS_MAX: usize = 1_024;
+/// Maximum number of methods, of all kinds together, that one node can list in `Config::methods`.
+pub const METHODS_MAX: usize = 16_384;
 /// The limit on the states that members offer to the next node of one moving child. At the
 /// limit, a node accepts a new offer only from a member that has none yet. Without faulty members,
 /// a moving child usually has one such state.

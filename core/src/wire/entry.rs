@@ -26,10 +26,10 @@ use crate::quorum::{Mode, SharedSettings};
 use crate::resolution::{Origin, Precedence, Rank};
 use crate::ring::Weight;
 use crate::spec::{ChildOutcome, ChildSpec, Fitness, Restart};
-use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, NAMESPACES_MAX, STRATEGIES_MAX};
+use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, METHODS_MAX, NAMESPACES_MAX, STRATEGIES_MAX};
 use crate::types::{
     Address, Blob, ChildId, Generation, Incarnation, Labels, MemberId, MemberKey, Name, Namespace,
-    NodeId, ProcessId, Role, Scope, Stamp, ThinList,
+    NodeId, ProcessId, Role, Scope, Stamp, ThinList, hash64, hash64_seeded,
 };
 
 /// The format version of the journal entries that this build writes.
@@ -544,6 +544,8 @@ pub(crate) struct MemberEntry {
     /// The version of the code of each kind, unless it is 1.
     #[serde(deserialize_with = "truncated::<_, _, KINDS_MAX>")]
     pub(crate) versions: Vec<(String, u32)>,
+    #[serde(deserialize_with = "truncated::<_, _, METHODS_MAX>")]
+    pub(crate) methods: Vec<MethodHash>,
     pub(crate) presence: MemberPhase,
     pub(crate) role: Role,
     pub(crate) labels: Labels,
@@ -574,6 +576,17 @@ impl MemberEntry {
         let version =
             self.versions.iter().find(|(name, _)| name == kind).map_or(1, |(_, version)| *version);
         self.kinds.iter().any(|name| name == kind).then_some(version)
+    }
+}
+
+/// Stands for a method of a kind. The names would make a member's entry several times as large.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct MethodHash([u8; 4]);
+
+impl MethodHash {
+    pub(crate) fn of(kind: &str, method: &str) -> Self {
+        let hash = hash64_seeded(method.as_bytes(), hash64(kind.as_bytes()));
+        Self((hash as u32).to_be_bytes())
     }
 }
 

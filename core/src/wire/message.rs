@@ -449,7 +449,7 @@ pub enum CallFailure {
     #[error("is of kind {kind:?}, not {expected:?}")]
     OtherKind { kind: String, expected: String },
     /// The code of the process lacks the method. The message was not delivered.
-    #[error("has no method {method:?}; call a new method only when all nodes have it")]
+    #[error("has no method {method:?}; deploy it to all nodes before you call it")]
     UnknownMethod {
         /// The name of the method; empty for a message to a group.
         method: String,

@@ -49,7 +49,7 @@ impl Connection {
                     }
                     Some(Ok(_)) => (),
                     Some(Err(error)) => break explain(error),
-                    None => break StoreError::new("the connection has closed"),
+                    None => break StoreError::unavailable("the connection has closed"),
                 }
             })
         });
@@ -114,14 +114,17 @@ pub(crate) fn explain(error: Error) -> StoreError {
             false => "check the URL, and that PostgreSQL runs",
         };
         let reason = format!("{error}{cause}; {advice}");
-        return StoreError::new(reason).with_source(error);
+        let is_io = error.source().is_some_and(<dyn std::error::Error>::is::<io::Error>);
+        let is_away = error.is_closed() || is_io && !is_from_tls(&error);
+        let kind = if is_away { StoreErrorKind::Unavailable } else { StoreErrorKind::Other };
+        return StoreError::with_kind(kind, reason).with_source(error);
     };
     let advice = match error.code().code() {
         // `ordu_begin` raises these two.
         "OR001" => "connect to a primary",
         "OR002" => "bring the first one back",
         "OR003" => {
-            return StoreError::new(format!(
+            return StoreError::unavailable(format!(
                 "{Moved}; if this lasts, check `metadatasynced` in pg_dist_node"
             ))
             .with_source(Moved);
@@ -138,8 +141,12 @@ pub(crate) fn explain(error: Error) -> StoreError {
         }
         _ => "see the log of PostgreSQL",
     };
-    let is_full = *error.code() == SqlState::DISK_FULL;
-    let kind = if is_full { StoreErrorKind::Full } else { StoreErrorKind::Other };
+    let kind = match error.code().code().split_at(2) {
+        ("53", "100") => StoreErrorKind::Full,
+        // Broken connections, scarce resources, a server that starts or stops, and locks.
+        ("08" | "53" | "57", _) | ("55", "P03") => StoreErrorKind::Unavailable,
+        _ => StoreErrorKind::Other,
+    };
     let failure = StoreError::with_kind(kind, format!("{}; {advice}", error.message()));
     let is_locked = *error.code() == SqlState::LOCK_NOT_AVAILABLE;
     if is_locked { failure.with_source(LockTimeout) } else { failure }

@@ -114,7 +114,9 @@ impl Connector {
             async move {
                 let connection = attempt.await.map_err(|error| match count {
                     1 => error,
-                    _ => StoreError::new(format!("host {}: {error}", index + 1)),
+                    _ => {
+                        StoreError::with_kind(error.kind(), format!("host {}: {error}", index + 1))
+                    }
                 })?;
                 self.latest.store(index, Ordering::Relaxed);
                 Ok(connection)
@@ -154,7 +156,7 @@ impl Connector {
     ) -> Result<Connection, StoreError> {
         let advice = "no answer within `connect_timeout`; check the URL, and that PostgreSQL runs";
         let result = timeout(self.timeout, self.log_in(config, modes)).await;
-        result.map_err(|_| StoreError::new(advice))?
+        result.map_err(|_| StoreError::unavailable(advice))?
     }
 
     async fn log_in(
@@ -203,9 +205,8 @@ fn can_depend_on_tls(error: &Error, mode: SslMode) -> bool {
 async fn resolve(host: &Host) -> Result<Vec<IpAddr>, StoreError> {
     match lookup_host((host.name.as_str(), host.port)).await {
         Ok(addresses) => Ok(addresses.map(|address| address.ip()).collect()),
-        Err(error) => {
-            Err(StoreError::new(format!("{error}; check the host in the URL")).with_source(error))
-        }
+        Err(error) => Err(StoreError::unavailable(format!("{error}; check the host in the URL"))
+            .with_source(error)),
     }
 }
 

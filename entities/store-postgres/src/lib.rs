@@ -147,7 +147,8 @@ impl Postgres {
         F: Future<Output = Result<String, E>> + Send + 'static,
         E: fmt::Display + 'static,
     {
-        let explain = |error: E| StoreError::new(format!("cannot get its password: {error}"));
+        let explain =
+            |error: E| StoreError::unavailable(format!("cannot get its password: {error}"));
         if let Ok(pool) = &mut self.pool {
             pool.connector_mut().set_password(Arc::new(move || source().map_err(explain).boxed()));
         }

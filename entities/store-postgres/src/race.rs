@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use ordu::store::StoreError;
+use ordu::store::{StoreError, StoreErrorKind};
 use tokio::time::{Instant, timeout};
 
 /// How long an attempt runs before the next one starts in parallel.
@@ -42,7 +42,7 @@ pub(crate) async fn race<T, F: Future<Output = Result<T, StoreError>>>(
                 waiting.extend(failed.drain(..));
             }
             Err(_) => {
-                errors.insert(count, StoreError::new("another address does not answer"));
+                errors.insert(count, StoreError::unavailable("another address does not answer"));
                 break;
             }
         }
@@ -52,7 +52,10 @@ pub(crate) async fn race<T, F: Future<Output = Result<T, StoreError>>>(
 
 pub(crate) fn combine(mut errors: Vec<StoreError>) -> StoreError {
     errors.dedup();
-    let join = |all, error| StoreError::new(format!("{all} | {error}"));
+    // An address that is away may be the primary, whatever the others say.
+    let is_away = errors.iter().any(|error| error.kind() == StoreErrorKind::Unavailable);
+    let kind = if is_away { StoreErrorKind::Unavailable } else { StoreErrorKind::Other };
+    let join = |all, error| StoreError::with_kind(kind, format!("{all} | {error}"));
     errors.into_iter().reduce(join).unwrap_or_else(|| StoreError::new("its host has no address"))
 }
 

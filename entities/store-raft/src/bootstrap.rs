@@ -109,6 +109,7 @@ mod tests {
                 disk,
                 named: own_names.unwrap_or_else(|| common.clone()),
                 leads: false,
+                votes: false,
             });
             all_nodes().into_iter().zip(presences).collect()
         })
@@ -150,7 +151,7 @@ mod tests {
             let mut answers = BTreeMap::new();
             for (index, node) in named.iter().enumerate() {
                 let disk = if index == backup { DiskState::Backup } else { DiskState::Empty };
-                let report = NodeReport { disk, named: named.clone(), leads: false };
+                let report = NodeReport { disk, named: named.clone(), leads: false, votes: false };
                 answers.insert(node.clone(), report);
             }
             let decisions = named.iter().map(|own| next_step(own, &named, &answers));

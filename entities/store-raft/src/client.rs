@@ -54,6 +54,9 @@ struct View {
     replicas: NodeNames,
     /// The nodes that had a replica at the last search that found no leader.
     present: NodeNames,
+    /// The nodes that answered at that search, but had an empty directory, or a new replica that
+    /// has no vote yet.
+    empty: NodeNames,
     /// The last status, or why there is none.
     status: Option<Result<Status, StoreError>>,
     /// Never becomes `false` again.
@@ -147,8 +150,12 @@ impl Client {
         };
         let mut answers = FuturesUnordered::from_iter(nodes.into_iter().map(probe));
         let mut present = NodeNames::new();
+        let mut empty = NodeNames::new();
         while let Some((answer, node)) = answers.next().await {
             let Response::Presence(found) = answer else { continue };
+            if matches!(found.disk, DiskState::Empty | DiskState::Replica(_)) && !found.votes {
+                empty.insert(node.clone());
+            }
             let own = self.host.group_id();
             let mut view = lock(&self.view);
             let group_id = own.or(view.group_id);
@@ -164,7 +171,9 @@ impl Client {
             }
             present.insert(node);
         }
-        lock(&self.view).present = present;
+        let mut view = lock(&self.view);
+        view.present = present;
+        view.empty = empty;
         None
     }
 
@@ -185,6 +194,9 @@ impl Client {
         let replicas = self.replicas();
         let view = lock(&self.view);
         let missing = &replicas - &view.present;
+        let empty = &replicas & &view.empty;
+        let unreachable = &missing - &empty;
+        let survivors = &view.present - &view.empty;
         // Check the log, because a restarted replica may not have applied any of its data yet.
         let is_blank = self.host.replica().is_some_and(|replica| {
             let ReplicaIdentity { group_id, replica: id } = replica.identity();
@@ -202,18 +214,28 @@ impl Client {
         } else if missing.is_empty() && view.present.iter().eq([self.host.node()]) && is_blank {
             "other nodes have its data; start them, or empty this directory to begin a new store"
                 .into()
-        } else if missing.is_empty() {
+        } else if replicas.len() <= 2 * empty.len() && !survivors.is_empty() {
+            format!(
+                "{} have lost their replicas, so it has no majority and will not resume by \
+                 itself; bring their directories back, or stop all nodes and run `ordu-store \
+                 recover --force` on the directory of {}",
+                list(&empty),
+                list(&survivors)
+            )
+        } else if unreachable.is_empty() {
             let present = list(&view.present);
             let advice = "see their health, and keep their round trips below 250 ms";
             format!("it has no leader, although {present} have replicas; {advice}")
-        } else if 2 * missing.len() < replicas.len() {
+        } else if 2 * (unreachable.len() + empty.len()) < replicas.len() {
             let advice = "check those links, and the health of the replicas";
-            format!("this node finds no leader, and cannot reach {}; {advice}", list(&missing))
+            format!("this node finds no leader, and cannot reach {}; {advice}", list(&unreachable))
         } else {
+            let lost = (!empty.is_empty()).then(|| format!(", and {} lost its data", list(&empty)));
             format!(
-                "it needs a majority of {}, but cannot reach {}",
+                "it needs a majority of {}, but cannot reach {}{}",
                 list(&replicas),
-                list(&missing)
+                list(&unreachable),
+                lost.unwrap_or_default()
             )
         }
     }
@@ -287,10 +309,19 @@ impl Client {
                     status.replicas.iter().map(|replica| replica.node.clone()),
                 );
                 let unnamed = &replicas - self.host.named();
-                if !self.host.named().contains(own) {
+                let named = self.host.named();
+                if replicas.len() < named.len() {
+                    Some(format!(
+                        "the settings name {} replicas, but it has only {}; run `ordu-store add` \
+                         for {}, or correct the settings",
+                        named.len(),
+                        replicas.len(),
+                        list(&(named - &replicas))
+                    ))
+                } else if !named.contains(own) {
                     None
                 } else if !replicas.contains(own) {
-                    let advice = "add its replica, or remove its name from the settings";
+                    let advice = format!("run `ordu-store add {own}`, or correct the settings");
                     Some(format!("{own} is named as a replica, but has none; {advice}"))
                 } else {
                     let advice = "add them, or nodes with empty disks could form a second store";

@@ -525,8 +525,12 @@ impl ReplicaHost {
     async fn presence(&self) -> NodeReport {
         let disk = self.disk_state();
         let replica = self.replica();
+        let votes = replica.as_ref().is_some_and(|replica| {
+            let nodes = replica.with_metrics(|metrics| Arc::clone(&metrics.membership_config));
+            nodes.voter_ids().any(|id| id == replica.identity().replica)
+        });
         let leads = if let Some(replica) = replica { replica.leads().await } else { false };
-        NodeReport { disk, named: self.named.clone(), leads }
+        NodeReport { disk, named: self.named.clone(), leads, votes }
     }
 
     fn disk_state(&self) -> DiskState {

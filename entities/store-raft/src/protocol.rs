@@ -275,6 +275,8 @@ pub(crate) struct NodeReport {
     pub(crate) named: NodeNames,
     /// Whether a majority has just confirmed this node as the leader.
     pub(crate) leads: bool,
+    /// Whether its replica is a voter, as far as it knows. One that replaces a lost disk is not.
+    pub(crate) votes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

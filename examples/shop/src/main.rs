@@ -26,6 +26,8 @@ use ordu_console::{AccessLevel, Console};
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
 use tokio::net::TcpListener;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use crate::cart::Cart;
 use crate::customer::Customer;
@@ -45,6 +47,9 @@ async fn main() -> ExitCode {
 }
 
 async fn serve() -> Result<(), Box<dyn Error>> {
+    // The filter quiets the libraries of the Raft store.
+    let filter: Targets = "info,openraft=off,lsm_tree=warn".parse()?;
+    tracing_subscriber::fmt().with_ansi(false).finish().with(filter).init();
     let setting = |name, default: &str| env::var(name).unwrap_or_else(|_| default.into());
     let listener = TcpListener::bind(setting("SHOP_HTTP", "127.0.0.1:8080")).await?;
     let name = setting("SHOP_NODE", "a");

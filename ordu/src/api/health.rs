@@ -8,7 +8,9 @@ use ordu_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::engine::lifecycle::Phase;
+use crate::engine::view::is_blocked;
 use crate::node::Node;
+use crate::node::shard_kind::ShardKind;
 use crate::telemetry::alert::{Subject, subject_of, title_of};
 use crate::telemetry::problem::{LASTING_DELAYS, Problem, Seed, SeedFailure};
 use crate::telemetry::queues::QueueView;
@@ -102,6 +104,7 @@ impl Health {
         let now = node.runtime().now();
         let phase = node.lifecycle().now();
         let mut problems = Vec::from_iter(join_problem(node, &phase));
+        problems.extend(blocked_runtimes(node));
         problems.extend(node.lifecycle().abstains(now).then_some(Problem::Abstaining));
         let wall = node.runtime().wall();
         let broken = node.links().sessions().broken_links();
@@ -155,6 +158,15 @@ fn drop_explained_skews(problems: &mut Vec<Problem>, own: &NodeId) {
     });
 }
 
+fn blocked_runtimes(node: &Node) -> impl Iterator<Item = Problem> {
+    let mut members = node.members();
+    members.retain(|member| match member.node == *node.id() {
+        true => node.lifecycle().is_blocked(),
+        false => member.status != MemberStatus::Down && is_blocked(member),
+    });
+    members.into_iter().map(|member| Problem::RuntimeBlocked { node: member.node })
+}
+
 fn join_problem(node: &Node, phase: &Phase) -> Option<Problem> {
     let symptoms = node.reporter().symptoms();
     if let (Phase::Joining, Some(progress)) = (phase, node.lifecycle().progress()) {
@@ -190,11 +202,21 @@ fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
     for scope in node.view().supervisors() {
         problems.extend(child_problems(machine, scope, &node.supervisor_name(scope)));
     }
+    // Nobody has declared the shards of a kind that a rollback has removed, and they end by
+    // themselves. If stored calls wait for that kind, `calls-stuck` says so.
+    problems.retain(|problem| {
+        !matches!(problem, Problem::Stranded { kind, .. } if is_removed_entity_kind(node, kind))
+    });
     problems.extend(other_arguments(node, machine));
     if let Err(RequestError::JournalFull { max, .. }) = machine.check_own_capacity() {
         problems.push(Problem::JournalFull { max });
     }
     problems
+}
+
+fn is_removed_entity_kind(node: &Node, kind: &String) -> bool {
+    ShardKind::decode(kind).is_some()
+        && !node.view().read().members.values().any(|member| member.kinds.contains(kind))
 }
 
 fn other_arguments(node: &Node, machine: &ordu_core::Node) -> Option<Problem> {

@@ -33,6 +33,7 @@ use crate::builder::tcp::TcpParts;
 use crate::driver::discovery::{Discovery, DiscoveryTask};
 use crate::driver::effects::Effects;
 use crate::driver::machine::Machine;
+use crate::driver::runtime_watch;
 use crate::driver::transport_events::forward_events;
 use crate::driver::voter_store::{self, RecordSaver, VoterStorage};
 use crate::driver::watchdog::{OnLeaseExpiry, Watchdog};
@@ -44,7 +45,7 @@ use crate::node::scopes::{DEFAULT, Domains};
 use crate::node::shard_kind::{SHARDS, ShardKind};
 use crate::node::{Node, NodeSetup};
 use crate::process::runner::{Kinds, ProcessFn, process_code};
-use crate::process::{Child, kind_of};
+use crate::process::{Actor, Child, kind_of};
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::observer::Observer;
@@ -131,7 +132,14 @@ impl NodeBuilder {
             let reason = "this name is reserved for the shards of entities; choose another ending";
             self.valid::<()>(format!("kind {:?}", C::KIND), Err(reason));
         }
-        self.add_kind(kind_of::<C>(env), process_code::<C>())
+        self.list_methods::<C>(C::KIND.to_owned()).add_kind(kind_of::<C>(env), process_code::<C>())
+    }
+
+    /// Tells the cluster that the children of `kind` have the methods of `A` on this node.
+    pub(crate) fn list_methods<A: Actor>(mut self, kind: String) -> Self {
+        let names = A::METHODS.iter().map(|method| method.name.to_owned());
+        self.config.methods.push((kind, names.collect()));
+        self
     }
 
     /// Returns the settings of the entity layer, which `create` makes on first use.
@@ -399,6 +407,7 @@ impl NodeBuilder {
         self.check()?;
         self.prepare_layer().await?;
         self.tcp.node.clone_from(&self.config.id);
+        self.tcp.limits.read_stall = self.config.failure_timeout / 2;
         let (transport, runtime) = self.bind().await?;
         let own_runtime = self.parts.own_runtime().unwrap_or_else(|| Arc::clone(&runtime));
         let watchdog = Watchdog::start(self.watched, Arc::clone(&runtime))
@@ -415,6 +424,7 @@ impl NodeBuilder {
         let created_at = runtime.now();
         let seeds = config.seeds.clone();
 
+        let failure_timeout = config.failure_timeout;
         let is_tcp = self.parts.messages.is_some();
         let sessions = Sessions::new(transport, own_runtime.clone(), Relay::new(&config, !seed));
         let links = Links::new(config.id.clone(), Arc::clone(&runtime), sessions, is_tcp);
@@ -446,6 +456,13 @@ impl NodeBuilder {
         let own = node.clone();
         own_runtime.spawn(Box::pin(async move { own.until_stopped(own.scheduler().run()).await }));
         own_runtime.spawn(Box::pin(forward_events(node.clone())));
+        // Only the default transport has a thread from which the runtime can be watched.
+        if is_tcp {
+            let own = node.clone();
+            Arc::clone(&own_runtime).spawn(Box::pin(async move {
+                own.until_stopped(runtime_watch::watch(&own, &*own_runtime, failure_timeout)).await;
+            }));
+        }
         Ok(node)
     }
 

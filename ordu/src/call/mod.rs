@@ -33,6 +33,7 @@
 //!   of `routing::Resend` and `routing::Refund`.
 //! * **Mailboxes.** `Router` leaves them to its embedder, so only this shell has their limits.
 
+pub(crate) mod deployment;
 pub(crate) mod error;
 pub(crate) mod monitor;
 pub(crate) mod options;
@@ -105,6 +106,16 @@ impl<R: Data> Call<R> {
     pub fn fail_fast(mut self) -> Self {
         self.fails_fast = true;
         self
+    }
+
+    /// Returns whether every node that runs this kind of child has this method. During a deploy
+    /// that adds the method, make the call only if this is `true`.
+    ///
+    /// It reads this node's list of members, and ignores those that are down. If no member runs the
+    /// kind, the answer is `false`. A rollback can make it `false` again at any time.
+    pub fn is_deployed(&self) -> bool {
+        let ((kind, method), _) = self.message.header().unwrap_or_default();
+        deployment::is_deployed(self.route.node(), kind, method)
     }
 
     /// Sends the call as a one-way message, without waiting for the method to run. The message is
@@ -226,6 +237,8 @@ impl Call<()> {
         }
         let node = self.route.node().clone();
         let watch = self.watch(is_send);
+        let ((kind, method), _) = self.message.header().unwrap_or_default();
+        deployment::check_call(&node, &watch, kind, method);
         self.timeout = watch.timeout(self.timeout);
         Box::pin(simulate(node, watch, spans::around_call(span, Box::pin(run(self)))))
     }

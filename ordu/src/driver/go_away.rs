@@ -8,6 +8,7 @@ use ordu_core::{CallError, CallFailure, Input, LeaveError, Time};
 use crate::engine::mail::Mail;
 use crate::links::Link;
 use crate::node::Node;
+use crate::node::operation::TIMEOUT;
 
 /// Drains the jobs and the calls, and then lets the leave continue. `halfway` is the moment at
 /// which half of the leave's remaining time has passed.
@@ -21,7 +22,10 @@ pub(super) async fn end_calls(node: Node, halfway: Time) {
     // Open calls get half of the remaining time. The store and the peers get another quarter.
     let rest = (halfway + half).since(runtime.now());
     let deadline = runtime.now() + rest / 4 * 3;
-    node.scheduler().until(runtime.now() + rest / 2, node.open_calls().ended()).await;
+    // Without the store, the calls of jobs and the commits in flight would use all of that time in
+    // vain. Ordinary calls still get their default timeout.
+    let for_calls = if node.layer().has_lost_store() { TIMEOUT.min(rest / 2) } else { rest / 2 };
+    node.scheduler().until(runtime.now() + for_calls, node.open_calls().ended()).await;
     node.layer().hand_over(node, deadline).await;
     let go_aways = node.links().all().into_iter().map(|link| async move {
         (!close_link(node, &link, deadline).await).then(|| link.node.clone())

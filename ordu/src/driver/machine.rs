@@ -148,11 +148,15 @@ impl MailHandler<Mail> for Machine {
         self.read_clocks();
         self.report_lag(Some(&mail));
         match mail {
-            Mail::Input(input) => {
-                if let Input::Process { number, event } = &input {
-                    self.effects.remove_if_ended(*number, event);
+            Mail::Input(Input::Process { number, event }) => {
+                if self.effects.accept_event(number, &event) {
+                    self.handle_input(Input::Process { number, event });
                 }
-                self.handle_input(input);
+            }
+            Mail::Input(input) => self.handle_input(input),
+            Mail::RuntimeBlocked => {
+                self.effects.abandon_moving_shards();
+                self.handle_input(Input::Tick);
             }
             Mail::Transport { input, room: _room, .. } => self.handle_input(input),
             Mail::Request { command, deadline, launch, answer } => {

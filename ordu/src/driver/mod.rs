@@ -6,6 +6,7 @@ mod go_away;
 mod lag;
 pub(crate) mod machine;
 pub(crate) mod retirement;
+pub(crate) mod runtime_watch;
 pub(crate) mod transport_events;
 pub(crate) mod voter_store;
 pub(crate) mod watchdog;

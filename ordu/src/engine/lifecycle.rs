@@ -33,6 +33,8 @@ pub(crate) struct Lifecycle {
     phase: Mutex<Phase>,
     /// Whether the phase is [`Phase::Ready`], for callers that need nothing else.
     is_ready: AtomicBool,
+    /// Whether no task has run on the runtime of the processes for the failure timeout.
+    is_blocked: AtomicBool,
     changed: Notify,
     progress: Mutex<Option<BootstrapProgress>>,
     leave_loss: Mutex<Option<LeaveError>>,
@@ -45,6 +47,7 @@ impl Lifecycle {
             scheduler,
             phase: Mutex::default(),
             is_ready: AtomicBool::default(),
+            is_blocked: AtomicBool::default(),
             changed: Notify::default(),
             progress: Mutex::default(),
             leave_loss: Mutex::default(),
@@ -58,6 +61,15 @@ impl Lifecycle {
 
     pub(crate) fn is_ready(&self) -> bool {
         self.is_ready.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::Acquire)
+    }
+
+    /// Returns the previous value.
+    pub(crate) fn set_blocked(&self, is_blocked: bool) -> bool {
+        self.is_blocked.swap(is_blocked, Ordering::AcqRel)
     }
 
     /// Changes the phase, and wakes all waiting tasks if the phase is different. The phase of a

@@ -26,6 +26,8 @@ pub(crate) enum Mail {
         answer: oneshot::Sender<Reply>,
     },
     Inspect(InspectFn),
+    /// The runtime of the processes has become [blocked](crate::driver::runtime_watch).
+    RuntimeBlocked,
     /// Stop the node at once, as in a crash.
     Abort,
 }

@@ -8,11 +8,12 @@ use async_trait::async_trait;
 use ordu_core::placement::Fitness;
 use ordu_core::transport::Runtime;
 use ordu_core::{CallFailure, LeaveError, MemberStatus, Time, WallTime, wire};
+use ordu_shards::UnavailableReason;
 
 use crate::driver::retirement::start_retirement;
 use crate::entity::cluster::clock_rounds::start_clock;
 use crate::entity::cluster::lost_writes::start_witness;
-use crate::entity::cluster::placement::{has_heir, wait_for_first_round};
+use crate::entity::cluster::placement::{wait_for_first_round, wait_for_stopping_members};
 use crate::entity::node_state::EntityStore;
 use crate::entity::ownership::heartbeats;
 use crate::entity::protocol::ShardCaller;
@@ -34,7 +35,8 @@ impl Layer for EntityStore {
     }
 
     fn readiness_delay(&self, node: &Node) -> Option<String> {
-        self.delay(node.runtime().now())
+        (self.service_status().departure().map(|_| "this node is stopping".to_owned()))
+            .or_else(|| self.delay(node.runtime().now()))
             .or_else(|| self.decoding_doubt())
             .or_else(|| Some(lack_of_owners(node)?.to_string()))
     }
@@ -43,9 +45,22 @@ impl Layer for EntityStore {
         wait_for_first_round(node, deadline).await;
     }
 
+    fn announce_fitness(&self, node: &Node) {
+        heartbeats::announce_fitness(node);
+    }
+
     fn prepare_leave(&self, node: &Node, began: Time, timeout: Duration) -> Option<Time> {
         self.stop_jobs(began + timeout / 2);
-        (self.is_busy() && !has_heir(node)).then(|| began + timeout / 8 * 5)
+        if !self.is_busy() {
+            return None;
+        }
+        // Whether another member will stay cannot be decided now, because its own signal may be on
+        // its way. An unfit node gives up its shards only for as long as there is a fit one. So if
+        // all nodes stop at once, their shards stay, and keep serving the jobs.
+        self.begin_leave(timeout);
+        self.service_status().set_departure(Fitness::Stopping);
+        heartbeats::announce_fitness(node);
+        Some(began + timeout / 8 * 5)
     }
 
     fn begin_leave(&self, timeout: Duration) {
@@ -60,11 +75,20 @@ impl Layer for EntityStore {
     }
 
     fn is_busy(&self) -> bool {
-        self.local_shards().is_some_and(|shards| shards.has_jobs())
+        // Without the store, a job can record neither a step nor its end.
+        self.local_shards().is_some_and(|shards| shards.has_jobs()) && !self.has_lost_store()
+    }
+
+    fn has_lost_store(&self) -> bool {
+        self.service_status().unavailable_reason() == Some(UnavailableReason::OutOfReach)
     }
 
     async fn hand_over(&self, node: &Node, deadline: Time) {
         if let Some(store) = self.embedded() {
+            // If all nodes stop at once, the slowest one still needs a majority of the replicas.
+            self.service_status().set_departure(Fitness::Unfit);
+            heartbeats::announce_fitness(node);
+            wait_for_stopping_members(node, deadline).await;
             node.scheduler().until(deadline, store.transfer_leadership()).await;
         } else {
             heartbeats::end(node, deadline).await;
@@ -149,7 +173,7 @@ fn lack_of_owners(node: &Node) -> Option<Problem> {
     let mut has_owners = false;
     for member in node.view().read().members.values() {
         for kind in member.kinds.iter().filter(|kind| ShardKind::decode(kind).is_some()) {
-            let is_unfit = member.fitness_for(kind) == Some(Fitness::Unfit);
+            let is_unfit = member.fitness_for(kind).is_some_and(Fitness::is_unfit);
             // Members that do not hear this node fall silent only after their own timeout.
             let is_silent = matches!(member.status, MemberStatus::Suspect | MemberStatus::Down);
             if !is_silent && !is_unfit {

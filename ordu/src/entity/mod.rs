@@ -39,7 +39,7 @@
 //! 3. Machine: `epoch/dispatch.rs` queues the request, and loads and wakes the entity if it sleeps.
 //!    It answers a retried call from the dedup table, refuses a late one, and otherwise returns
 //!    `Run`.
-//! 4. On a task of `driver/turn_workers.rs`, `execution/turn.rs` runs the method, and encodes the
+//! 4. On the task of `driver/turn_task.rs`, `execution/turn.rs` runs the method, and encodes the
 //!    state and the reply.
 //! 5. Machine: `epoch/staging.rs` stages the record with the id of the call and the rows of the
 //!    turn. It holds the reply in the same batch.

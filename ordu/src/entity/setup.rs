@@ -17,12 +17,12 @@ use crate::entity::admin::copy::seems_unfinished_copy;
 use crate::entity::api::Entity;
 use crate::entity::api::config::EntityConfig;
 use crate::entity::cluster::peers::NodePeers;
-use crate::entity::cluster::{placement, stranded};
+use crate::entity::cluster::{backlogs, placement, stranded};
 use crate::entity::driver::{ShardDriver, partitions};
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::node_state::EntityStore;
 use crate::entity::ownership::{heartbeats, preflight, shard};
-use crate::entity::store::{Manifest, Store, StoreError};
+use crate::entity::store::{Manifest, Store, StoreError, StoreErrorKind};
 use crate::entity::store_calls;
 use crate::instance::kind::Kind;
 use crate::node::Node;
@@ -30,10 +30,12 @@ use crate::node::layer::LayerSetup;
 use crate::node::shard_kind::ShardKind;
 use crate::process::runner::ProcessFn;
 
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long `start` waits for an answer that could show the store to be a wrong one.
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The initial timeout for checking an embedded store, and the interval between checks.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The bounds on the timeouts of the later checks, and the interval between them.
+const CHECK_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+const CHECK_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl NodeBuilder {
@@ -51,12 +53,15 @@ impl NodeBuilder {
             return self;
         };
         let version = (1 < E::VERSION).then(|| (kind.name().to_owned(), E::VERSION));
-        self.configure(|config| config.versions.extend(version)).add_kind(kind, code)
+        self.configure(|config| config.versions.extend(version))
+            .list_methods::<E>(kind.name().to_owned())
+            .add_kind(kind, code)
     }
 
     /// Sets the store in which entities keep their data. All nodes that run entities need the same
-    /// store. [`start`](Self::start) fails if it cannot use the store within 30 s. It does not wait
-    /// for a store that runs [inside the nodes](crate::store::Embedded).
+    /// store. [`start`](Self::start) fails if the store is a wrong one, for example that of another
+    /// cluster, or if it rejects the password. If the store is only away, the node starts, and is
+    /// not [ready](Node::wait_ready) until the store is back. Its health says why.
     pub fn store(mut self, store: impl Store) -> Self {
         self.entities().store = Some(Arc::new(store));
         self
@@ -114,7 +119,7 @@ struct EntitySettings {
 struct EntitySetup {
     settings: EntitySettings,
     store: Option<Arc<dyn Store>>,
-    /// Known from the start of the node, unless the store is embedded.
+    /// Known once the store was admitted.
     store_id: Arc<SetOnce<u64>>,
     kinds: Vec<Arc<EntityKind>>,
     started: shard::Started,
@@ -176,16 +181,16 @@ impl EntitySetup {
     }
 
     /// Retries [`admit`](Self::admit) until it succeeds. Health shows its last error meanwhile.
-    async fn admit_embedded(&self, node: &Node, store: &dyn Store) {
+    async fn admit_patiently(&self, node: &Node, store: &dyn Store) {
         let runtime = node.runtime();
         let proposed = self.propose(node.cluster(), &**runtime);
         let gauges = node.entity_store().gauges();
-        let mut timeout = CHECK_TIMEOUT;
+        let mut timeout = CHECK_TIMEOUT_MIN;
         while let Err(failure) =
             store_calls::limited(node, runtime.now() + timeout, self.admit(store, &proposed)).await
         {
             gauges.set_check_failure(Some(failure.to_string()));
-            timeout = PREPARE_TIMEOUT.min(2 * timeout);
+            timeout = CHECK_TIMEOUT_MAX.min(2 * timeout);
             runtime.sleep_until(runtime.now() + CHECK_INTERVAL).await;
         }
         gauges.set_check_failure(None);
@@ -203,12 +208,13 @@ impl EntitySetup {
         self.started.get_or_init(|| (Arc::downgrade(&driver), self.settings.shards));
         node.entity_store().set_local_shards(Arc::downgrade(&driver) as _);
         let own = node.clone();
-        let kinds = Vec::from_iter(self.kinds.iter().map(|kind| kind.name()));
+        let has_kinds = self.has_kinds();
         node.runtime().spawn(Box::pin(async move {
-            let stranded = stranded::watch(&own, &**driver.store());
-            let heartbeats = (!kinds.is_empty()).then(|| heartbeats::run(&own, &driver, &kinds));
+            let store = &**driver.store();
+            let watches = join(stranded::watch(&own, store), backlogs::watch(&own, store));
+            let heartbeats = has_kinds.then(|| heartbeats::run(&own, &driver));
             let background =
-                join3(partitions::run(&driver), stranded, OptionFuture::from(heartbeats));
+                join3(partitions::run(&driver), watches, OptionFuture::from(heartbeats));
             own.until_stopped(join(driver.run(), background)).await;
             // A node that has panicked has not done this yet.
             driver.handle(Input::Stop);
@@ -218,8 +224,8 @@ impl EntitySetup {
 
 #[async_trait]
 impl LayerSetup for EntitySetup {
-    /// Checks that the store is there, and belongs to this cluster. Of an embedded store, it checks
-    /// only the files of this node.
+    /// Fails for a store that is known to be wrong. An embedded store cannot answer before the node
+    /// runs, so only its files are checked here.
     async fn prepare(
         &mut self,
         cluster: &str,
@@ -237,10 +243,11 @@ impl LayerSetup for EntitySetup {
         }
         tokio::select! {
             biased;
-            admitted = self.admit(&**store, &proposed) => admitted,
-            () = runtime.sleep_until(runtime.now() + PREPARE_TIMEOUT) => {
-                refuse("it is not responding; check its address and its load")
-            }
+            admitted = self.admit(&**store, &proposed) => match admitted {
+                Err(error) if error.kind() == StoreErrorKind::Unavailable => Ok(()),
+                verdict => verdict,
+            },
+            () = runtime.sleep_until(runtime.now() + FIRST_CHECK_TIMEOUT) => Ok(()),
         }
     }
 
@@ -257,8 +264,10 @@ impl LayerSetup for EntitySetup {
         let run_store = embedded.map(|store| store.run(Arc::new(NodePeers(node.clone()))));
         Arc::clone(node.runtime()).spawn(Box::pin(async move {
             let run_shards = async {
-                if node.entity_store().embedded().is_some() && self.has_kinds() {
-                    self.admit_embedded(&node, &*store).await;
+                // A mere replica takes the id of its store from the shards.
+                let is_mere_replica = node.entity_store().embedded().is_some() && !self.has_kinds();
+                if !is_mere_replica && !self.store_id.initialized() {
+                    self.admit_patiently(&node, &*store).await;
                 }
                 let kinds = Vec::from_iter(self.kinds.iter().map(|kind| kind.name()));
                 let store_id = *self.store_id.wait().await;

@@ -148,6 +148,7 @@ impl Instance {
         // The task that `closed` wakes when the process gets its first deadline or lease.
         let mut woken: Option<Waker> = None;
         poll_fn(|context| {
+            self.counters.note_progress();
             // The watchdog watches only processes with a lease, which always have a limit.
             let active_poll = if self.is_limited.load(Ordering::Acquire) {
                 let Some(active_poll) = self.begin_poll() else { return Poll::Ready(None) };

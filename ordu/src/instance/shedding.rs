@@ -1,5 +1,5 @@
 //! Load shedding: rejects calls that have waited too long to be answered before their deadline.
-//! [`latest_start`] defines the cutoff.
+//! [`CallWindow`] defines the cutoff.
 //!
 //! The inbox checks each call when it reaches the front of the queue. That can be too late for the
 //! caller, because a method can hang, or the call can be queued behind others with longer timeouts.
@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use ordu_core::messages::shedding::{ServiceTime, latest_start};
+use ordu_core::messages::shedding::{Backlog, CallWindow, ServiceTime};
 use ordu_core::{CallFailure, Time};
 use tokio::select;
 
@@ -73,30 +73,17 @@ impl Load {
     }
 }
 
-/// The time that a call has for its wait, its method and its reply.
-#[derive(Clone, Copy)]
-struct CallWindow {
-    arrival: Time,
-    deadline: Time,
+/// Returns `None` for a one-way message.
+#[inline]
+fn window_of(delivery: &Delivery) -> Option<CallWindow> {
+    let deadline = delivery.reply.as_ref().and_then(ReplyCell::deadline)?;
+    Some(CallWindow { arrival: delivery.since?, deadline })
 }
 
-impl CallWindow {
-    /// Returns `None` for a one-way message.
-    #[inline]
-    fn of(delivery: &Delivery) -> Option<Self> {
-        let deadline = delivery.reply.as_ref().and_then(ReplyCell::deadline)?;
-        Some(Self { arrival: delivery.since?, deadline })
-    }
-
-    fn latest_start(self, typical: Duration) -> Time {
-        latest_start(self.arrival, self.deadline, typical)
-    }
-
-    /// A scan ignores service times, because they change while the call waits.
-    fn scan_at(self, now: Time) -> Time {
-        let slack = self.deadline.since(self.arrival) / SCANS_PER_TIMEOUT;
-        (self.latest_start(Duration::ZERO) + slack).min(now + SCAN_INTERVAL_MAX)
-    }
+/// A scan ignores service times, because they change while the call waits.
+fn scan_time(window: CallWindow, now: Time) -> Time {
+    let slack = window.deadline.since(window.arrival) / SCANS_PER_TIMEOUT;
+    (window.latest_start(Duration::ZERO) + slack).min(now + SCAN_INTERVAL_MAX)
 }
 
 impl InstanceState {
@@ -107,9 +94,9 @@ impl InstanceState {
         let must_wait = is_busy || !self.messages.is_empty();
         self.load.is_next_exempt |= !must_wait;
         let can_be_shed = must_wait && self.code != UserCode::Absent;
-        let window = CallWindow::of(&delivery).filter(|_| can_be_shed);
+        let window = window_of(&delivery).filter(|_| can_be_shed);
         self.messages.push_back(delivery);
-        window.map(|window| window.scan_at(window.arrival))
+        window.map(|window| scan_time(window, window.arrival))
     }
 }
 
@@ -142,12 +129,15 @@ impl Instance {
             return true;
         }
         let method = next.method.0;
-        state.load.call_began = match CallWindow::of(next) {
+        state.load.call_began = match window_of(next) {
             None => None,
             Some(window) if is_exempt => Some(window.arrival),
             Some(window) => {
                 let now = now.unwrap_or_else(|| self.runtime().now());
-                if window.latest_start(state.load.typical_time(method, now)) <= now {
+                let typical = state.load.typical_time(method, now);
+                let wait = typical.saturating_mul(state.messages.len() as u32);
+                let newest = state.messages.back().and_then(window_of);
+                if window.is_too_late(now, typical, newest.map(|newest| Backlog { newest, wait })) {
                     return false;
                 }
                 Some(now)
@@ -211,13 +201,13 @@ impl Instance {
         let mut kept = VecDeque::with_capacity(state.messages.len());
         for delivery in std::mem::take(&mut state.messages) {
             let is_exempt = kept.is_empty() && state.load.is_next_exempt;
-            if let Some(window) = CallWindow::of(&delivery).filter(|_| !is_exempt) {
+            if let Some(window) = window_of(&delivery).filter(|_| !is_exempt) {
                 if window.latest_start(Duration::ZERO) <= now {
                     state.senders.count_removal(kept.len(), self.low_mark());
                     late.push(delivery);
                     continue;
                 }
-                let at = window.scan_at(now);
+                let at = scan_time(window, now);
                 next_scan = Some(next_scan.map_or(at, |earlier| earlier.min(at)));
             }
             kept.push_back(delivery);

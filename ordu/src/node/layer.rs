@@ -55,10 +55,14 @@ pub(crate) trait Layer: Any + Send + Sync {
     /// Gives the shards of a ready node a moment to start, at most until `deadline`.
     async fn warm_up(&self, _node: &Node, _deadline: Time) {}
 
+    /// Tells the cluster if the node's ability to run shards has changed. This must work on the
+    /// node's own thread, while the runtime of the processes is blocked.
+    fn announce_fitness(&self, _node: &Node) {}
+
     // Leaving, in the order of the calls.
 
-    /// Stops taking on work. Returns a deadline if the node must keep its children until the layer
-    /// is no longer [busy](Self::is_busy), because no other member could finish that work.
+    /// Stops taking on work. Returns a deadline if the node must stay a full member until the
+    /// layer is no longer [busy](Self::is_busy).
     fn prepare_leave(&self, _node: &Node, _began: Time, _timeout: Duration) -> Option<Time> {
         None
     }
@@ -71,6 +75,11 @@ pub(crate) trait Layer: Any + Send + Sync {
 
     /// Returns whether work is still running that may make calls, such as a job.
     fn is_busy(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the store has been out of reach for a while, so that no work can commit.
+    fn has_lost_store(&self) -> bool {
         false
     }
 

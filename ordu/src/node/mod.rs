@@ -370,8 +370,9 @@ impl Node {
     pub(crate) fn readiness_delay(&self) -> Option<String> {
         let now = self.runtime().now();
         let abstains = self.lifecycle().abstains(now);
-        self.layer()
-            .readiness_delay(self)
+        let blocked = || Problem::RuntimeBlocked { node: self.id().clone() }.to_string();
+        (self.lifecycle().is_blocked().then(blocked))
+            .or_else(|| self.layer().readiness_delay(self))
             .or_else(|| abstains.then(|| Problem::Abstaining.to_string()))
     }
 }

@@ -27,7 +27,10 @@ pub enum StoreErrorKind {
     InUse,
     /// The disk has no room.
     Full,
-    /// Any other failure, such as a store that does not answer.
+    /// The store cannot be reached or does not answer, which may pass by itself. A node that gets
+    /// this error at its start waits for the store. After any other, it refuses to start.
+    Unavailable,
+    /// Any other failure, such as a wrong password.
     Other,
 }
 
@@ -40,6 +43,11 @@ impl StoreError {
     /// Like [`StoreError::new`], for an error that a program can tell apart.
     pub fn with_kind(kind: StoreErrorKind, reason: impl Into<String>) -> Self {
         Self { kind, reason: reason.into(), source: None }
+    }
+
+    /// Returns an error of the kind [`Unavailable`](StoreErrorKind::Unavailable).
+    pub fn unavailable(reason: impl Into<String>) -> Self {
+        Self::with_kind(StoreErrorKind::Unavailable, reason)
     }
 
     /// Attaches the cause, which [`Error::source`] returns. Callers and health reports do not show

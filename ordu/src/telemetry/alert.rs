@@ -27,6 +27,7 @@ pub(crate) const fn title_of(problem: &Problem) -> &'static str {
     match problem {
         Problem::Stopped { .. } => "A node has stopped",
         Problem::Unresponsive => "A node does not respond",
+        Problem::RuntimeBlocked { .. } => "A node's runtime is blocked",
         Problem::Joining { .. } => "A node is still joining",
         Problem::Bootstrapping { .. } => "A node is still copying the cluster's state",
         Problem::Alone { .. } => "A node runs alone",
@@ -71,6 +72,7 @@ pub(crate) const fn title_of(problem: &Problem) -> &'static str {
 pub(crate) fn subject_of(problem: &Problem) -> Option<Subject> {
     match problem {
         Problem::DuplicateName { node }
+        | Problem::RuntimeBlocked { node }
         | Problem::ClockSkew { node, .. }
         | Problem::BrokenLink { peer: node, .. }
         | Problem::SharedConnection { peer: node, .. } => Some(Subject::Member(node.clone())),

@@ -138,6 +138,8 @@ pub(crate) struct Counters {
     dropped_messages: AtomicU64,
     /// The last result of [`Peak::add`], in microseconds.
     longest_input: AtomicU64,
+    /// Whether a task has run on the runtime of the processes since the last check.
+    has_progress: AtomicBool,
     pub(crate) machine: MachineReading,
 }
 
@@ -162,6 +164,18 @@ impl Counters {
     }
 
     /// Counts a call that a process or an entity of this node has refused as overloaded.
+    #[inline]
+    pub(crate) fn note_progress(&self) {
+        // Reading first keeps the cache line shared between the threads.
+        if !self.has_progress.load(Ordering::Relaxed) {
+            self.has_progress.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn take_progress(&self) -> bool {
+        self.has_progress.swap(false, Ordering::Relaxed)
+    }
+
     pub(crate) fn count_overloaded_call(&self) {
         lock(&self.totals).overloaded_calls += 1;
     }

@@ -57,13 +57,16 @@ pub struct KindStats {
     pub awake: usize,
     /// The calls that have got an answer. Each attempt of a repeated call counts.
     pub calls_per_second: f64,
-    /// The calls among them without a reply of their method.
+    /// The turns that stored messages and timers have started.
+    pub stored_calls_per_second: f64,
+    /// The calls in `calls_per_second` without a reply of their method.
     pub failures_per_second: f64,
     /// The mean time from the arrival of a call at its owner to its answer, with the commit.
     pub mean_latency: Duration,
     /// The longest such time.
     pub max_latency: Duration,
-    /// The calls and the timers that wait for their turns.
+    /// The calls, timers and messages that wait for their turns. Of a long backlog in the store,
+    /// only the next page counts, or what waits behind a [failing message](StuckCall::backlog).
     pub waiting: usize,
     /// The age of the oldest message that is next for its entity, without the failed ones.
     pub message_delay: Duration,
@@ -101,6 +104,7 @@ impl KindStats {
         self.mean_latency = Duration::try_from_secs_f64(mean).unwrap_or_default();
         self.max_latency = self.max_latency.max(other.max_latency);
         self.calls_per_second = calls;
+        self.stored_calls_per_second += other.stored_calls_per_second;
         self.failures_per_second += other.failures_per_second;
         self.shards = self.shards.saturating_add(other.shards);
         self.awake = self.awake.saturating_add(other.awake);
@@ -157,6 +161,9 @@ pub struct StuckCall {
     pub age: Duration,
     /// How many attempts have begun.
     pub attempts: u32,
+    /// How many later messages of its sender wait behind a message that has failed. A node counts
+    /// them every 5 s, and up to 1,000 in each of 64 queues.
+    pub backlog: usize,
     /// Whether it has an error. Otherwise it is only late.
     pub has_failed: bool,
     /// Its last error, or what it waits for.

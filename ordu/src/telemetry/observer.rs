@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use ordu_core::{Blob, ChildId, Name, ProcessId, Scope, Time, WallTime};
+use ordu_core::{Blob, ChildId, Name, NodeId, ProcessId, Scope, Time, WallTime};
 
 /// Learns what the user code does on one node.
 ///
@@ -34,6 +34,9 @@ pub trait Observer: Send + Sync + 'static {
 
     /// Returns what a process reads from a clock that shows `reading`.
     fn read_clock(&self, reading: Reading) -> Reading;
+
+    /// Returns what user code learns if it asks whether a method is deployed.
+    fn read_deployment(&self, is_deployed: bool) -> bool;
 }
 
 /// Both clocks of a node at one moment.
@@ -183,6 +186,8 @@ pub enum Fact {
     Reply(Blob),
     /// A call has this outcome.
     Outcome(Result<Blob, FailedCall>),
+    /// A call was made although this member runs its kind without its method.
+    TooEarly(NodeId),
     /// The node cannot decode what the text names.
     Undecodable(String),
     /// The activity is over, or was dropped.

@@ -33,6 +33,16 @@ pub enum Problem {
     /// The state machine did not answer within the timeout, so the report is incomplete.
     #[error("the node is not responding; look for blocking code in conflict rules and strategies")]
     Unresponsive,
+    /// No task has run on the runtime of a node for the failure timeout. The node is not ready, and
+    /// gives up its shards, but keeps its children. If it has entities, its peers report this too.
+    #[error(
+        "no task runs on the runtime of node {node}; look for a deadlock, or move blocking code \
+         into `spawn_blocking`"
+    )]
+    RuntimeBlocked {
+        /// The blocked node, which can be this one.
+        node: NodeId,
+    },
     /// The node has not joined a cluster yet.
     #[error("the node is still joining{}; if this lasts, check its seeds", seeds_text(.seeds))]
     Joining {
@@ -134,11 +144,11 @@ pub enum Problem {
         /// The member that carries the session meanwhile. Without one, calls to `peer` fail.
         via: Option<NodeId>,
     },
-    /// The connection for messages to a peer does not open. Messages still arrive, but share the
-    /// connection and the thread of the heartbeats. The nodes keep trying.
+    /// The connection for messages to a peer does not open, or has stalled within the last 30 s.
+    /// Messages still arrive, but share the connection and the thread of the heartbeats.
     #[error(
-        "cannot open the message connection to node {peer} ({reason}), so messages share the \
-         heartbeat connection; check the open file limit, the credentials and the firewall"
+        "no message connection to node {peer} ({reason}), so messages share the heartbeat \
+         connection; check the firewall, the open file limit and the credentials"
     )]
     SharedConnection {
         /// The node at the other end.
@@ -292,7 +302,7 @@ pub enum Problem {
         reason: String,
     },
     /// An operation of the store fails or hangs. The node repeats it, and shows the last error.
-    #[error("the store is unavailable: {reason}; entities resume automatically when it recovers")]
+    #[error("the store is unavailable: {reason}")]
     StoreUnavailable {
         /// The text of the last error.
         reason: String,
@@ -357,12 +367,14 @@ pub enum Problem {
     /// Timers, messages or jobs on this node keep failing, are paused because they kill their
     /// process, or are more than 10 s late, as in a backlog that keeps growing.
     #[error(
-        "stored calls are stuck ({count} in all): {first}; fix the cause, or repair the call {}",
-        .first.id
+        "stored calls are stuck ({count} in all{}): {first}; fix the cause, or repair the call {}",
+        backlog_text(*.backlog), .first.id
     )]
     CallsStuck {
         /// The length of [`Admin::stuck_calls`](crate::admin::Admin::stuck_calls).
         count: usize,
+        /// The sum of their [backlogs](StuckCall::backlog).
+        backlog: usize,
         /// The first of these.
         first: Box<StuckCall>,
     },
@@ -437,6 +449,10 @@ pub enum Problem {
     },
 }
 
+fn backlog_text(messages: usize) -> String {
+    if messages == 0 { String::new() } else { format!(", and {messages} waiting behind them") }
+}
+
 fn detour(via: Option<&NodeId>) -> String {
     match via {
         Some(carrier) => format!("its messages are relayed through node {carrier}"),
@@ -451,6 +467,7 @@ impl Problem {
         match self {
             Self::Stopped { .. } => "stopped",
             Self::Unresponsive => "unresponsive",
+            Self::RuntimeBlocked { .. } => "runtime-blocked",
             Self::Joining { .. } => "joining",
             Self::Bootstrapping { .. } => "bootstrapping",
             Self::Alone { .. } => "alone",

@@ -56,6 +56,8 @@ pub(super) struct TurnRecord {
     pub(super) seed: TurnSeed,
     /// What the turn has read from its clock.
     pub(super) readings: Vec<Reading>,
+    /// The answers that it has got from `is_deployed`.
+    pub(super) deployments: Vec<bool>,
     pub(super) calls: Vec<usize>,
     pub(super) has_requests: bool,
     pub(super) reply: Option<Blob>,

@@ -330,6 +330,7 @@ impl Observer for NodeWitness {
                     cause,
                     seed,
                     readings: Vec::new(),
+                    deployments: Vec::new(),
                     calls: Vec::new(),
                     has_requests: false,
                     timer: None,
@@ -402,10 +403,18 @@ impl Observer for NodeWitness {
             (Some(Topic::Attempt(attempt)), Fact::Ended) => attempts[attempt].ended = Some(now),
             (Some(Topic::Call(call)), Fact::Request(cause)) => calls[call].requests.push(cause),
             (Some(Topic::Call(call)), Fact::Reply(reply)) => calls[call].reply = Some((now, reply)),
+            (Some(Topic::Call(call)), Fact::TooEarly(member)) => {
+                let reason = format!(
+                    "{member} runs a release without the method of this call, so ask \
+                     `is_deployed()` first:\n{}",
+                    calls[call].describe()
+                );
+                testimony.mistake.get_or_insert(("\"all calls are valid\"", reason));
+            }
             (Some(Topic::Call(call)), Fact::Outcome(outcome)) => {
                 let is_mistake = outcome.as_ref().is_err_and(|error| match error.blame {
                     Blame::Fault => false,
-                    // A later release can have a method that an earlier one lacks.
+                    // A rollback can begin while the call of a new method is on its way.
                     Blame::Release => self.release == 1,
                     Blame::Caller => true,
                 });
@@ -446,5 +455,13 @@ impl Observer for NodeWitness {
             history.turns[turn].readings.push(reading);
         }
         reading
+    }
+
+    fn read_deployment(&self, is_deployed: bool) -> bool {
+        let Testimony { history, activities, current, .. } = &mut *locked(&self.witness.0);
+        if let Some(Topic::Turn(turn)) = current.map(|number| activities[number]) {
+            history.turns[turn].deployments.push(is_deployed);
+        }
+        is_deployed
     }
 }

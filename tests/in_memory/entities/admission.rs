@@ -24,6 +24,11 @@ impl Meter {
         self.0 += 1;
     }
 
+    async fn classify(&mut self, text: String, takes: Duration) {
+        sleep(takes).await;
+        self.0 = text.len() as u32;
+    }
+
     fn value(&self) -> u32 {
         self.0
     }
@@ -51,6 +56,27 @@ async fn burst_of_10_000_calls_succeeds_even_if_their_methods_are_slow() {
     try_join_all((0..10_000).map(|key| meter(&client, key).count(2 * SECOND).into_future()))
         .await
         .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_of_large_and_slow_calls_succeeds() {
+    for node in cluster(&Rig::new(), SECOND / 100).await {
+        let call = |key| meter(&node, key).classify("x".repeat(64_000), 3 * SECOND).into_future();
+        try_join_all((0..500).map(call)).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_queue_at_one_entity_run_if_they_fit_into_their_timeout() {
+    for node in cluster(&Rig::new(), SECOND / 100).await {
+        for (count, takes) in [(3, SECOND), (4, SECOND), (8, SECOND / 2)] {
+            let call = || meter(&node, 1).count(takes).into_future();
+            let burst = try_join_all((0..count).map(|_| call()));
+            // This call is in a better position than the burst, but there is time for both.
+            let straggler = sleep(2 * SECOND).then(|()| call());
+            tokio::try_join!(burst, straggler).unwrap();
+        }
+    }
 }
 
 /// Each call wakes an entity, and the store reads 1,280 records a second.

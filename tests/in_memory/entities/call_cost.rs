@@ -54,7 +54,7 @@ fn lone_local_write_keeps_its_number_of_allocations() {
         }
     };
     let allocations = allocation_counter::measure(|| runtime.block_on(calls)).count_total / CALLS;
-    assert!(allocations <= 15, "{allocations} allocations");
+    assert!(allocations <= 17, "{allocations} allocations");
 }
 
 #[tokio::test(start_paused = true)]

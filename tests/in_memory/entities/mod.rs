@@ -2,6 +2,7 @@
 
 mod admission;
 mod call_cost;
+mod deploys;
 mod everyday;
 mod first_tests;
 mod handles;

@@ -414,16 +414,21 @@ async fn undecodable_record_fails_its_own_calls_and_stays() {
 #[tokio::test(start_paused = true)]
 async fn start_refuses_a_store_that_does_not_fit() {
     let (app, ..) = TallyApp::with_tally().await;
-    for (builder, fault, advice) in [
-        (app.rig.node("b").entity::<Tally>(Arc::default()), None, "add `.store(..)`"),
-        (app.node("c").shards(2), None, "set `.shards(1)`"),
-        (app.node("d").cluster("other"), None, "its own store"),
-        (app.node("e"), Some(Fault::Delay(99 * SECOND)), "check its address"),
+    for (builder, advice) in [
+        (app.rig.node("b").entity::<Tally>(Arc::default()), "add `.store(..)`"),
+        (app.node("c").shards(2), "set `.shards(1)`"),
+        (app.node("d").cluster("other"), "its own store"),
     ] {
-        app.rig.set_fault(fault);
         let error = builder.start().await.unwrap_err().to_string();
         assert!(error.contains(advice), "{error}");
     }
+
+    // A silent store may be the right one, so the node starts, and learns the truth later.
+    app.rig.set_fault(Fault::Delay(99 * SECOND));
+    let node = app.node("e").shards(2).start().await.unwrap();
+    app.rig.set_fault(None);
+    let error = node.wait_ready().await.unwrap_err().to_string();
+    assert!(error.contains("set `.shards(1)`"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -177,3 +177,19 @@ async fn flood_is_refused_where_it_begins_and_only_while_it_lasts() {
 
     try_join_all((0..1_000).map(|_| desk.serve(0, 0).into_future())).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn burst_runs_if_it_fits_into_its_timeout() {
+    for caller in ["a", "b"] {
+        let (_node, desk) = desk_for(caller).await;
+        for (count, millis) in [(3, 1_000), (4, 1_000), (8, 500)] {
+            let burst = (0..count).map(|ticket| desk.serve(ticket, millis).into_future());
+            // This call is in a better position than the burst, but there is time for both.
+            let straggler = async {
+                pass(2).await;
+                desk.serve(count, millis).await
+            };
+            tokio::try_join!(try_join_all(burst), straggler).unwrap();
+        }
+    }
+}

@@ -6,17 +6,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use ordu::inspect::Problem;
+use ordu::placement::Rebalance;
 use ordu::store::MemoryStore;
 use ordu::{CallError, Clock, Context, Node, NodeBuilder, Replicas, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::harness::{Counter, started, wait_until};
+use crate::harness::{Counter, problems, started, wait_until};
 
 const WORKERS: usize = 2;
 
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
+
+const PATIENCE: Duration = Duration::from_secs(20);
 
 fn node_builder(node: &str) -> NodeBuilder {
     let node = Node::builder(node).child::<Counter>(()).failure_timeout(FAILURE_TIMEOUT);
@@ -175,6 +179,11 @@ impl Turnstile {
         self.0 += 1;
     }
 
+    fn pass(&mut self) -> u32 {
+        self.0 += 1;
+        self.0
+    }
+
     fn block(&mut self, cx: &mut Turn<Self>) {
         while cx.env().notified().now_or_never().is_none() {
             std::thread::sleep(Duration::from_millis(1));
@@ -188,16 +197,68 @@ async fn method_that_blocks_its_thread_delays_no_commit() {
     let builder = Node::builder("a").store(MemoryStore::new()).shards(1);
     let node = started(builder.entity::<Turnstile>(Arc::clone(&signal))).await;
     let turnstile = node.entity::<Turnstile>("1");
-    let patience = Duration::from_secs(20);
     signal.notify_one();
-    turnstile.wait().timeout(patience).await.unwrap();
+    turnstile.wait().timeout(PATIENCE).await.unwrap();
 
-    let mut first = turnstile.wait().timeout(patience).into_future();
-    let mut second = turnstile.block().timeout(patience).into_future();
+    let mut first = turnstile.wait().timeout(PATIENCE).into_future();
+    let mut second = turnstile.block().timeout(PATIENCE).into_future();
     assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
     signal.notify_one();
     let first = first.await;
     signal.notify_one();
     assert_eq!((first, second.await), (Ok(()), Ok(())));
     node.abort().await;
+}
+
+/// Starts `a` on a runtime of its own, and `b` on this one. Returns them once `a` owns the shard.
+async fn owner_and_heir() -> [Node; 2] {
+    let store = MemoryStore::new();
+    let builder = |name| {
+        node_builder(name).store(store.clone()).shards(1).entity::<Turnstile>(Arc::default())
+    };
+    let runtime = Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build().unwrap();
+    let a = runtime.spawn(started(builder("a").rebalance(Rebalance::Passive)));
+    // A failed assertion must not wait for the blocked threads.
+    mem::forget(runtime);
+    let a = a.await.unwrap();
+    a.entity::<Turnstile>("1").pass().timeout(PATIENCE).await.unwrap();
+    let b = started(builder("b").rebalance(Rebalance::Passive).seeds([a.local_addr()])).await;
+    [a, b]
+}
+
+async fn block_threads(node: &Node, count: usize) -> Arc<AtomicUsize> {
+    let blocked = Arc::new(AtomicUsize::new(0));
+    for _ in 0..count {
+        node.spawn::<blocker>(Arc::clone(&blocked), ()).await.unwrap();
+    }
+    wait_until("blocked threads", async || blocked.load(Ordering::SeqCst) == count).await;
+    blocked
+}
+
+#[tokio::test]
+async fn blocked_runtime_gives_up_its_shards_and_waiting_calls_follow() {
+    let [a, b] = owner_and_heir().await;
+    let blocked = block_threads(&a, WORKERS).await;
+    assert_eq!(b.entity::<Turnstile>("1").pass().timeout(PATIENCE).await, Ok(2));
+    assert_eq!(b.stats().entities.shards, 1);
+    assert!(problems(&b).await.contains(&Problem::RuntimeBlocked { node: a.id().clone() }));
+    assert!(!a.is_in_service());
+
+    // The old owner now finds the first attempt of that call, and must not run it again.
+    blocked.store(0, Ordering::SeqCst);
+    wait_until("the recovery", async || a.is_in_service() && problems(&b).await.is_empty()).await;
+    assert_eq!(a.entity::<Turnstile>("1").pass().timeout(PATIENCE).await, Ok(3));
+    assert_eq!(a.stats().entities.shards, 0);
+    tokio::join!(a.abort(), b.abort());
+}
+
+#[tokio::test]
+async fn one_blocked_thread_moves_no_shard() {
+    let [a, b] = owner_and_heir().await;
+    let blocked = block_threads(&a, 1).await;
+    tokio::time::sleep(2 * FAILURE_TIMEOUT).await;
+    assert_eq!(b.entity::<Turnstile>("1").pass().timeout(PATIENCE).await, Ok(2));
+    assert_eq!(b.stats().entities.shards, 0);
+    blocked.store(0, Ordering::SeqCst);
+    tokio::join!(a.abort(), b.abort());
 }

@@ -60,6 +60,10 @@ enum Fault {
     OneWayCut,
     ServerRestart,
     CutCommits,
+    /// No task runs on one node, but its heartbeats continue.
+    BlockedRuntime,
+    /// One connection between two nodes silently drops its packets.
+    LostConnection,
     /// All nodes leave one after another, and the last one returns late.
     Staggered,
     /// A node loses its disk, while a minority is cut off.
@@ -78,7 +82,7 @@ enum Fault {
     Copy,
 }
 
-const FAULTS: [Fault; 10] = [
+const FAULTS: [Fault; 12] = [
     Fault::KillOne,
     Fault::KillMajority,
     Fault::KillAll,
@@ -88,11 +92,13 @@ const FAULTS: [Fault; 10] = [
     Fault::OneWayCut,
     Fault::ServerRestart,
     Fault::CutCommits,
+    Fault::BlockedRuntime,
+    Fault::LostConnection,
     Fault::Mix,
 ];
 
 /// The number is odd, so that each meets three and five nodes.
-const OWN_DISK_FAULTS: [Fault; 13] = [
+const OWN_DISK_FAULTS: [Fault; 15] = [
     Fault::KillOne,
     Fault::KillMajority,
     Fault::KillAll,
@@ -105,6 +111,8 @@ const OWN_DISK_FAULTS: [Fault; 13] = [
     Fault::MovingSplit,
     Fault::BrittleLinks,
     Fault::Scaling,
+    Fault::BlockedRuntime,
+    Fault::LostConnection,
     Fault::Mix,
 ];
 
@@ -268,6 +276,14 @@ impl Run<'_> {
                 self.pass(2_500..7_000);
                 node.process.signal(Signal::Thaw).unwrap();
             }
+            Fault::BlockedRuntime => {
+                let time = Duration::from_millis(self.draw(2_000..9_000) as u64);
+                tell([&self.nodes.lock().unwrap()[host]], &Request::Block(time));
+            }
+            Fault::LostConnection => {
+                self.network.forget_busiest_connection(host, hosts[1]);
+                last(7_000..9_000);
+            }
             Fault::RollingRestart => hosts.iter().for_each(|host| {
                 let node = &mut self.nodes.lock().unwrap()[*host];
                 leave(node);
@@ -423,10 +439,14 @@ fn check_lists(run: &Run<'_>, fault: Fault, seed: u64) -> Vec<Call> {
         let settled = span.start + Duration::from_secs(5)..span.end - Duration::from_secs(1);
         check_majority_keeps_the_shards(&calls, host, settled);
     }
-    if matches!(fault, Fault::KillOne | Fault::RollingRestart | Fault::CutCommits) {
-        let failed: Vec<_> = calls.iter().filter(|call| has_failed(call)).collect();
-        assert!(failed.is_empty(), "{fault:?}, seed {seed}: {failed:?}");
-    }
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults may fail any call")]
+    let must_succeed = |call: &&Call| match fault {
+        Fault::KillOne | Fault::RollingRestart | Fault::CutCommits | Fault::LostConnection => true,
+        Fault::BlockedRuntime => call.host != host,
+        _ => false,
+    };
+    let failed = Vec::from_iter(calls.iter().filter(must_succeed).filter(|call| has_failed(call)));
+    assert!(failed.is_empty(), "{fault:?}, seed {seed}: {failed:?}");
     calls
 }
 

@@ -5,11 +5,10 @@ use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{process, thread};
 
 use futures_util::future::OptionFuture;
-use ordu::StartNodeError;
 use ordu::inspect::{MemberStatus, Problem};
 use ordu_launcher::wait_for;
 use ordu_store_postgres::Postgres;
@@ -21,6 +20,8 @@ use tokio::runtime::Runtime;
 
 use crate::common::{builder, now, runtime};
 use crate::networks::node::PORT;
+
+const WORKERS: usize = 2;
 
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -39,6 +40,8 @@ pub(super) enum Request {
     /// Gives the shop of the bank a backlog of 10 s.
     Rush,
     BackUp(PathBuf),
+    /// Blocks all threads of the runtime for so long. The answer comes afterwards.
+    Block(Duration),
     Leave,
     Check,
 }
@@ -126,33 +129,27 @@ where
     let seeds = Vec::from_iter(ips.iter().map(|ip| format!("{ip}:{PORT}")));
     // The test does not wait for the start, which can need the other nodes.
     let requests = ordu_launcher::requests(&seeds[host]);
-    let runtime = runtime(2);
+    let runtime = runtime(WORKERS);
     let load = new_load::<E>(host, &runtime, &history);
     let books = history.with_file_name("books");
     let bank = adds_bank.then(|| new_load::<books::Event>(host, &runtime, &books));
     let raft = Raft::new(&url).replicas((0..ips.len()).map(|host| host.to_string()));
     // Frequent erasures let the faults also meet checkpoints, compactions and snapshots.
     let raft = raft.erase_every(Duration::from_secs(5));
-    let node = loop {
-        let builder = builder(&host.to_string(), &seeds)
-            .may_create_cluster(true)
-            .listen((Ipv4Addr::UNSPECIFIED, PORT))
-            .advertise(&*ips[host])
-            .shards(shards);
-        let builder = match url.contains("://") {
-            true => builder.store(Postgres::new(&url)),
-            false => builder.store(raft.clone()),
-        };
-        let builder = match &bank {
-            Some(bank) => bank.add_entities(builder),
-            None => builder,
-        };
-        match runtime.block_on(load.add_entities(builder).start()) {
-            Err(StartNodeError::Store { source }) => eprintln!("{source}"),
-            started => break started.unwrap(),
-        }
-        thread::sleep(5 * PAUSE);
+    let builder = builder(&host.to_string(), &seeds)
+        .may_create_cluster(true)
+        .listen((Ipv4Addr::UNSPECIFIED, PORT))
+        .advertise(&*ips[host])
+        .shards(shards);
+    let builder = match url.contains("://") {
+        true => builder.store(Postgres::new(&url)),
+        false => builder.store(raft.clone()),
     };
+    let builder = match &bank {
+        Some(bank) => bank.add_entities(builder),
+        None => builder,
+    };
+    let node = runtime.block_on(load.add_entities(builder).start()).unwrap();
     runtime.block_on(async { node.wait_ready().await }).unwrap();
     let callers = Arc::clone(&load);
     let own = node.clone();
@@ -189,6 +186,13 @@ where
                 wait_for("the rush", RECOVERY, rush);
             }
             Request::BackUp(path) => drop(runtime.block_on(raft.backup(path)).unwrap()),
+            Request::Block(time) => {
+                let until = Instant::now() + time;
+                for _ in 0..WORKERS {
+                    runtime.spawn(async move { thread::sleep(until - Instant::now()) });
+                }
+                thread::sleep(time);
+            }
             // Other faults can make it fail.
             Request::Leave => drop(runtime.block_on(async { node.leave().await })),
             Request::Check => {

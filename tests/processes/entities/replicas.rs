@@ -7,7 +7,7 @@ use std::{fs, thread};
 
 use ordu_launcher::{Process, Signal, wait_for};
 use ordu_store_raft::{ReplicaState, Status};
-use ordu_tests::workloads::history::{Call, Event, History, Outcome};
+use ordu_tests::workloads::history::{Call, Event, History};
 use ordu_tests::workloads::{Entry, RECOVERY};
 
 use crate::common::now;
@@ -80,18 +80,14 @@ fn ended_calls(history: &History, since: Duration) -> impl Iterator<Item = &Call
 
 /// `fault` returns the time from which no call may fail.
 fn check(run: &Run<'_>, title: &str, fault: impl FnOnce() -> Duration) {
-    let failed = failed_calls(run, title, fault);
-    assert!(failed.is_empty(), "{failed:?}");
-}
-
-fn failed_calls(run: &Run<'_>, title: &str, fault: impl FnOnce() -> Duration) -> Vec<Call> {
     let mut sound_from = Duration::ZERO;
     let Record { entries, span, .. } = run.record_with(&Request::Ready, |_| sound_from = fault());
     let history = History::new(entries);
     print_waits(title, ended_calls(&history, span.start));
     assert_eq!(history.violations(), [""; 0]);
     assert!(ended_calls(&history, sound_from).any(Call::is_answered));
-    ended_calls(&history, sound_from).filter(|call| has_failed(call)).cloned().collect()
+    let failed = Vec::from_iter(ended_calls(&history, sound_from).filter(|call| has_failed(call)));
+    assert!(failed.is_empty(), "{failed:?}");
 }
 
 /// Each sync of the log takes 1.2 s, until the result is dropped.
@@ -126,25 +122,18 @@ fn sick_disk_of_the_leader_makes_it_hand_over() {
     });
 }
 
-/// A turn that reads rows takes over half a second here. If several of the 240 calls happen to meet
-/// at one entity, it sheds the last one, as it does on any network.
 #[test]
-fn sick_round_trip_of_200_ms_only_slows_calls() {
+fn sick_round_trip_of_200_ms_fails_no_call() {
     each_run(3, |run| {
         for host in 0..3 {
             run.network.delay(host, Duration::from_millis(50));
         }
-        let failed = failed_calls(run, "round trips of 200 ms", || {
+        check(run, "round trips of 200 ms", || {
             let began = now();
             pass(20);
             print_health(run, 0);
             began
         });
-        let is_shed = |call: &Call| {
-            let Some((at, Outcome::Refused(error))) = &call.end else { return false };
-            error.contains("overloaded") && call.began + Duration::from_millis(1_800) < *at
-        };
-        assert!(failed.len() <= 2 && failed.iter().all(is_shed), "{failed:?}");
     });
 }
 

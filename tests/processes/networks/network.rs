@@ -91,6 +91,25 @@ impl Network {
         self.nft(host, &format!("add rule ip faults input {rule}"));
     }
 
+    /// Drops all packets of the open connection that has brought `host` the most bytes from `peer`,
+    /// as a firewall does that has forgotten it. New connections work.
+    pub(crate) fn forget_busiest_connection(&self, host: usize, peer: usize) {
+        let name = &self.hosts[host];
+        let listing = run(&format!("ip netns exec {name} ss -HOtin dst {}", self.ips[peer]));
+        let parse = |line: &str| {
+            let words = Vec::from_iter(line.split_whitespace());
+            let bytes = words.iter().find_map(|word| word.strip_prefix("bytes_received:"))?;
+            let port = |index: usize| words[index].rsplit(':').next().unwrap().to_owned();
+            Some((bytes.parse::<u64>().unwrap(), port(3), port(4)))
+        };
+        let (_, own, other) = listing.lines().filter_map(parse).max().expect("they are connected");
+        for (to, from, ports) in [(host, peer, [&own, &other]), (peer, host, [&other, &own])] {
+            let ports = format!("tcp dport {} tcp sport {}", ports[0], ports[1]);
+            let rule = format!("ip saddr {} {ports} counter drop", self.ips[from]);
+            self.nft(to, &format!("add rule ip faults input {rule}"));
+        }
+    }
+
     /// Drops the packets above `bytes` that `host` receives on `port`, as a wrong MTU does.
     pub(crate) fn drop_large(&self, host: usize, port: u16, bytes: usize) {
         let rule = format!("tcp dport {port} meta length > {bytes} counter drop");

@@ -251,3 +251,44 @@ fn new_field_without_a_default() {
     let mended = first().next_release().entity::<Compatible>(|_| ());
     assert_mended(buggy, "missing field `points`", mended);
 }
+
+#[test]
+fn new_method_that_is_sent_too_early() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct OldTill(u64);
+
+    #[ordu::entity(kind = "till")]
+    impl OldTill {
+        fn sell(&mut self) {
+            self.0 += 1;
+        }
+    }
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Till(u64);
+
+    /// The environment says whether the release asks before it sends.
+    #[ordu::entity(kind = "till", env = bool)]
+    impl Till {
+        fn sell(&mut self, cx: &mut Turn<Self>) {
+            let tally = cx.entity::<Self>("total").tally();
+            if !cx.env() || tally.is_deployed() {
+                cx.send(tally);
+            }
+            self.0 += 1;
+        }
+
+        fn tally(&mut self) {
+            self.0 += 1;
+        }
+    }
+
+    let deploy = |asks: bool| {
+        let sell = async |client: ordu_sim::kit::Client| {
+            Ok(client.node().entity::<OldTill>(client.below(9).to_string()).sell().await?)
+        };
+        let first = Simulation::new(3).entity::<OldTill>(|_| ()).client(SECOND, sell);
+        first.next_release().entity::<Till>(move |_| asks)
+    };
+    assert_mended(deploy(false), "ask `is_deployed()` first", deploy(true));
+}

@@ -272,3 +272,66 @@ async fn lost_verdict_delays_no_message_and_leads_to_a_new_session() {
     *net.listeners.lock().unwrap() = listeners;
     assert_eq!([a.log_after(6_000).await, b.log_after(0).await], [["Disconnected"]; 2]);
 }
+
+/// Returns a pair with an open second connection, and the wire of that connection.
+async fn pair_with_wire() -> (Side, Side, Arc<tokio::sync::Mutex<()>>) {
+    let mut net = VirtualNet::new();
+    let wires = Arc::clone(net.wires.insert(Arc::default()));
+    let [a, b] = sides(&net, Some(net.host(2))).await;
+    connect([&a, &b], &b.tcp.local_address()).await;
+    a.send("b", &["first"]);
+    assert_eq!(b.log_after(10).await, ["first"]);
+    let wire = Arc::clone(&wires.lock().unwrap()[1]);
+    (a, b, wire)
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_connection_is_replaced_and_rests_for_a_while() {
+    for is_sent_by_dialer in [true, false] {
+        let (a, b, wire) = pair_with_wire().await;
+        let _cut = wire.lock().await;
+        assert!(b.log_after(60_000).await.is_empty(), "nothing is missing yet");
+        let (sender, receiver, to) = if is_sent_by_dialer { (&a, &b, "b") } else { (&b, &a, "a") };
+        sender.send(to, &["lost"]);
+        assert_eq!(receiver.log_after(2_200).await[0], "Disconnected");
+
+        a.tcp.dial(&b.tcp.local_address());
+        pass(1_000).await;
+        sender.send(to, &["shared"]);
+        assert_eq!(receiver.log_after(300).await.last().unwrap(), "queued shared");
+        assert!(receiver.tcp.shared_connections()[0].1.contains("stalled"));
+
+        pass(40_000).await;
+        sender.send(to, &["separate"]);
+        assert_eq!(receiver.log_after(1).await, ["separate"]);
+        assert_eq!([a.tcp.shared_connections(), b.tcp.shared_connections()], [[], []]);
+    }
+}
+
+/// The frame takes over a minute, and the reader gets a piece of it each second.
+#[tokio::test(start_paused = true)]
+async fn slow_connection_is_kept() {
+    let (a, b, wire) = pair_with_wire().await;
+    let mut cut = wire.lock().await;
+    a.send("b", &[&format!("long{}", "\0".repeat(70_000))]);
+    for _ in 0..80 {
+        pass(1_000).await;
+        drop(cut);
+        cut = wire.lock().await;
+    }
+    drop(cut);
+    assert_eq!(b.log_after(1_000).await, ["long"]);
+}
+
+/// To the tasks, a jump of the clock is the same as a runtime that was blocked.
+#[tokio::test(start_paused = true)]
+async fn connection_outlasts_a_blocked_runtime() {
+    let (a, b, wire) = pair_with_wire().await;
+    let cut = wire.lock().await;
+    a.send("b", &["waiting"]);
+    pass(700).await;
+    tokio::time::advance(std::time::Duration::from_secs(8)).await;
+    pass(1).await;
+    drop(cut);
+    assert_eq!(b.log_after(10_000).await, ["waiting"]);
+}

@@ -8,8 +8,8 @@
 //! A frame is split into one or more pieces. The flags of a piece contain its lane, and whether it
 //! is the last piece of its frame. In every record, control frames come first, even if a bulk frame
 //! is only partly sent. The lanes and the lengths of frames are encrypted. The length of a record
-//! is not encrypted, but a record with a wrong length cannot be decrypted. An empty piece at
-//! the end of a record can be a [`Notice`] instead.
+//! is not encrypted, but a record with a wrong length cannot be decrypted. The last piece of a
+//! record can be a [`Notice`] instead.
 
 use alloc::vec::Vec;
 
@@ -31,17 +31,45 @@ pub(crate) const PLAIN_BYTES_MAX: usize = u16::MAX as usize - OVERHEAD_MAX;
 const FLAG_BULK: u8 = 1;
 const FLAG_LAST: u8 = 2;
 
-/// A signal about the connection itself. The discriminant is the flags byte of its piece.
+/// A signal about the connection itself.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Notice {
     /// This is the last record of the session.
-    Finished = 4,
+    Finished,
     /// The sender needs the second connection.
-    NeedsSecond = 8,
+    NeedsSecond,
     /// All further messages of the sender use the second connection.
-    Switched = 16,
+    Switched,
     /// The sender has read another quarter of the window.
-    Ack = 32,
+    Ack,
+    /// The sender has written this many bytes to the second connection so far.
+    Written(u64),
+}
+
+impl Notice {
+    /// Appends its piece to `plain`.
+    fn encode(self, plain: &mut Vec<u8>) {
+        let (flags, bytes): (u8, &[u8]) = match self {
+            Self::Finished => (4, &[]),
+            Self::NeedsSecond => (8, &[]),
+            Self::Switched => (16, &[]),
+            Self::Ack => (32, &[]),
+            Self::Written(count) => (64, &count.to_be_bytes()),
+        };
+        plain.extend_from_slice(&[flags, 0, bytes.len() as u8]);
+        plain.extend_from_slice(bytes);
+    }
+
+    fn decode(flags: u8, bytes: &[u8]) -> Option<Self> {
+        match (flags, bytes) {
+            (4, []) => Some(Self::Finished),
+            (8, []) => Some(Self::NeedsSecond),
+            (16, []) => Some(Self::Switched),
+            (32, []) => Some(Self::Ack),
+            (64, _) => Some(Self::Written(u64::from_be_bytes(bytes.try_into().ok()?))),
+            _ => None,
+        }
+    }
 }
 
 pub(crate) struct Packer {
@@ -106,7 +134,7 @@ impl Packer {
     /// Appends a record that contains only `notice`.
     pub(crate) fn pack_notice(&mut self, notice: Notice, channel: &dyn Channel, out: &mut Vec<u8>) {
         self.plain.clear();
-        self.plain.extend_from_slice(&[notice as u8, 0, 0]);
+        notice.encode(&mut self.plain);
         self.seal(channel, out);
     }
 
@@ -218,10 +246,8 @@ impl Unpacker {
             let length = usize::from(u16::from_be_bytes([high, low]));
             let (bytes, after) = after.split_at_checked(length).ok_or(RecordError::Malformed)?;
             rest = after;
-            if bytes.is_empty() && rest.is_empty() {
-                let notices =
-                    [Notice::Finished, Notice::NeedsSecond, Notice::Switched, Notice::Ack];
-                unpacked.notice = notices.into_iter().find(|notice| *notice as u8 == flags);
+            if rest.is_empty() {
+                unpacked.notice = Notice::decode(flags, bytes);
                 if unpacked.notice.is_some() {
                     break;
                 }

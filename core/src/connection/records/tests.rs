@@ -85,6 +85,11 @@ fn golden_pieces_and_notices_keep_their_bytes() {
         packer.pack_notice(notice, &Unchecked, &mut bytes);
         assert_eq!(bytes, [0, 3, flags, 0, 0]);
     }
+    let mut bytes = Vec::new();
+    packer.pack_notice(Notice::Written(258), &Unchecked, &mut bytes);
+    assert_eq!(bytes, [0, 11, 64, 0, 8, 0, 0, 0, 0, 0, 0, 1, 2]);
+    let notice = Unpacker::new().unpack(&bytes, &Unchecked).unwrap().notice;
+    assert_eq!(notice, Some(Notice::Written(258)));
     let first_piece = record(&mut packer, &[], &[vec![0; 1 << 16].into()], &Unchecked);
     assert_eq!(first_piece[..5], [0xff, 0xef, 1, 0xff, 0xec]);
 }

@@ -44,6 +44,7 @@ impl Members {
             status: record.status()?,
             role: record.role,
             kinds: entry.map(|entry| entry.kinds.clone()).unwrap_or_default(),
+            methods: entry.map(|entry| entry.methods.clone()).unwrap_or_default(),
             labels: entry.map(|entry| entry.labels.clone()).unwrap_or_default(),
             full: entry.is_some_and(|entry| entry.is_full),
             weight: entry.map_or(Weight::DEFAULT, |entry| entry.weight),

@@ -23,6 +23,7 @@ impl MemberEntry {
             address,
             kinds: vec![],
             versions: vec![],
+            methods: vec![],
             presence: MemberPhase::Active,
             role: Role::Worker,
             labels: Labels::new(),
@@ -62,6 +63,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
     let member = MemberEntry {
         kinds: vec!["cart/2".into()],
         versions: vec![("cart".into(), 2)],
+        methods: vec![MethodHash::of("cart", "add")],
         presence: MemberPhase::Leaving,
         role: Role::Client,
         labels,

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use ordu_core::Time;
-use ordu_core::messages::shedding::latest_start;
+use ordu_core::messages::shedding::CallWindow;
 
 use crate::calls::fair_queue::{FairQueue, QueuePosition};
 use crate::store::Key;
@@ -126,12 +126,13 @@ impl<T> Admission<T> {
         let weight = weight_of(bytes);
         let rounds = self.waiting.weight_ahead(kind, key, weight) as f64 / self.limit as f64;
         let wait = self.target().mul_f64(rounds);
-        if BURST <= now.since(self.waiting_since) && deadline.since(now) / 2 < wait {
+        if !self.is_burst(now) && deadline.since(now) / 2 < wait {
             return None;
         }
         self.round.has_waiters = true;
-        let expected = TICK.min(deadline.since(now) / 4);
-        Some((self.waiting.push(kind, key, caller, weight), latest_start(now, deadline, expected)))
+        let for_call = TARGET_DELAY.saturating_mul(2).min(deadline.since(now) / 2);
+        let until = CallWindow { arrival: now, deadline }.latest_start(for_call);
+        Some((self.waiting.push(kind, key, caller, weight), until))
     }
 
     /// Removes a waiting call. Returns `None` if the call has already been admitted.
@@ -179,12 +180,19 @@ impl<T> Admission<T> {
         if !self.round.delays.is_empty() {
             return self.follow_delay(now);
         }
-        // If the store answers promptly, the open calls are waiting for their own entities.
-        // A silent owner looks the same from here, so the limit rises in bounded steps.
+        // If the store answers promptly, the open calls are waiting for their own entities. A burst
+        // of slow calls must then start soon, or the last ones have too little time left. A silent
+        // owner looks the same from here, so once the queue lasts, the limit rises in small steps.
         if local_delay < TICK {
-            self.limit = LIMIT_MIN.max(self.open + (self.open / 4).min(IDLE_LIMIT / 2));
+            let step =
+                if self.is_burst(now) { self.open } else { (self.open / 4).min(IDLE_LIMIT / 2) };
+            self.limit = LIMIT_MIN.max(self.open + step);
         }
         self.begin_round(now + TICK);
+    }
+
+    fn is_burst(&self, now: Time) -> bool {
+        now.since(self.waiting_since) < BURST
     }
 
     fn follow_delay(&mut self, now: Time) {

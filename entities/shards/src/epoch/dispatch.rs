@@ -8,7 +8,6 @@ use core::time::Duration;
 use core::{mem, slice};
 
 use ordu_core::internal::hash64;
-use ordu_core::messages::shedding::latest_start;
 use ordu_core::{Blob, Time};
 
 use crate::calls::dedup::DedupResult;
@@ -35,7 +34,7 @@ use crate::turns::activation::Activation;
 use crate::turns::context::Context;
 use crate::turns::gate::{Held, Waiter};
 use crate::turns::idle::IdleEntity;
-use crate::turns::waiting_requests::{Content, Drain, Mail, Queued, REQUEST_BYTES};
+use crate::turns::waiting_requests::{Content, Drain, Mail, Queued, REQUEST_BYTES, window_of};
 
 /// What an entity does next.
 enum Next {
@@ -551,10 +550,10 @@ impl<S: Shell> ShardEpoch<S> {
             self.pinned.pin(key, &row);
             return self.mailboxes.first_request(key).expect("it waits").rows.push(row);
         }
-        let latest_start = self.latest_start(entity, queued);
-        let is_late = latest_start <= cx.now;
+        let latest_start = self.latest_start(cx.now, key, queued);
         let known = self.known_response(key, queued);
-        if known.is_none() && !is_late && content.method().is_some() && !entity.is_awake() {
+        let will_run = known.is_none() && latest_start.is_some();
+        if will_run && content.method().is_some() && !entity.is_awake() {
             return self.wake(cx, key, Some(sequence_number), Some(queued.arrival.context.clone()));
         }
         let Some(Content::Request(queued)) = self.mailboxes.remove(cx.budget, key, sequence_number)
@@ -578,9 +577,9 @@ impl<S: Shell> ShardEpoch<S> {
             }
             return self.answer(cx, key, waiter, response);
         }
-        if is_late {
+        let Some(latest_start) = latest_start else {
             return cx.outputs.respond(waiter.caller, Response::TooLate);
-        }
+        };
         let id = request.id;
         let routine = Routine::Method(method);
         let mut turn = match request.action {
@@ -705,15 +704,23 @@ impl<S: Shell> ShardEpoch<S> {
         true
     }
 
+    /// Returns by when the turn of the first request must begin, or `None` if it must be shed.
+    ///
     /// A request that has not had to wait is always admitted, however slow recent turns were. That
     /// lets the estimate of the service time recover.
-    fn latest_start(&self, entity: &Activation<S::Value>, queued: &Queued<S>) -> Time {
-        let IncomingRequest { at, deadline, method, .. } = queued.arrival;
-        if !queued.is_delayed {
-            return latest_start(at, deadline, Duration::ZERO);
-        }
-        let turn = entity.service_times().recent(at, Routine::Method(method));
-        latest_start(at, deadline, turn.saturating_add(self.commits.typical_latency()))
+    fn latest_start(&self, now: Time, key: &Key, queued: &Queued<S>) -> Option<Time> {
+        let IncomingRequest { at, method, .. } = queued.arrival;
+        let (typical, backlog) = if queued.is_delayed {
+            let turn = self.activations[key].service_times().recent(at, Routine::Method(method));
+            // A write waits for the commit before its own. The next turn waits for neither, so only
+            // the turns add up in the backlog.
+            let commits = self.commits.typical_latency().saturating_mul(2);
+            (turn.saturating_add(commits), self.mailboxes.backlog(key, turn))
+        } else {
+            (Duration::ZERO, None)
+        };
+        let window = window_of(&queued.arrival);
+        (!window.is_too_late(now, typical, backlog)).then(|| window.latest_start(typical))
     }
 
     fn dispatch_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, sequence_number: u64) {

@@ -53,6 +53,7 @@ impl<S: Shell> ShardEpoch<S> {
         report.shards += 1;
         report.awake += self.activations.len();
         report.waiting += self.mailboxes.lengths().map(|(_, length, _)| length).sum::<usize>();
+        report.waiting += self.inboxes.loaded();
         report.message_delay = report.message_delay.max(self.message_delay(wall));
         report.largest.extend(self.largest.iter().map(|(key, bytes)| (key.bytes().clone(), bytes)));
         let stuck = Vec::from_iter(self.stuck_calls(wall));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::store::Key;
 
 /// Identifies an entity independently of the number of shards.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct EntityName {
     /// Its kind.
     pub kind: Arc<str>,

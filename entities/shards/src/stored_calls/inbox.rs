@@ -215,6 +215,11 @@ impl Inbox {
         self.page.front()
     }
 
+    /// Returns how many messages it has read, and not handled yet.
+    pub(crate) fn loaded(&self) -> usize {
+        self.page.len()
+    }
+
     pub(crate) fn page_began(&self) -> Time {
         self.page_began
     }

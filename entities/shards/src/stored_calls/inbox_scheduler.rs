@@ -293,6 +293,11 @@ impl Inboxes {
     }
 
     /// Records that a turn for the first message of an entity has taken `time`.
+    /// Returns how many messages wait in memory.
+    pub(crate) fn loaded(&self) -> usize {
+        self.open.values().map(|open| open.inbox.loaded()).sum()
+    }
+
     pub(crate) fn add_work(&mut self, key: &Key, time: Duration) {
         self.get_mut(key).inbox.add_work(time);
     }

@@ -12,7 +12,7 @@ use crate::store::RowRange;
 use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::entity_name::EntityName;
 use crate::stored_calls::job_outcome::JobId;
-use crate::stored_calls::message::Argument;
+use crate::stored_calls::message::{Argument, SenderQueue};
 use crate::stored_calls::row::{CallRow, RoleData, Stage};
 use crate::stored_calls::timer::Repeat;
 
@@ -119,6 +119,13 @@ impl CallView {
                 ..Self::unread(entity, id, WallTime::MAX)
             },
         }
+    }
+
+    /// Returns the rows of the messages that wait behind this one; `None` if it is no message.
+    pub fn rows_behind(&self) -> Option<RowRange> {
+        let start = [&self.id, &[0][..]].concat().into();
+        let end = SenderQueue::of(&self.id).end();
+        (self.role == CallRole::Message).then_some(RowRange { start, end })
     }
 
     /// Returns its id in hexadecimal digits.

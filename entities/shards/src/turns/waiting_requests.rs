@@ -7,7 +7,7 @@ use core::mem;
 use core::time::Duration;
 
 use ordu_core::internal::Map;
-use ordu_core::messages::shedding::latest_start;
+use ordu_core::messages::shedding::{Backlog, CallWindow};
 use ordu_core::{Blob, Time};
 
 use crate::calls::idempotency::IdempotencyKey;
@@ -132,6 +132,14 @@ impl<S: Shell> Mailboxes<S> {
         self.by_key.get(key)?.mail.front()
     }
 
+    /// Describes what waits behind the first mail of an entity, whose turns each take `turn_time`.
+    pub(crate) fn backlog(&self, key: &Key, turn_time: Duration) -> Option<Backlog> {
+        let mail = &self.by_key.get(key)?.mail;
+        let Content::Request(newest) = &mail.back()?.content else { return None };
+        let wait = turn_time.saturating_mul((mail.len() as u32).saturating_sub(1));
+        Some(Backlog { newest: window_of(&newest.arrival), wait })
+    }
+
     pub(crate) fn contains(&self, key: &Key, sequence_number: u64) -> bool {
         self.by_key.get(key).is_some_and(|mailbox| mailbox.index_of(sequence_number).is_some())
     }
@@ -226,7 +234,11 @@ impl<S: Shell> Content<S> {
 }
 
 fn expiry_of<S: Shell>(arrival: &IncomingRequest<S>) -> Time {
-    latest_start(arrival.at, arrival.deadline, Duration::ZERO)
+    window_of(arrival).latest_start(Duration::ZERO)
+}
+
+pub(crate) fn window_of<S: Shell>(arrival: &IncomingRequest<S>) -> CallWindow {
+    CallWindow { arrival: arrival.at, deadline: arrival.deadline }
 }
 
 fn bytes_of<S: Shell>(arrival: &IncomingRequest<S>) -> usize {

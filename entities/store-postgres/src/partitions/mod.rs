@@ -244,7 +244,9 @@ async fn within<T>(
     operation: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
     let silence = |_| {
-        Err(StoreError::new("it is not responding; check that it is running and not overloaded"))
+        Err(StoreError::unavailable(
+            "it is not responding; check that it is running and not overloaded",
+        ))
     };
     timeout(limit, operation).await.unwrap_or_else(silence)
 }

@@ -172,7 +172,6 @@ async fn nodes_start_at_once_and_a_wrong_setup_says_what_to_do() {
     let at = |url: &str| node(Postgres::new(url));
     let guest = format!("postgres://guest:hush@127.0.0.1:{}/postgres", server.port());
     assert_refused(at("postgres://guest:a@b?hush=@host"), "URL is invalid").await;
-    assert_refused(at("postgres://guest:hush@127.0.0.1:1/shop"), "that PostgreSQL runs").await;
     assert_refused(at(&guest), "check the user and the password").await;
     server.sql("CREATE USER guest PASSWORD 'hush'; REVOKE CREATE ON SCHEMA public FROM public");
     assert_refused(at(&format!("{guest}2")), "create the database").await;
@@ -325,4 +324,20 @@ async fn failed_commit_leaves_no_key_and_no_state_in_the_log() {
     let log = server.run("/bin/cat", &["log"]);
     assert!(log.contains(".ordu_commit($1"), "{log}");
     assert!(!log.contains("hush") && !log.contains("68757368"), "{log}");
+}
+
+#[tokio::test]
+async fn node_waits_unready_for_a_server_that_is_away() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    server.stop();
+    let node = node(Postgres::new(server.url())).start().await.unwrap();
+    eventually(async || {
+        let health = node.health().await;
+        let texts = format!("{:?}", health.problems);
+        !health.is_ready && texts.contains("that PostgreSQL runs")
+    })
+    .await;
+    server.resume();
+    node.wait_ready().await.unwrap();
+    assert_eq!(node.entity::<Tally>("7").add(1).timeout(TIMEOUT).await, Ok(1));
 }

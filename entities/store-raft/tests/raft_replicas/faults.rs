@@ -252,3 +252,49 @@ async fn replica_with_a_failed_disk_returns_without_a_restart() {
     cluster.crash(follower).await;
     add(cluster.node(leader), 3).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_node_names_the_lost_disks_and_the_way_out() {
+    let mut cluster = Cluster::formed().await;
+    for index in [1, 2] {
+        cluster.crash(index).await;
+        cluster.disks[index] = SimulatedDisk::new();
+    }
+    cluster.start(1).await;
+    pass(10).await;
+    let reason = refusal(cluster.node(0)).await;
+    assert!(reason.ends_with("cannot reach c, and b lost its data"), "{reason}");
+
+    cluster.start(2).await;
+    pass(10).await;
+    for index in 0..3 {
+        let reason = degradation(cluster.node(index)).await;
+        assert!(reason.starts_with("b, c have lost their replicas"), "{reason}");
+        assert!(reason.ends_with("recover --force` on the directory of a"), "{reason}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_node_says_that_the_store_has_fewer_replicas_than_the_settings() {
+    let cluster = Cluster::formed().await;
+    cluster.raft(0).remove_replica("c").await.unwrap();
+    pass(3).await;
+    for index in 0..3 {
+        let reason = degradation(cluster.node(index)).await;
+        assert!(reason.starts_with("the settings name 3 replicas, but it has only 2"), "{reason}");
+        assert!(cluster.node(index).is_in_service());
+    }
+}
+
+/// The shards of the last node need a majority for their stop.
+#[tokio::test(start_paused = true)]
+async fn all_nodes_can_leave_at_once() {
+    let mut cluster = Cluster::formed().await;
+    cluster.disks.iter().for_each(|disk| disk.set_delay(Duration::from_millis(20)));
+    let began = Instant::now();
+    let leaves = (0..3).map(|index| cluster.node(index).leave().into_future());
+    futures_util::future::try_join_all(leaves).await.unwrap();
+    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+    cluster.start_ready(&[0, 1, 2]).await;
+    add(cluster.node(0), 2).await;
+}

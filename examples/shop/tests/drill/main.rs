@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test of real processes")]
 
 mod orders;
+mod ordinary_days;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -105,7 +106,6 @@ fn resources_level_off_with_a_fault_each_minute() {
     let random = RandomState::new();
     let mut usages = Vec::new();
     for minute in 0..minutes {
-        let began = Instant::now();
         let drawn = random.hash_one(minute) as usize;
         // A restart hides a leak, so the first process runs through the last two thirds.
         let node = 1 + drawn % 2;
@@ -118,25 +118,14 @@ fn resources_level_off_with_a_fault_each_minute() {
         ];
         let faults = &faults[usize::from(third <= minute)..];
         let (name, fault) = faults[drawn / 6 % faults.len()];
-        let peaks = Mutex::new([0; 3]);
-        shop.act(&format!("minute {}, {name}", minute + 1), 1, |_| {
-            fault();
-            // The log is cut every 20 s, so a single reading of the disk would depend on luck.
-            while began.elapsed() < MINUTE {
-                sleep(Duration::from_secs(1));
-                for (peak, used) in peaks.lock().unwrap().iter_mut().zip(shop.usage()) {
-                    *peak = used.max(*peak);
-                }
-            }
-        });
-        let usage @ [memory, files, disk] = peaks.into_inner().unwrap();
-        eprintln!(
-            "   at most {} kB resident, {files} open files, {} kB on disk",
-            memory / 1_000,
-            disk / 1_000
-        );
-        usages.push(usage);
+        usages.push(shop.spend_minute(&format!("minute {}, {name}", minute + 1), fault).0);
     }
+    assert_level(&usages);
+}
+
+/// Compares the peaks of the last third of the `usages` with those of the second one.
+fn assert_level(usages: &[[u64; 3]]) {
+    let third = usages.len() / 3;
     for (index, resource) in ["memory", "open files", "the disk"].into_iter().enumerate() {
         let peak = |part: &[[u64; 3]]| part.iter().map(|usage| usage[index]).max().unwrap();
         let middle = peak(&usages[third..2 * third]);
@@ -152,6 +141,9 @@ struct Shop {
     /// The URL of PostgreSQL. Without one, the processes keep the carts in `disks`.
     database: Option<String>,
     disks: TempDir,
+    /// Whether the processes keep their defaults. Orders then have no idempotency keys, which would
+    /// pile up for a day.
+    has_default_settings: bool,
     first_port: usize,
     /// The load balancer. Each request holds the read lock of its process.
     in_service: [RwLock<()>; 3],
@@ -167,6 +159,14 @@ struct Shop {
 impl Shop {
     /// Starts all processes.
     fn new(program: PathBuf, database: Option<String>) -> Self {
+        Self::with_settings(program, database, false)
+    }
+
+    fn with_settings(
+        program: PathBuf,
+        database: Option<String>,
+        has_default_settings: bool,
+    ) -> Self {
         static SHOPS: AtomicUsize = AtomicUsize::new(0);
         static ONLY_SHOP: Mutex<()> = Mutex::new(());
         let shop = Self {
@@ -174,6 +174,7 @@ impl Shop {
             program,
             database,
             disks: TempDir::new().unwrap(),
+            has_default_settings,
             // A restarted process needs its ports, so they are below those that the system assigns.
             first_port: 10_000
                 + std::process::id() as usize % 500 * 40
@@ -195,6 +196,30 @@ impl Shop {
             self.restart(Terminate, &[node]);
         });
         assert_eq!(failed, 0, "requests have failed in the {name}");
+    }
+
+    /// Runs `fault`, and keeps up the load for a minute. Returns the peaks of [`Self::usage`], and
+    /// the number of failed requests.
+    fn spend_minute(&self, name: &str, fault: impl Fn() + Sync) -> ([u64; 3], usize) {
+        let began = Instant::now();
+        let peaks = Mutex::new([0; 3]);
+        let failed = self.act(name, 1, |_| {
+            fault();
+            // The log is cut now and then, so a single reading of the disk would depend on luck.
+            while began.elapsed() < MINUTE {
+                sleep(Duration::from_secs(1));
+                for (peak, used) in peaks.lock().unwrap().iter_mut().zip(self.usage()) {
+                    *peak = used.max(*peak);
+                }
+            }
+        });
+        let usage @ [memory, files, disk] = peaks.into_inner().unwrap();
+        eprintln!(
+            "   at most {} kB resident, {files} open files, {} kB on disk",
+            memory / 1_000,
+            disk / 1_000
+        );
+        (usage, failed)
     }
 
     /// Runs `fault` on one process after another under load. Returns the number of failed requests.
@@ -234,7 +259,8 @@ impl Shop {
         let order = self.next.fetch_add(1, Ordering::Relaxed);
         let article = order % self.articles;
         let path = format!("carts/{}/items/{article}", article % CARTS);
-        let key = order.is_multiple_of(2).then(|| ("Idempotency-Key", order.to_string()));
+        let has_key = order.is_multiple_of(2) && !self.has_default_settings;
+        let key = has_key.then(|| ("Idempotency-Key", order.to_string()));
         let mut nodes = ALL.into_iter().cycle().skip((order + order / CARTS) % ALL.len());
         let mut send = || {
             let (node, _open) =
@@ -312,15 +338,18 @@ impl Shop {
         let peers = ALL.map(|node| self.address(ALL.len() + node));
         for &node in nodes {
             let mut shop = Command::new(&self.program);
-            shop.env_remove("DATABASE_URL")
+            if !self.has_default_settings {
+                // Otherwise the idempotency keys would pile up for a day, and the log and the
+                // changes in memory would need half an hour to reach their bounds.
+                shop.env("SHOP_KEY_SECONDS", (2 * TIMEOUT_S).to_string());
+                shop.env("SHOP_ERASE_SECONDS", "20");
+            }
+            let log = fs::File::options().create(true).append(true).open(self.log_file());
+            shop.stdout(log.unwrap())
+                .env_remove("DATABASE_URL")
                 .envs(self.database.iter().map(|url| ("DATABASE_URL", url)))
                 .env("SHOP_DATA", self.disk(node))
                 .env("SHOP_REPLICAS", "n0,n1,n2")
-                // Otherwise the idempotency keys would pile up for a day.
-                .env("SHOP_KEY_SECONDS", (2 * TIMEOUT_S).to_string())
-                // Otherwise the log and the changes in memory would need half an hour to reach
-                // their bounds.
-                .env("SHOP_ERASE_SECONDS", "20")
                 .env("SHOP_NODE", format!("n{node}"))
                 .env("SHOP_HTTP", self.address(node))
                 .env("SHOP_PAYMENTS", format!("http://{}", self.address(PAYMENTS)))
@@ -367,6 +396,11 @@ impl Shop {
 
     fn disk(&self, node: usize) -> PathBuf {
         self.disks.path().join(node.to_string())
+    }
+
+    /// Has the log lines of all processes.
+    fn log_file(&self) -> PathBuf {
+        self.disks.path().join("log")
     }
 
     fn address(&self, number: usize) -> String {

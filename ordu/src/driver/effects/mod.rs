@@ -42,6 +42,8 @@ pub(crate) struct Effects {
     moves: Map<u64, (ChildId, Span)>,
     /// For each moving child, how many unread messages are on their way to its next process.
     moving_messages: Map<ChildId, u64>,
+    /// The shards whose end was reported for them, because their runtime was blocked.
+    abandoned: Set<u64>,
     watchdog: Watchdog,
     pending: Map<u64, (Option<Launch>, oneshot::Sender<Reply>)>,
     last_request_id: u64,
@@ -72,6 +74,7 @@ impl Effects {
             leased: Set::new(),
             moves: Map::new(),
             moving_messages: Map::new(),
+            abandoned: Set::new(),
             watchdog,
             pending: Map::new(),
             last_request_id: 0,
@@ -95,9 +98,38 @@ impl Effects {
         self.last_request_id
     }
 
-    /// Removes the process `number` if `event` reports its end. Must be called before the state
-    /// machine handles `event`.
-    pub(crate) fn remove_if_ended(&mut self, number: u64, event: &ProcessEvent) {
+    /// Returns whether the state machine must handle `event` of the process `number`, and prepares
+    /// for that.
+    pub(crate) fn accept_event(&mut self, number: u64, event: &ProcessEvent) -> bool {
+        let is_abandoned = self.abandoned.contains(&number);
+        if !is_abandoned {
+            self.remove_if_ended(number, event);
+        } else if *event != ProcessEvent::Started {
+            self.abandoned.remove(&number);
+        }
+        !is_abandoned
+    }
+
+    /// Lets the shards that were told to move do so, without waiting for their blocked runtime.
+    pub(crate) fn abandon_moving_shards(&mut self) {
+        for number in Vec::from_iter(self.moves.keys().copied()) {
+            self.abandon_if_shard(number);
+        }
+    }
+
+    /// Reports the end of a shard that cannot do that itself. This is safe although its turns may
+    /// resume later, because the store fences them once the next owner has opened the shard.
+    fn abandon_if_shard(&mut self, number: u64) {
+        let instance = self.node.processes().get(number);
+        let Some(shard) = instance.filter(|instance| instance.kind().is_of_layer()) else { return };
+        shard.stop(StopReason::NodeDown, Some(Time::ZERO));
+        let event = ProcessEvent::Stopped { state: None, is_state_lost: false };
+        self.remove_if_ended(number, &event);
+        self.abandoned.insert(number);
+        self.inputs.push(Input::Process { number, event });
+    }
+
+    fn remove_if_ended(&mut self, number: u64, event: &ProcessEvent) {
         if *event == ProcessEvent::Started {
             // The child has resumed with its messages, if its move was undone.
             let instance = self.node.processes().get(number);
@@ -133,6 +165,9 @@ impl Effects {
                 if let Some(instance) = self.node.processes().get(number) {
                     self.record_move(&instance, &reason);
                     instance.stop(reason, grace.map(|grace| now + grace));
+                }
+                if self.node.lifecycle().is_blocked() {
+                    self.abandon_if_shard(number);
                 }
             }
             Output::Renew { until, except } => self.renew(until, except),

@@ -9,6 +9,7 @@ use std::sync::{LazyLock, RwLock, RwLockReadGuard};
 
 use ordu_core::internal::Map;
 use ordu_core::internal::routing::group_on;
+use ordu_core::placement::Fitness;
 use ordu_core::{
     Blob, ChildId, ChildView, DeletionReason, Holder, MemberId, MemberStatus, MemberView, Name,
     NodeId, ProcessId, Scope, ViewChange,
@@ -119,6 +120,11 @@ impl StoredHolder {
             Self::Any(holder) => Holder::clone(holder),
         }
     }
+}
+
+/// Returns whether `member` has announced that no task runs on its runtime.
+pub(crate) fn is_blocked(member: &MemberView) -> bool {
+    member.fitness.iter().any(|(_, fitness)| *fitness == Fitness::Blocked)
 }
 
 impl View {

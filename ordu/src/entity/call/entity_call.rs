@@ -15,7 +15,7 @@ use ordu_shards::{
 };
 
 use crate::call::options::CallOptions;
-use crate::call::simulate;
+use crate::call::{deployment, simulate};
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
 use crate::entity::call::fence::JobFence;
@@ -25,6 +25,7 @@ use crate::entity::call::route::{self, Query};
 use crate::entity::store::Key;
 use crate::node::Node;
 use crate::node::decoder::{decode_on, encode_for_store};
+use crate::node::shard_kind::ShardKind;
 use crate::telemetry::observer::{Activity, Fact, Watch};
 use crate::telemetry::spans;
 
@@ -137,6 +138,30 @@ impl<E, R> EntityCall<E, R> {
     pub fn max_staleness(mut self, staleness: Duration) -> Self {
         self.call.untyped.max_staleness = Some(staleness);
         self
+    }
+
+    /// Returns whether every node that runs this kind of entity has this method. During a deploy
+    /// that adds the method, make or send the call only if this is `true`.
+    ///
+    /// It reads this node's list of members, and ignores those that are down. If no member runs the
+    /// kind, the answer is `false`. A rollback can make it `false` again at any time.
+    ///
+    /// ```
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Cart;
+    /// # #[ordu::entity(kind = "cart")]
+    /// # impl Cart { fn redeem(&mut self, coupon: String) {} }
+    /// # async fn example(cart: CartHandle) -> Result<(), ordu::EntityError> {
+    /// let redeem = cart.redeem("WINTER".into());
+    /// if redeem.is_deployed() {
+    ///     redeem.await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn is_deployed(&self) -> bool {
+        let UntypedEntityCall { node, kind, message, .. } = &self.call.untyped;
+        deployment::is_deployed(node, &ShardKind::of(kind).to_string(), message.method())
     }
 
     /// Says that the sender of a one-way message or a timer does not care whether the method
@@ -399,7 +424,7 @@ impl UntypedEntityCall {
     }
 
     fn watch(&self, is_send: bool) -> Watch {
-        self.node.watch(|| {
+        let watch = self.node.watch(|| {
             Some(Activity::Call {
                 to: self.describe(),
                 entity: self.key.clone().ok().map(|key| (self.kind.to_owned(), key)),
@@ -407,7 +432,12 @@ impl UntypedEntityCall {
                 id: self.idempotency_key.clone().and_then(Result::ok),
                 is_send,
             })
-        })
+        });
+        if self.node.observer().is_some() {
+            let shards = ShardKind::of(self.kind).to_string();
+            deployment::check_call(&self.node, &watch, &shards, self.message.method());
+        }
+        watch
     }
 
     fn report_malformed_reply(&self, error: &EncodingError) -> EntityError {

@@ -1,11 +1,12 @@
 //! One request to a shard. It goes straight to the machine of the owner, and passes no mailbox.
 
 use std::fmt::Display;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::internal::encode_onto;
-use ordu_core::messages::AnswerWhen;
+use ordu_core::messages::{AnswerWhen, Payload};
 use ordu_core::{CallError, CallFailure, Name, ProcessId, RequestError, Scope, Time, wire};
 use ordu_shards::{Control, EntityError, Next, Response, Retries};
 
@@ -14,6 +15,7 @@ use crate::call::recipient::To;
 use crate::call::remote::Remote;
 use crate::encoding::buffers;
 use crate::encoding::message::check_length;
+use crate::engine::view::is_blocked;
 use crate::entity::node_state::shard_table::{LocalShard, ShardEntry};
 use crate::entity::protocol::{ShardCaller, ShardReply, ShardRequest};
 use crate::entity::store::{CommitId, Key, Shard};
@@ -23,6 +25,9 @@ use crate::node::shard_kind::SHARDS;
 
 /// A hint is useless after this time, because the shard's own polling will have found the messages.
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a call that waits looks whether its owner is blocked.
+const OWNER_CHECK_PERIOD: Duration = Duration::from_millis(250);
 
 enum Owner {
     Local(Arc<dyn LocalShard>),
@@ -59,9 +64,8 @@ pub(super) async fn exchange(
         Ok(Owner::Remote(process)) => {
             let message = wire::encode(&request);
             check_length(&message)?;
-            let remote = Remote::new(node, process)?;
             // The box keeps the future of a local call small.
-            let reply = Box::pin(remote.call(node, &message, AnswerWhen::Handled, options)).await?;
+            let reply = Box::pin(call_owner(node, entry, process, &message, options)).await?;
             wire::decode(&reply).map_err(malformed)?
         }
         Err(error) => return Err(error),
@@ -72,15 +76,45 @@ pub(super) async fn exchange(
     Ok(reply)
 }
 
-fn find_owner(node: &Node, entry: &ShardEntry) -> Result<Owner, CallError> {
-    if let Some(shard) = entry.local().filter(|shard| !shard.instance().is_stopping()) {
-        return Ok(Owner::Local(shard));
+/// Waits for the reply of a remote `owner`, unless that has lost the shard while its runtime is
+/// blocked. Its session stays open, so nothing else would end the call in time for a retry.
+async fn call_owner(
+    node: &Node,
+    entry: &ShardEntry,
+    owner: ProcessId,
+    message: &[u8],
+    options: &CallOptions,
+) -> Result<Payload, CallError> {
+    let remote = Remote::new(node, owner.clone())?;
+    let mut call = pin!(remote.call(node, message, AnswerWhen::Handled, options));
+    // The scheduler of a stopped node doesn't wait.
+    while node.is_ready() {
+        let check_at = node.runtime().now() + OWNER_CHECK_PERIOD;
+        if let Some(reply) = node.scheduler().limit(check_at, &mut call).await {
+            return reply;
+        }
+        let is_blocked = node.view().read().members.get(owner.node()).is_some_and(is_blocked);
+        if is_blocked && process_of(node, entry).as_ref() != Some(&owner) {
+            return Err(CallFailure::Ended.at(owner));
+        }
     }
+    call.await
+}
+
+/// Returns the process that runs the shard, as far as this node knows.
+fn process_of(node: &Node, entry: &ShardEntry) -> Option<ProcessId> {
     let child = entry.child().get_or_init(|| {
         let name = Name::new(entry.shard().to_string()).ok()?;
         To::NamedChild(Scope::named(SHARDS), name).child()
     });
-    let process = child.and_then(|child| node.view().process(child)).ok_or(CallError::NotFound)?;
+    node.view().process((*child)?)
+}
+
+fn find_owner(node: &Node, entry: &ShardEntry) -> Result<Owner, CallError> {
+    if let Some(shard) = entry.local().filter(|shard| !shard.instance().is_stopping()) {
+        return Ok(Owner::Local(shard));
+    }
+    let process = process_of(node, entry).ok_or(CallError::NotFound)?;
     if !node.identity().is_local(&process)? {
         return Ok(Owner::Remote(process));
     }

@@ -63,26 +63,37 @@ pub(crate) fn all_shards(node: &Node) -> Vec<Shard> {
     shards
 }
 
-/// Returns whether other members can take all shards of this node.
-pub(crate) fn has_heir(node: &Node) -> bool {
-    has_heirs_with(node, |_| true)
-}
-
-/// Like [`has_heir`], for members that are fit.
+/// Returns whether fit members can take all shards of this node.
 pub(crate) fn has_fit_heir(node: &Node) -> bool {
-    has_heirs_with(node, |fitness| fitness == Fitness::Fit)
-}
-
-fn has_heirs_with(node: &Node, is_enough: fn(Fitness) -> bool) -> bool {
     let members = &node.view().read().members;
     let is_taken = |kind: &String| {
         let mut others = members.values().filter(|member| member.node != *node.id());
         others.any(|member| {
-            member.status == MemberStatus::Alive && member.fitness_for(kind).is_some_and(is_enough)
+            member.status == MemberStatus::Alive && member.fitness_for(kind) == Some(Fitness::Fit)
         })
     };
     let own = members.get(node.id()).into_iter().flat_map(|own| &own.kinds);
     own.filter(|kind| ShardKind::decode(kind).is_some()).all(is_taken)
+}
+
+/// Waits until no other member is stopping and still needs the store, at most until `deadline`.
+pub(crate) async fn wait_for_stopping_members(node: &Node, deadline: Time) {
+    const CHECK_PERIOD: Duration = Duration::from_millis(20);
+    let needs_store = |member: &MemberView| {
+        let kinds = member.kinds.iter().filter(|kind| ShardKind::decode(kind).is_some());
+        let is_leaving = member.status == MemberStatus::Leaving;
+        let mut fitness = kinds.filter_map(|kind| member.fitness_for(kind));
+        member.status != MemberStatus::Down
+            && fitness.any(|own| own == Fitness::Stopping || is_leaving && !own.is_unfit())
+    };
+    let must_wait = || {
+        let members = &node.view().read().members;
+        members.values().filter(|member| member.node != *node.id()).any(needs_store)
+    };
+    let runtime = node.runtime();
+    while must_wait() && runtime.now() < deadline {
+        runtime.sleep_until(runtime.now() + CHECK_PERIOD).await;
+    }
 }
 
 /// Returns the members that are not down, as the machines of entities identify them.

@@ -12,7 +12,6 @@ mod store_workers;
 mod tests;
 mod turn_facts;
 mod turn_task;
-mod turn_workers;
 
 use std::any::Any;
 use std::mem;
@@ -39,7 +38,6 @@ use crate::entity::driver::job_task::{JobSignals, JobTask};
 use crate::entity::driver::store_workers::StoreWorkers;
 use crate::entity::driver::turn_facts::EndingTurns;
 use crate::entity::driver::turn_task::{TurnSignals, TurnTask};
-use crate::entity::driver::turn_workers::TurnWorkers;
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::NodeShell;
 use crate::entity::node_state::LocalShards;
@@ -68,9 +66,6 @@ pub(super) struct ShardDriver {
     inputs: Mutex<InputQueue<Input<NodeShell>>>,
     /// Wakes [`ShardDriver::run`].
     has_work: Notify,
-    turn_workers: TurnWorkers,
-    /// Counts how often a worker of either sort was woken or started.
-    summonses: AtomicU64,
     store_workers: Mutex<StoreWorkers<Attempt>>,
     /// Wakes an idle store worker.
     has_store_work: Notify,
@@ -175,8 +170,6 @@ impl ShardDriver {
             is_store_full: AtomicBool::new(false),
             store_delay: LatestDelay::default(),
             turn_delay: LatestDelay::default(),
-            turn_workers: TurnWorkers::new(),
-            summonses: AtomicU64::new(0),
             store_workers: Mutex::default(),
             ending_turns: EndingTurns::default(),
             jobs_end: SetOnce::new(),
@@ -366,7 +359,7 @@ impl ShardDriver {
 
     fn carry_out(self: &Arc<Self>, resolved: ResolvedOutput) {
         let output = match resolved {
-            ResolvedOutput::Run(task) => return turn_workers::schedule(self, task),
+            ResolvedOutput::Run(task) => return task.spawn(self),
             ResolvedOutput::Settled(commit) => return drop(commit),
             ResolvedOutput::Job(task) => return task.spawn(self),
             ResolvedOutput::Released(process) => return drop(process.released.set(())),
@@ -612,8 +605,9 @@ impl LocalShards for ShardDriver {
                 .long_jobs
                 .retain(|(id, _)| jobs.get(id).is_some_and(|job| job.is_quiet(now.time())));
         }
+        let gauges = self.node.entity_store().gauges();
         let stats = |(kind, report): (&Arc<EntityKind>, _)| {
-            (kind.name().to_owned(), kind.meter().stats(now, report, self.kinds.len()))
+            (kind.name().to_owned(), kind.meter().stats(now, report, self.kinds.len(), gauges))
         };
         self.kinds.iter().zip(reports).map(stats).collect()
     }
@@ -658,7 +652,6 @@ impl LocalShards for ShardDriver {
 
     fn stop(self: Arc<Self>) {
         self.handle(Input::Stop);
-        self.turn_workers.close();
         // The program can end before the tasks of these effects notice the stop.
         let sending = mem::take(&mut lock(&self.state).sending);
         for (entity, _) in sending {

@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use ordu_shards::Input;
 use ordu_shards::store::{Attempt, Operation};
@@ -111,11 +110,10 @@ pub(super) fn is_batch(attempt: &Attempt) -> bool {
 /// Carries out `wakeup`. The state of the driver must not be locked.
 pub(super) fn summon(driver: &Arc<ShardDriver>, wakeup: Wakeup) {
     match wakeup {
-        Wakeup::Nobody => return,
+        Wakeup::Nobody => (),
         Wakeup::Idle => driver.has_store_work.notify_one(),
         Wakeup::New => driver.node.runtime().spawn(Box::pin(work(Arc::clone(driver)))),
     }
-    driver.summonses.fetch_add(1, Ordering::Relaxed);
 }
 
 async fn work(driver: Arc<ShardDriver>) {

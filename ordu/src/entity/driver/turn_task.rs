@@ -16,7 +16,7 @@ use tracing::Span;
 
 use crate::encoding::message::Message;
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
-use crate::entity::driver::{ResolvedOutput, ShardDriver, ShardProcess, turn_facts};
+use crate::entity::driver::{ShardDriver, ShardProcess, turn_facts};
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::{
     LaterReply, NodeShell, TurnRun, encode_reply, panicked, seed_of,
@@ -57,14 +57,23 @@ impl TurnTask {
         Self { turn, signals }
     }
 
-    /// Returns a turn that has become ready with the end of this one.
-    pub(super) async fn run(mut self, driver: &Arc<ShardDriver>, now: Time) -> Option<Self> {
+    /// Each turn has a task of its own, so a method that waits or blocks holds up no other.
+    pub(super) fn spawn(self, driver: &Arc<ShardDriver>) {
+        let runtime = driver.node.runtime();
+        runtime.spawn(Box::pin(self.run(Arc::clone(driver), runtime.now())));
+    }
+
+    async fn run(mut self, driver: Arc<ShardDriver>, spawned_at: Time) {
+        let now = driver.node.runtime().now();
+        driver.turn_delay.set(now.since(spawned_at));
+        driver.node.reporter().counters().note_progress();
         let Turn { id, deadline, .. } = self.turn;
         let is_late =
             matches!(self.turn.work, Work::Call { latest_start, .. } if latest_start <= now);
         let ShardProcess { local, kind, .. } = &*self.signals.shard;
-        if matches!(self.turn.work, Work::Call { .. } | Work::Timer(..) | Work::Message(_)) {
-            kind.meter().count_turn(now, &self.turn.entity.key);
+        let is_stored = matches!(self.turn.work, Work::Timer(..) | Work::Message(_));
+        if is_stored || matches!(self.turn.work, Work::Call { .. }) {
+            kind.meter().count_turn(now, &self.turn.entity.key, is_stored);
         }
         let gate = Gate::new(Arc::clone(&self.signals) as _);
         let generation = self.turn.generation;
@@ -100,22 +109,11 @@ impl TurnTask {
         if let Some(span) = span {
             end_span(&span, &outcome);
         }
-        let mut next = None;
         let value = self.turn.value.take();
-        for resolved in driver.submit(Some(Input::TurnEnded { turn: id, value, outcome })) {
-            match resolved {
-                ResolvedOutput::Run(task) if next.is_none() && later.is_none() => next = Some(task),
-                ResolvedOutput::Run(_)
-                | ResolvedOutput::Job(_)
-                | ResolvedOutput::Released(_)
-                | ResolvedOutput::Settled(_)
-                | ResolvedOutput::Plain(_) => driver.carry_out(resolved),
-            }
-        }
+        driver.handle(Input::TurnEnded { turn: id, value, outcome });
         if let Some(later) = later {
-            Box::pin(self.reply_later(driver, later)).await;
+            Box::pin(self.reply_later(&driver, later)).await;
         }
-        next
     }
 
     async fn reply_later(self, driver: &Arc<ShardDriver>, mut later: LaterReply) {

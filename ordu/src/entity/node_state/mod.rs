@@ -252,7 +252,7 @@ impl EntityStore {
         stuck.order_by_key(|call| {
             (call.state != CallState::Paused, call.last_error.is_none(), call.due)
         });
-        stuck.iter().map(|call| stuck_call::describe(call, wall)).collect()
+        stuck.iter().map(|call| stuck_call::describe(call, wall, &self.gauges)).collect()
     }
 
     pub(crate) fn store_problems(
@@ -281,6 +281,7 @@ impl EntityStore {
             error.map(|reason| Problem::StoreUnavailable { reason }),
             stuck.first().map(|first| Problem::CallsStuck {
                 count: stuck.len(),
+                backlog: stuck.iter().map(|call| call.backlog).sum(),
                 first: Box::new(first.clone()),
             }),
             report.paused.first().map(|(kind, key)| Problem::CallsPaused {

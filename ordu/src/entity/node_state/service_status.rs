@@ -1,6 +1,6 @@
 //! Whether this node can serve its entities.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use ordu_core::NodeId;
@@ -19,6 +19,7 @@ const OTHER_STORE: &str = "the shards of the cluster belong to another store; re
 pub(crate) struct ServiceStatus {
     findings: Mutex<Findings>,
     watch_changed: Notify,
+    announced: Mutex<Vec<(String, Fitness)>>,
 }
 
 struct Findings {
@@ -31,6 +32,9 @@ struct Findings {
     preflight_failure: Option<String>,
     /// The kinds that this release cannot decode; `None` until the node has looked.
     unreadable: Option<Map<&'static str, Problem>>,
+    /// What a node announces that is on its way out: `Stopping` while it finishes its jobs, and
+    /// `Unfit` once it no longer needs the store.
+    departure: Option<Fitness>,
     has_left: bool,
 }
 
@@ -42,9 +46,19 @@ impl ServiceStatus {
             has_wrong_store: false,
             preflight_failure: None,
             unreadable: None,
+            departure: None,
             has_left: false,
         };
-        Self { findings: Mutex::new(findings), watch_changed: Notify::new() }
+        Self {
+            findings: Mutex::new(findings),
+            watch_changed: Notify::new(),
+            announced: Mutex::default(),
+        }
+    }
+
+    /// Locks the fitness that the cluster was last told.
+    pub(crate) fn announced(&self) -> MutexGuard<'_, Vec<(String, Fitness)>> {
+        lock(&self.announced)
     }
 
     pub(crate) fn with_watch<T>(&self, change: impl FnOnce(&mut StoreWatch) -> T) -> T {
@@ -91,6 +105,14 @@ impl ServiceStatus {
         lock(&self.findings).unreadable = Some(kinds);
     }
 
+    pub(crate) fn set_departure(&self, fitness: Fitness) {
+        lock(&self.findings).departure = Some(fitness);
+    }
+
+    pub(crate) fn departure(&self) -> Option<Fitness> {
+        lock(&self.findings).departure
+    }
+
     pub(crate) fn leave(&self) {
         lock(&self.findings).has_left = true;
     }
@@ -133,13 +155,13 @@ impl ServiceStatus {
         }
     }
 
-    pub(crate) fn fitness(&self, kind: &'static str) -> Fitness {
+    pub(crate) fn fitness(&self, kind: &str) -> Fitness {
         let findings = lock(&self.findings);
-        let is_unreadable = findings.unreadable.iter().any(|kinds| kinds.contains_key(&kind));
+        let is_unreadable = findings.unreadable.iter().flat_map(Map::keys).any(|own| *own == kind);
         if findings.has_wrong_store || is_unreadable {
             return Fitness::Unfit;
         }
-        findings.watch.fitness()
+        findings.departure.unwrap_or_else(|| findings.watch.fitness())
     }
 
     pub(crate) fn problems(&self) -> Vec<Problem> {

@@ -19,11 +19,10 @@ use crate::node::Node;
 use crate::node::shard_kind::ShardKind;
 
 /// Runs until the node leaves.
-pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'static str]) {
+pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>) {
     let runtime = node.runtime();
     let store = node.entity_store();
     let service_status = store.service_status();
-    let mut announced = Vec::new();
     node.lifecycle().joined().await;
     while !service_status.has_left() {
         let overdue = driver.overdue_operations(runtime.now());
@@ -37,20 +36,7 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
         if has_store {
             begin_probe(node, driver);
         }
-        let mut fitness = Vec::from_iter(
-            kinds
-                .iter()
-                .map(|kind| (ShardKind::of(kind).to_string(), service_status.fitness(kind))),
-        );
-        fitness.retain(|(_, fitness)| *fitness != Fitness::Fit);
-        // Nodes that recover together would each still see the others as doubtful, so each would
-        // start all shards that wait for their first owner.
-        let is_early = fitness.is_empty() && !node.entity_store().has_created_shards();
-        if fitness != announced && !is_early {
-            tracing::info!(?fitness, "this node's ability to run shards has changed");
-            announced.clone_from(&fitness);
-            node.engine().send(Mail::Input(Input::Fitness(fitness))).await;
-        }
+        announce_fitness(node);
         if must_hurry(node) {
             Arc::clone(driver).shorten_releases(Duration::ZERO);
         }
@@ -62,13 +48,42 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
     }
 }
 
-/// Returns whether a moving shard should not wait for its turns, which cannot commit here.
+/// Tells the cluster for which kinds this node is not fit, if that has changed.
+pub(crate) fn announce_fitness(node: &Node) {
+    let store = node.entity_store();
+    let service_status = store.service_status();
+    // The lock keeps the announcements of several threads in order.
+    let mut announced = service_status.announced();
+    let own = node.view().read().members.get(node.id()).map(|own| own.kinds.clone());
+    let mut fitness = Vec::new();
+    for kind in own.unwrap_or_default() {
+        let Some(shards) = ShardKind::decode(&kind) else { continue };
+        let own = match node.lifecycle().is_blocked() {
+            true => Fitness::Blocked,
+            false => service_status.fitness(shards.entity_kind()),
+        };
+        fitness.extend((own != Fitness::Fit).then_some((kind, own)));
+    }
+    // Nodes that recover together would each still see the others as doubtful, so each would start
+    // all shards that wait for their first owner.
+    let is_early = fitness.is_empty() && !store.has_created_shards();
+    if fitness != *announced && !is_early {
+        announced.clone_from(&fitness);
+        node.engine().post(Mail::Input(Input::Fitness(fitness.clone())));
+        drop(announced);
+        tracing::info!(?fitness, "this node's ability to run shards has changed");
+    }
+}
+
+/// Returns whether a moving shard should not wait for its turns, which cannot commit here. If the
+/// node stays and no other one is better off, they can wait for the store instead.
 pub(crate) fn must_hurry(node: &Node) -> bool {
-    let unavailable_reason = node.entity_store().service_status().unavailable_reason();
-    matches!(
-        unavailable_reason,
+    let store = node.entity_store();
+    let cannot_commit = matches!(
+        store.service_status().unavailable_reason(),
         Some(UnavailableReason::OutOfReach | UnavailableReason::FailsAlone)
-    ) && has_fit_heir(node)
+    );
+    cannot_commit && (store.gauges().leave_grace().is_some() || has_fit_heir(node))
 }
 
 fn begin_probe(node: &Node, driver: &Arc<ShardDriver>) {

@@ -127,7 +127,7 @@ impl MemoryStore {
             return std::future::pending().await;
         }
         let (Fault::Delay(delay) | Fault::LoseReply(delay)) = fault else {
-            return Err(StoreError::new("the test has refused the operation"));
+            return Err(StoreError::unavailable("the test has refused the operation"));
         };
         let content = Arc::clone(&self.content);
         let (answer, answered) = oneshot::async_channel();
@@ -142,7 +142,7 @@ impl MemoryStore {
             runtime.sleep_until(runtime.now() + delay).await;
             return Ok(result);
         }
-        Err(StoreError::new("the test has lost the answer"))
+        Err(StoreError::unavailable("the test has lost the answer"))
     }
 }
 

@@ -3,8 +3,9 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ordu_core::LeaveError;
-use ordu_shards::{CallView, Report};
+use ordu_core::internal::Map;
+use ordu_core::{Blob, LeaveError};
+use ordu_shards::{CallView, EntityName, Report};
 
 use crate::telemetry::entity_reports::EntityStats;
 use crate::util::locks::lock;
@@ -18,11 +19,13 @@ pub(crate) struct EntityGauges(Mutex<Readings>);
 #[derive(Default)]
 struct Readings {
     totals: EntityStats,
-    /// Why the last heartbeat has failed, or before that, the first check of an embedded store.
+    /// Why the last heartbeat has failed, or before that, the admission of the store.
     check_failure: Option<String>,
     leave: Option<Leave>,
     /// The first message to each kind that no member has.
     stranded: Vec<CallView>,
+    /// How many messages wait behind each failing one.
+    backlogs: Map<(EntityName, Blob), usize>,
 }
 
 /// What entities get from a leave, and what they have lost since it began.
@@ -47,6 +50,16 @@ impl EntityGauges {
 
     pub(crate) fn stranded(&self) -> Vec<CallView> {
         lock(&self.0).stranded.clone()
+    }
+
+    pub(crate) fn set_backlogs(&self, counts: Map<(EntityName, Blob), usize>) {
+        lock(&self.0).backlogs = counts;
+    }
+
+    /// Returns how many messages waited behind `call` at the last count.
+    pub(crate) fn backlog_of(&self, call: &CallView) -> usize {
+        let id = (call.entity.clone(), call.id.clone());
+        lock(&self.0).backlogs.get(&id).copied().unwrap_or(0)
     }
 
     pub(crate) fn count_commit(&self, latency: Duration, records: usize) {

@@ -7,9 +7,10 @@ use std::time::Duration;
 use ordu_core::internal::Map;
 use ordu_core::transport::Runtime;
 use ordu_core::{Blob, Time};
-use ordu_shards::{KindReport, Now, Response};
+use ordu_shards::{CallRole, KindReport, Now, Response};
 
 use crate::entity::store::Key;
+use crate::entity::telemetry::gauges::EntityGauges;
 use crate::entity::telemetry::stuck_call;
 use crate::telemetry::entity_reports::{KindStats, LISTED_MAX};
 use crate::util::locks::lock;
@@ -41,6 +42,7 @@ struct Windows {
 struct Window {
     began: Time,
     calls: u32,
+    stored_calls: u32,
     failures: u32,
     total_latency: Duration,
     max_latency: Duration,
@@ -65,8 +67,9 @@ impl KindMeter {
     }
 
     /// Source: Misra and Gries, "Finding Repeated Elements", 1982.
-    pub(crate) fn count_turn(&self, now: Time, key: &Key) {
-        let turns = &mut self.windows(now).current.turns;
+    pub(crate) fn count_turn(&self, now: Time, key: &Key, is_stored: bool) {
+        let Window { turns, stored_calls, .. } = &mut self.windows(now).current;
+        *stored_calls += u32::from(is_stored);
         if let Some((_, count)) = turns.iter_mut().find(|(counted, _)| counted == key) {
             *count += 1;
         } else if turns.len() < COUNTERS {
@@ -85,19 +88,28 @@ impl KindMeter {
     }
 
     /// `kinds` is the number of kinds on this node.
-    pub(crate) fn stats(&self, now: Now, report: KindReport, kinds: usize) -> KindStats {
+    pub(crate) fn stats(
+        &self,
+        now: Now,
+        report: KindReport,
+        kinds: usize,
+        gauges: &EntityGauges,
+    ) -> KindStats {
         let listed_max = CALLS_LISTED_MAX.div_ceil(kinds);
         let long_jobs = report.long_jobs.iter().map(|(_, job)| job);
         let listed = report.stuck.iter().chain(long_jobs).take(listed_max).map(|call| {
-            let mut stuck = stuck_call::describe(call, now.wall());
+            let mut stuck = stuck_call::describe(call, now.wall(), gauges);
             stuck.cause = stuck.cause.chars().take(REASON_CHARS_MAX).collect();
             (call.entity.key.bytes().clone(), stuck)
         });
         let stuck_count = report.stuck.len() + report.long_jobs.len();
+        let failing = report.stuck.iter().filter(|call| call.last_error.is_some());
+        let messages = failing.filter(|call| call.role == CallRole::Message);
+        let held_up: usize = messages.map(|message| 1 + gauges.backlog_of(message)).sum();
         let mut stats = KindStats {
             shards: report.shards,
             awake: report.awake,
-            waiting: report.waiting,
+            waiting: report.waiting + held_up,
             message_delay: report.message_delay,
             largest: report.largest,
             stuck: listed.collect(),
@@ -118,6 +130,7 @@ impl KindMeter {
                 window.turns.iter().map(|(key, count)| (key.bytes().clone(), rate(*count)));
             stats.merge(KindStats {
                 calls_per_second: rate(window.calls),
+                stored_calls_per_second: rate(window.stored_calls),
                 failures_per_second: rate(window.failures),
                 mean_latency: window.total_latency / window.calls.max(1),
                 max_latency: window.max_latency,

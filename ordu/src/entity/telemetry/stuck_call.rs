@@ -3,9 +3,10 @@
 use ordu_core::{Blob, WallTime};
 use ordu_shards::CallView;
 
+use crate::entity::telemetry::gauges::EntityGauges;
 use crate::telemetry::entity_reports::StuckCall;
 
-pub(crate) fn describe(call: &CallView, now: WallTime) -> StuckCall {
+pub(crate) fn describe(call: &CallView, now: WallTime, gauges: &EntityGauges) -> StuckCall {
     StuckCall {
         kind: call.entity.kind.to_string(),
         key: String::from_utf8_lossy(call.entity.key.bytes()).into_owned(),
@@ -16,6 +17,7 @@ pub(crate) fn describe(call: &CallView, now: WallTime) -> StuckCall {
         state: call.state.to_string(),
         age: now.since(call.due),
         attempts: call.attempts,
+        backlog: gauges.backlog_of(call),
         has_failed: call.last_error.is_some(),
         cause: call.reason().to_owned(),
     }

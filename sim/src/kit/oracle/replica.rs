@@ -34,6 +34,7 @@ struct Cues {
     readings: VecDeque<Reading>,
     /// The reading to return once `readings` is exhausted.
     last: Reading,
+    deployments: VecDeque<bool>,
     outcomes: VecDeque<Option<Result<Blob, FailedCall>>>,
 }
 
@@ -49,7 +50,8 @@ impl<'a> Replica<'a> {
         let runtime = MadsimRuntime::current();
         let readings = VecDeque::new();
         let outcomes = VecDeque::new();
-        let cues = Cues { readings, last: (runtime.now(), runtime.wall()), outcomes };
+        let last = (runtime.now(), runtime.wall());
+        let cues = Cues { readings, last, deployments: VecDeque::new(), outcomes };
         let prompter = Arc::new(Prompter(Mutex::new(cues)));
         let node = idle_node(&host.id(), Some(Arc::clone(&prompter) as _));
         let testbed = Testbed::new(host, SharedValues::default());
@@ -81,6 +83,7 @@ impl<'a> Replica<'a> {
             |call: &usize| self.case.history.calls[*call].outcome.clone().map(|(_, result)| result);
         let mut cues = locked(&self.prompter.0);
         cues.readings = turn.readings.iter().copied().collect();
+        cues.deployments = turn.deployments.iter().copied().collect();
         cues.outcomes = turn.calls.iter().map(outcome).collect();
     }
 
@@ -128,5 +131,9 @@ impl Observer for Prompter {
         let cues = &mut *locked(&self.0);
         cues.last = cues.readings.pop_front().unwrap_or(cues.last);
         cues.last
+    }
+
+    fn read_deployment(&self, is_deployed: bool) -> bool {
+        locked(&self.0).deployments.pop_front().unwrap_or(is_deployed)
     }
 }

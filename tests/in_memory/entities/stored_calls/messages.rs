@@ -271,7 +271,7 @@ async fn failed_message_holds_back_only_its_sender_and_shows_in_health() {
     }
     pass(600).await;
     assert_eq!(shop.deposits().await, Ok(vec![1, 3]));
-    let [Problem::CallsStuck { count: 2, first: oldest }] = &problems(&node).await[..] else {
+    let [Problem::CallsStuck { count: 2, first: oldest, .. }] = &problems(&node).await[..] else {
         panic!("{:?}", problems(&node).await);
     };
     let text = "account \"shop\": message `deposit` from account ann is backing off, 600 s after \

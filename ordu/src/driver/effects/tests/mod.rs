@@ -238,7 +238,7 @@ impl Harness {
         let Mail::Input(Input::Process { number, event }) = self.node.engine().next().await else {
             panic!("the mail is no event of a process")
         };
-        self.effects.remove_if_ended(number, &event);
+        assert!(self.effects.accept_event(number, &event));
         (number, event)
     }
 

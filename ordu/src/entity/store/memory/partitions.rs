@@ -140,7 +140,7 @@ impl Partitioned for MemoryStore {
 
     async fn flush(&self) -> Result<(), StoreError> {
         while !self.run(Access::Write { bytes: 0 }, MemoryTables::deliver).await?.is_empty() {}
-        self.problem().map_or(Ok(()), |problem| Err(StoreError::new(problem)))
+        self.problem().map_or(Ok(()), |problem| Err(StoreError::unavailable(problem)))
     }
 
     /// A restore takes all servers back to the same moment, so they never disagree.
