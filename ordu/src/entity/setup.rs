@@ -31,7 +31,7 @@ use crate::node::shard_kind::ShardKind;
 use crate::process::runner::ProcessFn;
 
 /// How long `start` waits for an answer that could show the store to be a wrong one.
-const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The bounds on the timeouts of the later checks, and the interval between them.
 const CHECK_TIMEOUT_MIN: Duration = Duration::from_secs(3);
