@@ -602,6 +602,16 @@ impl Node {
         }
     }
 
+    /// Members that leave together wait for each other's fitness, so even a leaving node announces
+    /// a change of that.
+    pub(super) fn announce_fitness(&mut self) {
+        if self.me.is_some() && self.announcement.presence() == MemberPhase::Leaving {
+            self.write_member(MemberPhase::Leaving);
+        } else {
+            self.announce_change();
+        }
+    }
+
     pub(super) fn announce(&mut self, is_full: bool, can_lease: bool) {
         if self.announcement.update(is_full, can_lease) {
             self.write_member(self.announcement.presence());

@@ -91,7 +91,7 @@ impl Node {
             Input::Affinities(groups) => self.config.affinities = groups,
             Input::Fitness(fitness) => {
                 self.announcement.set_fitness(fitness);
-                self.announce_change();
+                self.announce_fitness();
             }
         }
     }

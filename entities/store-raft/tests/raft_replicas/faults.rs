@@ -291,9 +291,16 @@ async fn every_node_says_that_the_store_has_fewer_replicas_than_the_settings() {
 async fn all_nodes_can_leave_at_once() {
     let mut cluster = Cluster::formed().await;
     cluster.disks.iter().for_each(|disk| disk.set_delay(Duration::from_millis(20)));
+    // Each node waits for a call of its own, and meanwhile learns that the others are leaving.
+    let calls = [0, 1, 2].map(|index| {
+        let call = cluster.node(index).entity::<Counter>("busy").add();
+        tokio::spawn(call.timeout(Duration::from_millis(500)).into_future())
+    });
+    tokio::time::sleep(Duration::from_millis(1)).await;
     let began = Instant::now();
     let leaves = (0..3).map(|index| cluster.node(index).leave().into_future());
     futures_util::future::try_join_all(leaves).await.unwrap();
+    drop(calls);
     assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
     cluster.start_ready(&[0, 1, 2]).await;
     add(cluster.node(0), 2).await;

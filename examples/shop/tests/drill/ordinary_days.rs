@@ -21,6 +21,7 @@ fn ordinary_days_need_no_operator() {
     assert!(began.elapsed() < 10 * SECOND, "a restart of all takes {:?}", began.elapsed());
 
     let mut usages = Vec::new();
+    let mut noise = String::new();
     for minute in 0..minutes {
         let is_deploy = minute % 3 == 0;
         // A restart hides a leak, so the first process runs through the last two thirds.
@@ -36,7 +37,9 @@ fn ordinary_days_need_no_operator() {
         assert_eq!(failed, 0);
         let log = fs::read_to_string(shop.log_file()).unwrap().split_off(log_before.len());
         eprintln!("   {} log lines", log.lines().count());
-        assert!(is_deploy || log.is_empty(), "{log}");
+        if !is_deploy {
+            noise += &log;
+        }
         let health = shop.get(0, "ordu/api/health").unwrap();
         let health: Value = serde_json::from_str(&health).unwrap();
         assert_eq!(health["problems"], Value::Array(Vec::new()));
@@ -44,4 +47,5 @@ fn ordinary_days_need_no_operator() {
     if 60 <= minutes {
         assert_level(&usages);
     }
+    assert!(noise.is_empty(), "a healthy cluster has logged:\n{noise}");
 }
