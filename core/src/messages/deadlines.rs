@@ -1,15 +1,22 @@
 //! The deadlines of calls.
 
+use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::time::Duration;
 
 use crate::messages::slab::Slab;
-use crate::types::{Sort as _, Time};
+use crate::types::Time;
+
+/// How far a scan of all deadlines looks ahead.
+const LOOKAHEAD: Duration = Duration::from_millis(250);
 
 /// The deadlines of many calls. Each deadline has a tag of type `T`, which the caller receives when
 /// the deadline passes.
 ///
 /// Most calls end long before their deadline. Insertion and removal are therefore optimized to take
-/// constant time, at the cost of a slower [`Deadlines::pop_expired`].
+/// constant time, and only the deadlines that come near get sorted. In an overload, some of many
+/// thousands expire in each millisecond, so a scan for each of them would be too slow.
 ///
 /// # Example
 ///
@@ -29,8 +36,11 @@ use crate::types::{Sort as _, Time};
 #[derive(Clone, Debug)]
 pub struct Deadlines<T> {
     entries: Slab<(Time, T)>,
-    /// Invariant: no deadline is earlier than this time.
-    next: Option<Time>,
+    /// The keys of all deadlines up to `horizon`, and of some that were removed since.
+    near: BinaryHeap<Reverse<(Time, u64)>>,
+    horizon: Time,
+    /// Invariant: no deadline beyond `horizon` is earlier than this time.
+    far: Option<Time>,
 }
 
 impl<T> Deadlines<T> {
@@ -38,8 +48,13 @@ impl<T> Deadlines<T> {
     ///
     /// If [`Deadlines::next`] changes, the caller must set its timer again.
     pub fn insert(&mut self, at: Time, tag: T) -> u64 {
-        self.next = Some(self.next.map_or(at, |next| next.min(at)));
-        self.entries.insert((at, tag))
+        let key = self.entries.insert((at, tag));
+        if at <= self.horizon {
+            self.near.push(Reverse((at, key)));
+        } else {
+            self.far = Some(self.far.map_or(at, |far| far.min(at)));
+        }
+        key
     }
 
     /// Removes a deadline. Returns `None` if this method or [`Deadlines::pop_expired`] has already
@@ -59,29 +74,36 @@ impl<T> Deadlines<T> {
 
     /// Returns the time at which to call [`Deadlines::pop_expired`]. The time can be earlier than
     /// the first deadline, but not later.
-    pub const fn next(&self) -> Option<Time> {
-        self.next
+    pub fn next(&self) -> Option<Time> {
+        self.near.peek().map(|Reverse((at, _))| *at).or(self.far)
     }
 
     /// Removes the deadlines up to and including `now`, and returns their tags, sorted by
     /// deadline, then by insertion.
     ///
-    /// Takes constant time if `now` is before [`Deadlines::next`]. Otherwise, takes O(n log n) time
-    /// for n deadlines.
+    /// Takes O(log n) time for each deadline that has come near. At most four times a second, it
+    /// also visits all n deadlines.
     pub fn pop_expired(&mut self, now: Time) -> Vec<T> {
-        if self.next.is_none_or(|next| now < next) {
-            return Vec::new();
+        if self.far.is_some_and(|far| far <= now) {
+            self.horizon = now + LOOKAHEAD;
+            let all = || self.entries.iter().map(|(key, (at, _))| (*at, key));
+            self.near = all().filter(|(at, _)| *at <= self.horizon).map(Reverse).collect();
+            self.far = all().map(|(at, _)| at).filter(|at| self.horizon < *at).min();
         }
-        let mut expired = self.entries.extract(|(at, _)| *at <= now);
-        expired.order_by_key(|(at, _)| *at);
-        self.next = self.entries.iter().map(|(_, (at, _))| *at).min();
-        expired.into_iter().map(|(_, tag)| tag).collect()
+        let mut expired = Vec::new();
+        while let Some(&Reverse((at, key))) = self.near.peek()
+            && (at <= now || self.entries.get(key).is_none())
+        {
+            self.near.pop();
+            expired.extend(self.remove(key));
+        }
+        expired
     }
 }
 
 impl<T> Default for Deadlines<T> {
     fn default() -> Self {
-        Self { entries: Slab::new(), next: None }
+        Self { entries: Slab::new(), near: BinaryHeap::new(), horizon: Time::ZERO, far: None }
     }
 }
 
@@ -100,6 +122,8 @@ mod tests {
             let (mut deadlines, mut map) = (Deadlines::default(), BTreeMap::new());
             let (mut keys, mut now) = (Vec::new(), 0);
             for (number, (step, size)) in steps.into_iter().enumerate() {
+                // Some deadlines lie beyond the lookahead.
+                let size = size * 10_001;
                 match step {
                     0 | 1 => {
                         let at = now + size;

@@ -130,7 +130,8 @@ impl<T> Admission<T> {
             return None;
         }
         self.round.has_waiters = true;
-        let for_call = TARGET_DELAY.saturating_mul(2).min(deadline.since(now) / 2);
+        // An admitted call meets the target delay, and must not run out of time on the way.
+        let for_call = self.target().saturating_mul(2).min(deadline.since(now) / 2);
         let until = CallWindow { arrival: now, deadline }.latest_start(for_call);
         Some((self.waiting.push(kind, key, caller, weight), until))
     }
