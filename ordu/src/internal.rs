@@ -38,6 +38,13 @@ pub use crate::telemetry::observer::{
     Activity, Blame, Cause, Fact, FailedCall, Observer, Reading, StagedCommit, TurnSeed, Work,
 };
 
+/// The attributes mention this at each `Vec<u8>` in a signature, to cause a warning.
+#[deprecated(
+    note = "serde writes a `Vec<u8>` as a list of numbers, which is slow and up to twice \
+                     as long; use `ordu::Blob`, which can read what a `Vec<u8>` has stored"
+)]
+pub const VEC_OF_BYTES: () = ();
+
 /// Passes a command to the state machine, for the conformance suite of shells.
 pub async fn execute(
     node: &Node,

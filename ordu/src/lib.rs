@@ -159,7 +159,7 @@ pub mod test {
 /// Operations with more settings than the timeout of an [`Operation`]. Each starts when it is
 /// awaited. [`StartChild`], [`admin::Evict`] and [`registry::Register`] work in the same way.
 pub mod operations {
-    pub use crate::api::groups::JoinGroup;
+    pub use crate::api::groups::{JoinGroup, Subscribe};
     pub use crate::node::operation::Write;
     pub use crate::process::spawn::Spawn;
     pub use crate::process::supervisor::PlanMoves;
@@ -560,6 +560,7 @@ pub use ordu_macros::ordered_key;
 pub use ordu_shards::{EntityError, JobEnd, JobId, NotRunCause, RollbackCause, UnknownCause};
 
 pub use crate::api::groups::Groups;
+pub use crate::api::groups::presence::{GroupEvent, Presence};
 pub use crate::api::groups::subscription::{Gap, Subscription};
 pub use crate::api::registry;
 #[doc(inline)]
@@ -592,7 +593,9 @@ pub use crate::entity::call::entity_call::EntityCall;
 #[cfg(feature = "entities")]
 pub use crate::entity::call::job_error::{JobError, JobResult, OrFail};
 #[cfg(feature = "entities")]
-pub use crate::entity::call::subscriber::{LogSubscriber, SubscribeError};
+pub use crate::entity::call::log_source::SubscribeError;
+#[cfg(feature = "entities")]
+pub use crate::entity::call::subscriber::LogSubscriber;
 #[doc(inline)]
 #[cfg(feature = "entities")]
 pub use crate::entity::collections::{Log, Map, Position};

@@ -315,7 +315,7 @@ fn collections_match_their_golden_file() {
         encode(&log).unwrap(),
         encode(&map).unwrap(),
         EncodedKey::new(&key).unwrap().raw.to_vec(),
-        encode(&Cursor { after: Some(log.end()), waits: true }).unwrap(),
+        encode(&[Cursor::After(Some(log.end())), Cursor::Open]).unwrap(),
         encode(&EncodedKey::new(&key).unwrap().shape).unwrap(),
     ];
     assert_golden("collections-1.txt", &samples);

@@ -154,11 +154,18 @@ fn crates_reexport_only_their_own_items() {
 #[test]
 fn pages_quote_the_tested_code() {
     let words = |text: &str| String::from_iter(text.split_whitespace());
-    let files = ["tests/simulated", "examples/embedding", "ordu/macros/tests"]
-        .map(|folder| sources(folder, &["rs"]));
+    let files =
+        ["tests/simulated", "examples/embedding", "examples/editor/src", "ordu/macros/tests"]
+            .map(|folder| sources(folder, &["rs"]));
     let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
     let pages = sources("docs/src", &["md"]);
-    for page in ["six-bugs.md", "embedding.md", "other-runtimes.md", "testing-a-shell.md"] {
+    for page in [
+        "six-bugs.md",
+        "embedding.md",
+        "other-runtimes.md",
+        "testing-a-shell.md",
+        "recipes/editor.md",
+    ] {
         for rest in pages[page].split("```rust,ignore").skip(1) {
             let quote = rest.split("```").next().unwrap();
             assert!(code.contains(&words(quote)), "no test has this code of {page}: {quote}");

@@ -2,12 +2,10 @@
 
 use std::collections::VecDeque;
 
-use ordu_core::limits::FRAME_BYTES_MAX;
+use ordu_core::limits::CONTROL_BYTES_MAX;
 use ordu_core::transport::{Lane, TransportEvent};
 use ordu_core::{Blob, NodeId, Time};
 
-/// Limit of queued control frames, in bytes.
-const CONTROL_BYTES_MAX: usize = FRAME_BYTES_MAX;
 /// Limit of queued bulk frames, in bytes.
 const BULK_BYTES_MAX: usize = 8 << 20;
 /// The cost of a queued frame in addition to its length. Even an empty frame has this cost, so the

@@ -94,7 +94,7 @@ impl WriterQueue {
 #[cfg(test)]
 mod tests {
     use ordu_core::internal::connection::FRAME_COST_BYTES;
-    use ordu_core::limits::FRAME_BYTES_MAX;
+    use ordu_core::limits::{CONTROL_BYTES_MAX, FRAME_BYTES_MAX};
 
     use super::*;
 
@@ -122,7 +122,7 @@ mod tests {
     fn number_of_empty_frames_is_limited() {
         let writer_queue = WriterQueue::default();
         let taken = (0..).take_while(|_| writer_queue.push(Lane::Control, Blob::default()).is_ok());
-        assert_eq!(taken.count(), FRAME_BYTES_MAX / FRAME_COST_BYTES);
+        assert_eq!(taken.count(), CONTROL_BYTES_MAX / FRAME_COST_BYTES);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::http::{
 };
 use crate::model::{ApiError, Json, Line, Outcome, Repair, Reply};
 
-/// The largest JSON for the arguments of a call, whose encoding must fit into 1 MiB.
+/// The largest JSON for the arguments of a call, whose encoding must fit into 3 MiB.
 const ARGUMENTS_BYTES_MAX: usize = 4 << 20;
 
 pub(super) async fn replace(State(gateway): SharedGateway, request: Request) -> HttpResult {

@@ -248,6 +248,24 @@ impl CallError {
         matches!(self, Self::Failed { failure: CallFailure::Overloaded, .. })
     }
 
+    /// Returns whether waiting will not help. The same call keeps failing until somebody changes
+    /// the call or the code, as with a message that is too large, or an unknown method. Any other
+    /// error, such as an unreachable node or a child that does not start, can pass by itself.
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            Self::NotFound | Self::Unreachable { .. } | Self::TimedOut { .. } => false,
+            Self::WouldDeadlock { .. } | Self::MalformedReply { .. } => true,
+            Self::Failed { failure, .. } => failure.is_permanent(),
+            Self::NotStarted(error) => {
+                matches!(
+                    &**error,
+                    StartChildError::OtherKind { .. } | StartChildError::OtherMode { .. }
+                ) || matches!(&**error, StartChildError::Request(error) if is_invalid(error))
+            }
+            Self::Request(error) => is_invalid(error),
+        }
+    }
+
     /// Returns `true` if no process has handled the message, and none will. A second attempt then
     /// cannot take effect twice, although it can fail for the same reason.
     ///
@@ -275,7 +293,26 @@ impl CallError {
     }
 }
 
+fn is_invalid(error: &RequestError) -> bool {
+    matches!(
+        error,
+        RequestError::TooLarge { .. } | RequestError::Unencodable { .. } | RequestError::BadName(_)
+    )
+}
+
 impl CallFailure {
+    /// Returns whether [waiting will not help](CallError::is_permanent).
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            Self::NoProcess | Self::Overloaded | Self::Ended => false,
+            Self::Malformed { .. }
+            | Self::OtherKind { .. }
+            | Self::UnknownMethod { .. }
+            | Self::UnencodableReply { .. }
+            | Self::ReplyTooLarge { .. } => true,
+        }
+    }
+
     /// Converts this failure into the error of a call to `process`.
     pub fn at(self, process: ProcessId) -> CallError {
         CallError::Failed { process, failure: self }

@@ -3,7 +3,7 @@
 use alloc::collections::VecDeque;
 
 use crate::types::Blob;
-use crate::types::limits::FRAME_BYTES_MAX;
+use crate::types::limits::CONTROL_BYTES_MAX;
 use crate::wire::message::Lane;
 
 /// The cost of a queued frame in addition to its length. Even an empty frame has this cost, so the
@@ -28,7 +28,7 @@ impl SendQueue {
 
     pub(crate) fn new(bulk_bytes_max: usize) -> Self {
         let lane = |bytes_max| LaneQueue { frames: VecDeque::new(), bytes: 0, bytes_max };
-        Self([lane(FRAME_BYTES_MAX), lane(bulk_bytes_max)])
+        Self([lane(CONTROL_BYTES_MAX), lane(bulk_bytes_max)])
     }
 
     /// Returns `false` if the lane is full.

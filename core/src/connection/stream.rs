@@ -287,7 +287,7 @@ mod tests {
         assert_eq!(receiver.read(&sender.write()), ["control".into()]);
 
         let mut received = Vec::new();
-        for _ in 0..4 {
+        for _ in 0..12 {
             sender.read(&receiver.write());
             received.extend(receiver.read(&sender.write()));
         }

@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::types::limits::{
-    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, ENTRY_OVERHEAD_BYTES, FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX,
+    CONTROL_BYTES_MAX, DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, ENTRY_OVERHEAD_BYTES,
+    JOURNAL_ENTRY_BYTES_MAX,
 };
 use crate::types::{Blob, MemberId};
 
@@ -79,7 +80,7 @@ impl Delta {
     ///
     /// Returns an error for the first check that fails.
     pub fn check(&self) -> Result<(), DeltaError> {
-        if self.entries.len() > DELTA_ENTRIES_MAX || self.bytes() > FRAME_BYTES_MAX {
+        if self.entries.len() > DELTA_ENTRIES_MAX || self.bytes() > CONTROL_BYTES_MAX {
             return Err(DeltaError::TooLarge);
         }
         let Self { from, to, until, floor, .. } = *self;
@@ -90,7 +91,7 @@ impl Delta {
         for entry in &self.entries {
             // The size limit leaves spare room in the frame, because the header may grow when
             // another node forwards the entry.
-            if PAYLOAD_BYTES_MAX < DeltaEntry::cost(&entry.key, entry.written.value()) {
+            if JOURNAL_ENTRY_BYTES_MAX < DeltaEntry::cost(&entry.key, entry.written.value()) {
                 return Err(DeltaError::TooLarge);
             }
             let version = before.checked_add(entry.step).filter(|version| *version <= to);
@@ -176,8 +177,8 @@ pub enum DeltaError {
     Malformed,
     /// The delta has more entries or bytes than a node accepts, or an entry is too large to relay.
     #[error(
-        "the delta has more than {DELTA_ENTRIES_MAX} entries or {FRAME_BYTES_MAX} bytes, or an \
-         entry of more than {PAYLOAD_BYTES_MAX} bytes"
+        "the delta has more than {DELTA_ENTRIES_MAX} entries or {CONTROL_BYTES_MAX} bytes, or \
+         an entry of more than {JOURNAL_ENTRY_BYTES_MAX} bytes"
     )]
     TooLarge,
     /// The copy would exceed its size limit.

@@ -347,6 +347,22 @@ impl<T> Peer<T> {
         Some(self.encode_reply(call.key, result))
     }
 
+    /// Like [`Peer::reply`], but passes the frame to `send`. If that returns `false`, the call
+    /// stays open, and you can answer it later. Returns whether the call is done with.
+    pub fn try_reply(
+        &mut self,
+        call: RemoteCall,
+        result: Result<&[u8], CallFailure>,
+        send: impl FnOnce(Blob) -> bool,
+    ) -> bool {
+        let Some(number) = self.finish(call) else { return true };
+        let is_sent = send(self.encode_reply(call.key, result));
+        if !is_sent {
+            self.served.insert(call.key, number);
+        }
+        is_sent
+    }
+
     /// Reports the end of a process that the peer monitors. Returns the frame to send. Returns
     /// `None` if the end was already reported, the peer has canceled the monitor, or the monitor's
     /// session has ended.

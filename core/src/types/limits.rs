@@ -36,8 +36,12 @@ pub const GENERATIONS_MAX: usize = 2 * MEMBERS_MAX;
 pub const ENDS_MAX: usize = 16 * MEMBERS_MAX;
 /// Maximum characters of a process's failure message. A longer message is truncated.
 pub const FAILURE_CHARS_MAX: usize = 4 << 10;
-/// Maximum bytes of a frame, including its header.
-pub const FRAME_BYTES_MAX: usize = 1 << 20;
+/// Maximum bytes of a frame, including its header. A connection sends a long frame in pieces, and
+/// control frames overtake it between these.
+pub const FRAME_BYTES_MAX: usize = 3 << 20;
+/// The bytes of control frames that can wait for one peer, and the most that the entries of a
+/// received delta may have.
+pub const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// Maximum bytes of a message to a process, or of its reply.
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - (4 << 10);
 /// Maximum bytes of a state that moves with its child, or goes to the winner of a conflict.
@@ -47,6 +51,8 @@ pub const CHUNK_BYTES_MAX: usize = 128 << 10;
 /// Maximum bytes of the entries in one delta, the message that replicates journal entries. An entry
 /// that exceeds this limit is sent alone in its own delta.
 pub const DELTA_BYTES_MAX: usize = 256 << 10;
+/// Maximum bytes of one entry in a delta, with its key.
+pub(crate) const JOURNAL_ENTRY_BYTES_MAX: usize = CONTROL_BYTES_MAX - (4 << 10);
 /// Maximum entries in one delta.
 pub const DELTA_ENTRIES_MAX: usize = 8 << 10;
 /// Maximum value of [`Config::max_journal_bytes`](crate::Config::max_journal_bytes). A journal is

@@ -48,8 +48,8 @@ pub struct Bounds {
     pub(crate) stop_hooks: usize,
     /// How many idle entities of a kind go to sleep at once.
     pub(crate) sleeps: usize,
-    /// How many calls wait for new log entries in one shard. The subscribers of a log on one node
-    /// share a call.
+    /// How many feeds one shard has open, and how many reads of log pages. The subscribers of a log
+    /// on one node share a feed.
     pub(crate) subscribers: usize,
     /// An entity with this many ranges of garbage rolls back turns that would add another.
     pub(crate) garbage_ranges: usize,

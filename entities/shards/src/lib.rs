@@ -138,17 +138,17 @@ pub use crate::interface::event::{
     MessageTotals, Report, Routine,
 };
 pub use crate::interface::{
-    CallCommand, Config, Control, EntityId, Feed, Finished, IncomingRequest, Input, JobCommand,
-    KindConfig, Output, Receiver, Reply, ShardId, Shell, StateChange, Turn, TurnId, TurnOutcome,
-    Work,
+    CallCommand, Config, Control, EntityId, Feed, FeedUpdate, Finished, IncomingRequest, Input,
+    JobCommand, KindConfig, Output, Receiver, Reply, ShardId, Shell, StateChange, Turn, TurnId,
+    TurnOutcome, Work,
 };
 pub use crate::ownership::store_watch::{StoreProbe, StoreWatch, UnavailableReason};
-pub use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
+pub use crate::records::entity_record::EntityRecord;
 pub use crate::records::shard_record::ShardRecord;
 pub use crate::rollback::RollbackCause;
 pub use crate::rows::{
-    Collection, ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX, EntityGeneration, FeedReply, RowChanges,
-    Rows, TURN_BYTES_MAX,
+    Collection, ENTRY_KEY_BYTES_MAX, EntityGeneration, EntityLife, FeedCursor, FeedReply,
+    RowChanges, Rows, STORED_BYTES_MAX, TURN_BYTES_MAX,
 };
 pub use crate::shards::Shards;
 pub use crate::stored_calls::call::EncodedCall;

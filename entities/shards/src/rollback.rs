@@ -147,3 +147,28 @@ pub enum RollbackCause {
     #[error("the store is full; delete data or enlarge its disks, and see the health of this node")]
     StoreFull,
 }
+
+impl RollbackCause {
+    pub(crate) fn is_permanent(&self) -> bool {
+        match self {
+            // A start hook can fail because something that it needs is down.
+            Self::StartFailed { .. }
+            | Self::TimedOut { .. }
+            | Self::CleanupBehind { .. }
+            | Self::Backlog { .. }
+            | Self::JobExists { .. }
+            | Self::StoreFull => false,
+            Self::Panicked { .. }
+            | Self::Failed { .. }
+            | Self::Returned { .. }
+            | Self::StateTooLarge { .. }
+            | Self::EntryTooLarge { .. }
+            | Self::KeyTooLong { .. }
+            | Self::WritesTooLarge { .. }
+            | Self::ReplyTooLarge { .. }
+            | Self::Unencodable { .. }
+            | Self::Undecodable { .. }
+            | Self::Misread { .. } => true,
+        }
+    }
+}

@@ -32,12 +32,13 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use ordu_core::internal::{Map, decode_state, encode_blob};
+use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::{Blob, Name};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::rollback::RollbackCause;
-use crate::store::{ROW_KEY_BYTES_MAX, RowRange, Selection};
+use crate::store::{PAGE_BYTES, ROW_KEY_BYTES_MAX, RowRange, Selection};
 
 /// The first byte of each row that the machine encodes.
 const FORMAT: u8 = 1;
@@ -56,13 +57,15 @@ pub(crate) const STEPS: u8 = 10;
 /// The longest key within a [`Collection`], and the longest name of a timer or a job.
 pub const ENTRY_KEY_BYTES_MAX: usize = 1_000;
 
-/// The maximum size of a value in a [`Collection`], chosen so that it fits into a reply after a
-/// full page.
-pub const ENTRY_BYTES_MAX: usize = 512 << 10;
+/// The maximum size of an entity's state, and of a value in a [`Collection`]. A call, a reply and a
+/// turn have room for more, so whatever an entity can store can also come and go in one piece.
+pub const STORED_BYTES_MAX: usize = 2 << 20;
+
+const _: () = assert!(2 * PAGE_BYTES + STORED_BYTES_MAX < PAYLOAD_BYTES_MAX, "a page fits a reply");
 
 /// The most that one turn can write to collections and send. Each row also counts its key and 64
 /// bytes of overhead.
-pub const TURN_BYTES_MAX: usize = 4 << 20;
+pub const TURN_BYTES_MAX: usize = 8 << 20;
 
 /// The overhead of a write, in addition to its key and value.
 pub(crate) const WRITE_BYTES: usize = 64;
@@ -208,8 +211,11 @@ impl RowChanges {
             assert!(own.contains(row), "a turn writes rows of its own generation");
             assert!(row.len() <= ROW_KEY_BYTES_MAX, "the shell refuses a longer key");
             let length = value.as_ref().map_or(0, |value| value.len());
-            if ENTRY_BYTES_MAX < length {
-                return Err(RollbackCause::EntryTooLarge { bytes: length, limit: ENTRY_BYTES_MAX });
+            if STORED_BYTES_MAX < length {
+                return Err(RollbackCause::EntryTooLarge {
+                    bytes: length,
+                    limit: STORED_BYTES_MAX,
+                });
             }
             bytes += WRITE_BYTES + row.len() + length;
         }
@@ -274,13 +280,48 @@ fn beyond(selection: &Selection, row: &Blob) -> Option<RowRange> {
     (!rest.is_empty()).then_some(rest)
 }
 
-/// The reply that a caller gets for [`Reply::Feed`](crate::Reply::Feed).
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+/// Whether an entity exists, and in which generation. Later states compare as greater.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct EntityLife {
+    /// An entity that does not exist yet gets this generation, or any later one.
+    pub(crate) generation: EntityGeneration,
+    pub(crate) exists: bool,
+}
+
+impl EntityLife {
+    /// Returns whether the entity has existed, and has been deleted by the time of `later`.
+    pub fn has_ended_by(self, later: Self) -> bool {
+        self.exists && self.generation < later.generation
+    }
+
+    /// Returns whether `other` is the same life, or if there is none yet, can be the next one.
+    pub fn continues_as(self, other: Self) -> bool {
+        self == other || !self.exists && (!other.exists || self < other)
+    }
+}
+
+/// Names a feed, and how many of its entries a node has received.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct FeedCursor {
+    pub(crate) feed: u64,
+    pub(crate) received: u64,
+}
+
+/// The reply to a turn with [`Reply::Feed`](crate::Reply::Feed), and to
+/// [`Action::Poll`](crate::Action::Poll).
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct FeedReply {
-    /// What the turn has replied.
+    /// The life of the entity, as of the turn, or the life to which the feed's entries belong.
+    pub life: EntityLife,
+    /// What the turn has replied. Empty for a poll.
     pub head: Blob,
-    /// The key and the bytes of the first selected rows. A later turn may have removed some.
+    /// For a turn, the key and the bytes of the first selected rows. A later turn may have removed
+    /// some. For a poll, the next [entries](crate::FeedUpdate::entries).
     pub rows: Vec<(Blob, Blob)>,
+    /// What the next poll must send; `None` if there is no feed, or if it has closed.
+    pub next: Option<FeedCursor>,
+    /// Whether the feed has closed because that life has ended.
+    pub is_deleted: bool,
 }
 
 impl FeedReply {
@@ -293,8 +334,7 @@ impl FeedReply {
         decode_state(bytes).map_err(|error| error.to_string())
     }
 
-    /// Returns it as a reply, for a turn that needs no rows.
-    pub fn encode(&self) -> Blob {
+    pub(crate) fn encode(&self) -> Blob {
         encode_blob(self)
     }
 }

@@ -9,8 +9,7 @@
 //! * **A shard** has an `OwnedShard`: its current epoch, and the backoff after it was fenced.
 //! * **An epoch** has a `ShardEpoch`: the `Mailboxes`, the running turns, the `CommitQueue`, and
 //!   the `PinnedRows`. For stored calls, it has a `Scanner` for each queue, the `DueTimers`, the
-//!   `Inboxes` and the `Suspects`. It also has the `WaitingSubscribers`, the `ShardRecord` and a
-//!   `Release`.
+//!   `Inboxes` and the `Suspects`. It also has the `Feeds`, the `ShardRecord` and a `Release`.
 //! * **An entity** has an `Activation`: the value, and the `EntityRecord` with the state, the
 //!   `DedupTable` and the `RowCleanup`.
 

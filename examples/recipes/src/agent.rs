@@ -109,7 +109,7 @@ fn to_event(entry: Result<(Position, Part), SubscribeError>) -> Result<Event, Bo
     match entry {
         Ok((position, part)) => Ok(Event::default().id(position.to_string()).json_data(part)?),
         // The stream ends here. The empty id makes the browser start over when it reconnects.
-        Err(SubscribeError::Position(error)) => {
+        Err(error @ (SubscribeError::Position(_) | SubscribeError::Deleted)) => {
             Ok(Event::default().id("").event("reset").data(error.to_string()))
         }
         Err(error) => Err(error.into()),

@@ -8,7 +8,7 @@ use axum::routing::get;
 use axum::{BoxError, Router};
 use futures_util::StreamExt;
 use ordu::store::MemoryStore;
-use ordu::{EntityError, Log, LogSubscriber, Name, Node, NotRunCause, Position, SubscribeError};
+use ordu::{EntityError, Log, LogSubscriber, Name, Node, Position, SubscribeError};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
@@ -44,7 +44,7 @@ async fn post(
 }
 
 fn failure(error: EntityError) -> (StatusCode, String) {
-    let is_invalid = error == EntityError::NotRun(NotRunCause::IdempotencyKeyReused);
+    let is_invalid = error.is_permanent();
     let status = if is_invalid { StatusCode::BAD_REQUEST } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, error.to_string())
 }
@@ -67,7 +67,7 @@ fn to_event(entry: Result<(Position, String), SubscribeError>) -> Result<Event, 
     match entry {
         Ok((position, text)) => Ok(Event::default().id(position.to_string()).json_data(text)?),
         // The stream ends here. The empty id makes the browser start over when it reconnects.
-        Err(SubscribeError::Position(error)) => {
+        Err(error @ (SubscribeError::Position(_) | SubscribeError::Deleted)) => {
             Ok(Event::default().id("").event("reset").data(error.to_string()))
         }
         Err(error) => Err(error.into()),

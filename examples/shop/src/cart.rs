@@ -51,7 +51,6 @@ impl Cart {
 
 #[cfg(test)]
 mod tests {
-    use ordu::collections::PositionError;
     use ordu::test::{SampleError, Samples, advance};
     use tokio::time::timeout;
 
@@ -66,7 +65,7 @@ mod tests {
         }
         let (_, position) = cart.items().await.unwrap();
         let end = timeout(EXPIRY / 2, cart.changes().after(position).next()).await;
-        assert_eq!(end, Ok(Some(Err(PositionError::Unknown.into()))));
+        assert_eq!(end, Ok(Some(Err(ordu::SubscribeError::Deleted))));
         assert_eq!(cart.items().await, Ok((Items::new(), Position::START)));
     }
 

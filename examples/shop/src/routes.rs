@@ -72,7 +72,7 @@ async fn next_event(
                 return Ok(Some((event("change", position).json_data(change)?, Some(changes))));
             }
             // The cart has expired, or has dropped the next change.
-            Some(Err(SubscribeError::Position(_))) => (),
+            Some(Err(SubscribeError::Position(_) | SubscribeError::Deleted)) => (),
             Some(Err(error)) => return Err(error.into()),
             None => return Ok(None),
         }

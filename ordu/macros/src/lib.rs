@@ -1,6 +1,7 @@
 //! The attributes `#[ordu::child]`, `#[ordu::entity]` and `#[ordu::ordered_key]`, and the derive
 //! `Versioned`. The crate `ordu` exports and documents them.
 
+mod byte_lists;
 mod early_exit;
 mod expand;
 mod function;
@@ -59,6 +60,9 @@ fn attribute(flavor: Flavor, options: TokenStream, item: TokenStream) -> TokenSt
     }
     let actor = if let Item::Impl(block) = &mut item {
         let actor = parse::actor(flavor, options.into(), block);
+        if let Ok(actor) = &actor {
+            byte_lists::warn(actor, block);
+        }
         parse::remove_own_attributes(block);
         actor
     } else {

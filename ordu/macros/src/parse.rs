@@ -465,7 +465,7 @@ fn entry_of_log(ty: &Type) -> Option<&GenericArgument> {
 }
 
 /// Returns `T` if `ty` is `name<T>`.
-fn argument_of<'a>(name: &str, ty: &'a Type) -> Option<&'a GenericArgument> {
+pub(crate) fn argument_of<'a>(name: &str, ty: &'a Type) -> Option<&'a GenericArgument> {
     let segment = last_segment(ty).filter(|segment| segment.ident == name)?;
     let PathArguments::AngleBracketed(arguments) = &segment.arguments else { return None };
     arguments.args.first()

@@ -41,3 +41,8 @@ fn wrong_jobs_and_replies_say_what_to_do() {
 fn ranges_of_keys_with_another_stored_order_do_not_compile() {
     trybuild::TestCases::new().compile_fail("tests/ui/unordered_keys.rs");
 }
+
+#[test]
+fn list_of_bytes_gets_a_warning_that_names_a_better_type() {
+    trybuild::TestCases::new().compile_fail("tests/ui/byte_lists.rs");
+}

@@ -76,7 +76,7 @@ const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// can arrive out of order. After an error, [`CallError::is_safe_to_retry`] tells whether the
 /// outcome is unknown. The method's own `Err` is an ordinary reply.
 ///
-/// The encoded arguments and reply are each limited to 1,020 KiB. Within one node, values are moved
+/// The encoded arguments and reply are each limited to 3,068 KiB. Within one node, values are moved
 /// instead of encoded. Debug builds and simulations encode them anyway, so that your tests catch a
 /// value that could not be sent to another node.
 #[must_use = "nothing happens before it is awaited"]

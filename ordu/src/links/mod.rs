@@ -40,6 +40,13 @@ use crate::util::locks::{lock, read, write};
 /// The size limit for frames that are buffered behind a bundle while the session's queue is full.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
+/// The size limit for the replies that wait for room in a session's queue. Beyond it, the peer
+/// learns that its call has an unknown outcome, and a call to an entity is retried.
+const WAITING_REPLY_BYTES_MAX: usize = 32 << 20;
+
+/// Replies up to this size may overtake those that wait.
+const SMALL_REPLY_BYTES: usize = 4 << 10;
+
 const FULL_QUEUE_BACKOFF: Duration = Duration::from_millis(1);
 
 /// The links to all members, and to all nodes with a session.
@@ -113,6 +120,7 @@ impl Links {
             let sessions = Arc::clone(&self.sessions);
             Arc::new(Link {
                 node,
+                runtime: Arc::clone(&self.runtime),
                 sessions,
                 state: Mutex::default(),
                 credits: Credits::default(),
@@ -233,6 +241,7 @@ impl Links {
 
 pub(crate) struct Link {
     pub(crate) node: NodeId,
+    runtime: Arc<dyn Runtime>,
     sessions: Arc<Sessions>,
     /// Frames are sent while the state is locked, because they must keep their order.
     state: Mutex<LinkState>,
@@ -246,11 +255,15 @@ struct LinkState {
     peer: Peer<Waiter>,
     /// The one-way messages that are not in the queue of the session yet.
     bundle: Bundle,
-    /// A bundle's frame that did not fit into the session's queue, followed by the replies waiting
-    /// behind it. The task that flushes the bundle sends them all, and no new bundle starts until
-    /// then.
+    /// A bundle's frame that did not fit into the session's queue, followed by the small frames
+    /// that must not overtake it. The task that flushes the bundle sends them all, and no new
+    /// bundle starts until then.
     held: VecDeque<Blob>,
     held_bytes: usize,
+    /// The replies that found the queue full. They have no frames yet, so that other traffic, such
+    /// as that of the store, can overtake them. A task sends them while there are any.
+    waiting_replies: VecDeque<(RemoteCall, Result<Blob, CallFailure>)>,
+    waiting_reply_bytes: usize,
     /// The number of one-way messages in `bundle` or `held`.
     unsent: u64,
     /// The total number of one-way messages that were still unsent when a session ended.
@@ -349,7 +362,9 @@ impl Link {
 
     fn answer_go_away(&self, state: &mut LinkState) {
         if let Some(call) = state.peer.take_due_go_away() {
-            self.send_reply(state, call, Ok(&[]));
+            drop(self.send_bundle(state));
+            let frame = state.peer.reply(call, Ok(&[]));
+            self.send_all(state, frame);
         }
     }
 
@@ -471,19 +486,61 @@ impl Link {
         drop(tag);
     }
 
-    pub(crate) fn reply(&self, call: RemoteCall, result: Result<&[u8], CallFailure>) {
-        self.send_reply(&mut lock(&self.state), call, result);
+    pub(crate) fn reply(self: &Arc<Self>, call: RemoteCall, result: Result<&[u8], CallFailure>) {
+        let mut state = lock(&self.state);
+        // A stream of smaller replies could keep the queue too full for a large one that waits.
+        let must_queue = !state.waiting_replies.is_empty()
+            && result.as_ref().is_ok_and(|reply| SMALL_REPLY_BYTES < reply.len());
+        if !must_queue && self.try_reply(&mut state, call, result.clone()) {
+            return;
+        }
+        let room = WAITING_REPLY_BYTES_MAX - state.waiting_reply_bytes;
+        let result = result.and_then(|reply| match reply.len() <= room {
+            true => Ok(Blob::from(reply)),
+            false => Err(CallFailure::Ended),
+        });
+        state.waiting_reply_bytes += result.as_ref().map_or(0, |reply| reply.len());
+        state.waiting_replies.push_back((call, result));
+        if state.waiting_replies.len() == 1 {
+            drop(state);
+            self.runtime.spawn(Box::pin(Arc::clone(self).send_waiting_replies()));
+        }
     }
 
-    fn send_reply(
+    /// Returns `false` if the reply must wait, because the queue is full.
+    fn try_reply(
         &self,
         state: &mut LinkState,
         call: RemoteCall,
         result: Result<&[u8], CallFailure>,
-    ) {
-        drop(self.send_bundle(state));
-        let frame = state.peer.reply(call, result);
-        self.send_all(state, frame);
+    ) -> bool {
+        let send = |frame| !matches!(self.send(frame), Ok(None));
+        !matches!(self.send_bundle(state), Ok(None)) && state.peer.try_reply(call, result, send)
+    }
+
+    /// Also ends with the session, because its calls then need no replies.
+    async fn send_waiting_replies(self: Arc<Self>) {
+        loop {
+            // Each attempt copies a reply into a frame, so this waits longer than a caller does.
+            self.runtime.sleep_until(self.runtime.now() + 4 * FULL_QUEUE_BACKOFF).await;
+            let mut state = lock(&self.state);
+            let mut waiting = mem::take(&mut state.waiting_replies);
+            let mut is_full = false;
+            waiting.retain(|(call, result)| {
+                let bytes = result.as_ref().map_or(0, |reply| reply.len());
+                let may_try = !is_full || bytes <= SMALL_REPLY_BYTES;
+                let result = result.as_deref().map_err(Clone::clone);
+                let is_done = !state.peer.is_open(*call)
+                    || may_try && self.try_reply(&mut state, *call, result);
+                is_full |= !is_done;
+                state.waiting_reply_bytes -= if is_done { bytes } else { 0 };
+                !is_done
+            });
+            state.waiting_replies = waiting;
+            if state.waiting_replies.is_empty() {
+                return;
+            }
+        }
     }
 
     /// Reports the end of a process that the peer monitors.

@@ -131,7 +131,7 @@ async fn send_that_cannot_leave_discards_its_turn() {
     let node = node().await;
     let note = node.entity::<Note>("7");
     assert_discarded(note.forward("k".repeat(513), 1).await, "cannot send");
-    assert_discarded(note.forward("8".into(), 1_020 << 10).await, "cannot send");
+    assert_discarded(note.forward("8".into(), 3_068 << 10).await, "cannot send");
     note.forward("8".into(), 1).await.unwrap();
     pass(1).await;
     assert_eq!(note.read().await.unwrap(), "sent");

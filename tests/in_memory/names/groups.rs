@@ -91,8 +91,8 @@ async fn published_message_reaches_all_group_members() {
         (sent.nodes, sent.members)
     };
     assert_eq!(publish("lobby", 9).await, (0, 0));
-    let refused = rooms.publish_at_most_once("lobby", &"x".repeat(1 << 20)).await.unwrap_err();
-    assert!(matches!(refused, RequestError::TooLarge { max: 1_044_480, .. }), "{refused}");
+    let refused = rooms.publish_at_most_once("lobby", &"x".repeat(3 << 20)).await.unwrap_err();
+    assert!(matches!(refused, RequestError::TooLarge { max: 3_141_632, .. }), "{refused}");
     rooms.join("lobby", &here).await.unwrap();
     rooms.join("lobby", &there).await.unwrap();
     rooms.join("bar", &there).await.unwrap();

@@ -2,6 +2,7 @@
 
 mod groups;
 mod metadata;
+mod presence;
 mod queries;
 pub(crate) mod registration;
 mod subscriptions;

@@ -239,7 +239,7 @@ impl Load {
                 match subscriber.next().await? {
                     Ok((_, token)) => tokens.push(token),
                     Err(SubscribeError::Call(_)) => continue,
-                    Err(SubscribeError::Position(_)) if key == 0 => break,
+                    Err(SubscribeError::Position(_) | SubscribeError::Deleted) if key == 0 => break,
                     Err(_) => tokens.push(Token::Miscounted(key)),
                 }
                 self.record(Event::Output(key, tokens.clone()));

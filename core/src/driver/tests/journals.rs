@@ -1,6 +1,7 @@
 //! Deltas and digests that try to corrupt journals, or to fill memory.
 
 use super::*;
+use crate::types::limits::JOURNAL_ENTRY_BYTES_MAX;
 
 const FORGERIES: &[Row] = &[
     ("C-2", "a version of the victim's journal with another value", Reported("own journal"), |c| {
@@ -101,8 +102,8 @@ fn write_much(c: &mut Cluster) {
 }
 
 const SIZES: &[Row] = &[
-    ("C-8", "100,000 invented members in one digest", Closes("exceed the limit"), |c| {
-        c.send(digest(vec![digest_row(&member("invented", 1), 1, 0); 100_000]));
+    ("C-8", "300,000 invented members in one digest", Closes("exceed the limit"), |c| {
+        c.send(digest(vec![digest_row(&member("invented", 1), 1, 0); 300_000]));
     }),
     ("C-8", "large journals of invented members", Bounded, |c| {
         for number in 0..16 {
@@ -136,10 +137,15 @@ const SIZES: &[Row] = &[
         c.request("a", Command::Evict { node: id("invented"), at_once: true });
     }),
     ("C-20", "an entry that fills a frame", Reported("an entry of more than"), |c| {
-        c.send(Message::Delta(delta(&c.x, 1, 2, vec![entry(1, "~", bytes(PAYLOAD_BYTES_MAX))])));
+        c.send(Message::Delta(delta(
+            &c.x,
+            1,
+            2,
+            vec![entry(1, "~", bytes(JOURNAL_ENTRY_BYTES_MAX))],
+        )));
     }),
     ("C-20", "the largest shared entry of an unknown class", Bounded, |c| {
-        c.journal.put(Blob::from([128]), bytes(PAYLOAD_BYTES_MAX - 9));
+        c.journal.put(Blob::from([128]), bytes(JOURNAL_ENTRY_BYTES_MAX - 9));
         c.write_member("x", MemberPhase::Left);
         c.run_for(4 * SECOND);
         assert!([&c.a, &c.b].iter().any(|writer| c.copy(writer).get(&[128]).is_some()));

@@ -116,8 +116,8 @@ const REPORTS: &[Row] = &[
     ("M-8", "a proposal to remove all voters", Reported("leave 1 to 7"), |c| {
         propose(c, c.x.key(), &[]);
     }),
-    ("M-11", "a list of 100,000 members", Closes("exceed the limit"), |c| {
-        c.send(welcome(0, 100_000));
+    ("M-11", "a list of 300,000 members", Closes("exceed the limit"), |c| {
+        c.send(welcome(0, 300_000));
     }),
     ("M-11", "a list of members after the join", Ignored, |c| {
         c.send(welcome(0, 2 * MEMBERS_MAX));

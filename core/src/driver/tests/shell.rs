@@ -374,7 +374,7 @@ fn joining_node_learns_why_it_is_refused() {
 #[test]
 fn messages_to_a_slow_peer_are_refused_and_the_accepted_ones_arrive() {
     let mut pair = Pair::with_cart();
-    let payload = Blob::from(vec![0; PAYLOAD_BYTES_MAX]);
+    let payload = Blob::from(vec![0; 1_020 << 10]);
     for _ in 0..10 {
         pair.request(1, Request::Send { to: cart(), payload: payload.clone() });
     }
@@ -391,7 +391,7 @@ fn replies_beyond_the_limit_of_the_queue_fail_only_their_calls() {
     let mut pair = Pair::with_cart();
     (0..40).for_each(|_| pair.request(1, call()));
     pair.deliver_all();
-    pair.answer_all(&vec![0; PAYLOAD_BYTES_MAX].into());
+    pair.answer_all(&vec![0; 1_020 << 10].into());
     let responses = pair.responses();
     assert_eq!(responses.len(), 40);
     assert!(responses[..33].iter().all(|response| matches!(response, Response::Call(Ok(_)))));

@@ -3,6 +3,7 @@
 use super::*;
 use crate::resolution::Origin;
 use crate::spec::{Budget, Requirement};
+use crate::types::limits::JOURNAL_ENTRY_BYTES_MAX;
 
 fn start_named(key: &str, spec: ChildSpec) -> Command {
     Command::Start { scope: scope(), spec: ChildSpec { name: Some(name(key)), ..spec } }
@@ -25,7 +26,7 @@ const CHILDREN: &[Row] = &[
         c.request("a", start_named("job", ChildSpec::new("cart", bytes(SPEC_BYTES_MAX + 1))));
     }),
     ("Q-2", "a specification that fills a frame", Bounded, |c| {
-        c.write_spec("job", ChildSpec::new("cart", bytes(PAYLOAD_BYTES_MAX - 400)));
+        c.write_spec("job", ChildSpec::new("cart", bytes(JOURNAL_ENTRY_BYTES_MAX - 400)));
         c.run_for(SECOND);
         assert_eq!((c.copy(&c.x).len(), c.node("a").children().count()), (2, 0));
         assert!(c.seen.refusals[0].contains("too large to run"), "{:?}", c.seen.refusals);

@@ -186,10 +186,41 @@ impl EntityError {
         !matches!(self, Self::Unknown(_))
     }
 
+    /// Returns whether waiting will not help. The same call keeps failing until somebody changes
+    /// the call, the code or the data, as with a value that is too large, an unknown method or a
+    /// panic. Any other error, such as an outage or an overload, can pass by itself.
+    ///
+    /// Check this first in a retry loop. [`is_safe_to_retry`](Self::is_safe_to_retry) then tells
+    /// you whether the retry needs an idempotency key.
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            Self::NotRun(cause) => cause.is_permanent(),
+            Self::RolledBack { cause, .. } => cause.is_permanent(),
+            Self::Unknown(cause) => matches!(cause, UnknownCause::MalformedReply { .. }),
+        }
+    }
+
     /// Returns whether the entity has refused the call because it has too much work. An HTTP
     /// service would answer with the status 503.
     pub fn is_overloaded(&self) -> bool {
         matches!(self, Self::NotRun(NotRunCause::Refused { failure: CallFailure::Overloaded, .. }))
+    }
+}
+
+impl NotRunCause {
+    fn is_permanent(&self) -> bool {
+        match self {
+            Self::NoShard { .. } | Self::DeletionBlocked { .. } => false,
+            Self::Refused { failure, .. } => failure.is_permanent(),
+            Self::Undelivered(error) => error.is_permanent(),
+            Self::WouldDeadlock { .. }
+            | Self::IdempotencyKeyReused
+            | Self::WriteInTurn { .. }
+            | Self::UnmarkedWrite { .. }
+            | Self::JobSuperseded
+            | Self::WritesLost { .. }
+            | Self::Invalid { .. } => true,
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::calls::error::NotRunCause;
 use crate::rollback::RollbackCause;
+use crate::rows::FeedCursor;
 use crate::store::CommitId;
 use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::job::{JobAttempt, JobReport};
@@ -84,6 +85,9 @@ pub enum Action {
     /// Add a step to the job of [`Request::attempt`], unless it has that step. The reply is the
     /// step's [`StepState`](crate::StepState).
     Step(Box<NewStep>),
+    /// Wait until a [feed](crate::Feed::Open) has entries beyond the cursor, or until 5 s before
+    /// the deadline. No code of the entity runs. The reply is a [`FeedReply`](crate::FeedReply).
+    Poll(FeedCursor),
 }
 
 /// What an operator does to a timer, a message, a job or an open `ask`.
@@ -119,6 +123,7 @@ impl Action {
             | Self::Delete
             | Self::Report(..)
             | Self::Repair(..)
+            | Self::Poll(_)
             | Self::SetPaused(_) => None,
         }
     }
@@ -136,7 +141,7 @@ pub struct EntityCallId {
 }
 
 impl EntityCallId {
-    /// The id shared by all calls that wait for a [feed](crate::Reply::Feed). Entities don't record
+    /// The id shared by all calls of [subscribers](crate::Reply::Feed). Entities don't record
     /// it for deduplication, so these long polls don't hold back the low watermark.
     pub const SUBSCRIBER: Self = Self { origin: 0, number: u64::MAX, oldest: 0 };
 

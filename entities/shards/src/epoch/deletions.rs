@@ -5,6 +5,7 @@
 //! sender. Only then does it join the mailbox.
 
 use alloc::format;
+use alloc::vec::Vec;
 
 use ordu_core::Blob;
 
@@ -139,9 +140,10 @@ impl<S: Shell> ShardEpoch<S> {
         let reply = if existed { Blob::from(EXISTED) } else { Blob::default() };
         record.calls_mut().insert(cx.wall, call, generation, Some(reply), &cx.config.bounds);
         record.plan_reply_removal(cx.wall);
+        let life = record.life();
         let sequence = self.write_record(cx, key, Draft::default());
-        for reply in self.subscribers.handle_change(key, |_| true) {
-            self.commits.hold(reply);
+        if let Some(closing) = self.feeds.stage(key, life, Vec::new()) {
+            self.commits.hold(closing);
         }
         let epoch = self.epoch();
         self.report_step(cx, Some(key), EventKind::DeletionStaged { call, epoch, sequence });

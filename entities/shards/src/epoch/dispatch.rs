@@ -63,6 +63,11 @@ impl<S: Shell> ShardEpoch<S> {
         if let Some(refusal) = self.refusal() {
             return cx.outputs.respond(arrival.caller, refusal);
         }
+        if let Action::Poll(cursor) = arrival.request.action {
+            let IncomingRequest { caller, deadline, .. } = arrival;
+            let waiter = Waiter { caller, deadline, sequence_number: cx.sequencer.next() };
+            return self.feeds.poll(cx.now, key, cursor, waiter, cx.outputs);
+        }
         let request = &arrival.request;
         let idempotency_key = request.action.message().and_then(|(message, name)| {
             Some(IdempotencyKey::new(name?, message, arrival.fingerprint))
@@ -83,6 +88,7 @@ impl<S: Shell> ShardEpoch<S> {
             | Action::Step(_)
             | Action::Repair(..)
             | Action::SetPaused(_) => &self.row_work,
+            Action::Poll(_) => unreachable!("a poll joins no queue"),
         };
         if !queue.has_capacity(cx.budget, key, &arrival) {
             return cx.outputs.respond(arrival.caller, Response::MailboxFull);
@@ -113,6 +119,7 @@ impl<S: Shell> ShardEpoch<S> {
             | Action::Step(_)
             | Action::Repair(..)
             | Action::SetPaused(_) => self.enqueue_row_work(cx, key, Content::Request(queued)),
+            Action::Poll(_) => unreachable!("a poll joins no queue"),
         }
     }
 
@@ -414,6 +421,7 @@ impl<S: Shell> ShardEpoch<S> {
             Action::Call { .. } | Action::Exists | Action::Delete | Action::Edit(_) => {
                 unreachable!("this request needs the record")
             }
+            Action::Poll(_) => unreachable!("a poll joins no queue"),
         };
         let response = response.unwrap_or_else(|reason| damaged(&reason));
         transaction.hold(Held::Response(Waiter { caller, deadline, sequence_number }, response));
@@ -601,6 +609,7 @@ impl<S: Shell> ShardEpoch<S> {
             | Action::Report(..)
             | Action::Step(_)
             | Action::Repair(..)
+            | Action::Poll(_)
             | Action::SetPaused(_) => unreachable!("this request needs no record"),
         };
         turn.context = Some(context);
@@ -809,6 +818,7 @@ impl<S: Shell> ShardEpoch<S> {
         let seed = cx.random.draw() ^ hash64(&self.epoch().to_be_bytes());
         let epoch = self.epoch();
         let is_paused = self.own.is_paused(key);
+        let feeds = self.feeds.of(key);
         let activation = self.activation(key);
         Turn {
             id,
@@ -820,6 +830,7 @@ impl<S: Shell> ShardEpoch<S> {
             generation: activation.record().generation(),
             is_paused,
             seed,
+            feeds,
             context: None,
             deadline: cx.now + cx.kind.config().turn_timeout,
         }
@@ -851,6 +862,7 @@ fn rows_for(
         | Action::Exists
         | Action::Delete
         | Action::Edit(_)
+        | Action::Poll(_)
         | Action::SetPaused(_) => (),
     }
     match attempt {

@@ -69,9 +69,9 @@ use crate::stored_calls::suspects::{Failover, Suspects};
 use crate::stored_calls::view::CallRole;
 use crate::turns::activation::Activation;
 use crate::turns::context::Context;
+use crate::turns::feeds::Feeds;
 use crate::turns::gate::{Abandoned, Held, Waiter};
 use crate::turns::read_gate::ReadGate;
-use crate::turns::subscribers::WaitingSubscribers;
 use crate::turns::waiting_requests::{Content, Mailboxes};
 
 /// How often [`ShardEpoch::keep_house`] runs.
@@ -103,7 +103,7 @@ pub(crate) struct ShardEpoch<S: Shell> {
     running: Map<TurnId, Running<S>>,
     /// The finished turns that reply later.
     replying: Map<TurnId, (Key, Waiter<S>)>,
-    subscribers: WaitingSubscribers<S>,
+    feeds: Feeds<S>,
     /// The entities with mail that wait for the commit queue, or because of the release.
     blocked: Set<Key>,
     commits: CommitQueue<Held<S>>,
@@ -252,7 +252,7 @@ impl<S: Shell> ShardEpoch<S> {
             finishing: Map::new(),
             running: Map::new(),
             replying: Map::new(),
-            subscribers: WaitingSubscribers::new(),
+            feeds: Feeds::new(),
             blocked: Set::new(),
             commits: CommitQueue::new(bounds),
             reads: ReadGate::new(),
@@ -487,7 +487,7 @@ impl<S: Shell> ShardEpoch<S> {
             ReadPurpose::Timers(lookup) => self.timer_read(key) == Some(lookup),
             ReadPurpose::Steps(lookup) => self.step_reads.waits_for(key, lookup),
             ReadPurpose::Turn { turn, .. } => self.is_running(turn),
-            ReadPurpose::Subscriber(turn) => self.subscribers.is_reading(turn),
+            ReadPurpose::Subscriber(turn) => self.feeds.is_reading(turn),
         }
     }
 
@@ -610,7 +610,7 @@ impl<S: Shell> ShardEpoch<S> {
                 cx.outputs.push(Output::Rows { turn, number, rows })
             }
             ReadPurpose::Subscriber(turn) => {
-                let reply = self.subscribers.handle_rows(turn, rows.found);
+                let reply = self.feeds.handle_rows(turn, rows.found);
                 self.commits.hold(reply.expect("the subscriber waits"));
             }
             ReadPurpose::Cleanup => {
@@ -796,9 +796,15 @@ impl<S: Shell> ShardEpoch<S> {
             self.last = CommitId { epoch, sequence };
             self.report_step(cx, None, EventKind::Committed { epoch, sequence });
         }
+        let mut appended = Vec::new();
         for held in self.commits.confirm(cx.now, sequence) {
-            held.pass(&self.shard, cx.outputs);
+            if let Held::Feeds(changes) = held {
+                appended.push(*changes);
+            } else {
+                held.pass(&self.shard, cx.outputs);
+            }
         }
+        self.feeds.commit(cx.now, appended, cx.outputs);
         for (id, row) in writes {
             let due = row.as_ref().and_then(|row| row.due);
             match id.row.first() {
@@ -875,10 +881,10 @@ impl<S: Shell> ShardEpoch<S> {
         {
             self.forget_failovers();
         }
-        for reply in self.subscribers.take_quiet(cx.now) {
+        for reply in self.feeds.keep_house(cx.now) {
             self.commits.hold(reply);
         }
-        for caller in self.subscribers.take_late(cx.now) {
+        for caller in self.feeds.take_late(cx.now) {
             let last_error = cx.store.last_error(cx.now);
             cx.outputs
                 .respond(caller, last_error.map_or(Response::TooLate, Response::StoreUnavailable));
@@ -1002,7 +1008,7 @@ impl<S: Shell> ShardEpoch<S> {
         while let Some((_, queued)) = self.pop_request(cx, None) {
             cx.outputs.respond(queued.arrival.caller, Response::NotOwner);
         }
-        for caller in self.subscribers.take_callers() {
+        for caller in self.feeds.take_callers() {
             cx.outputs.respond(caller, Response::Interrupted);
         }
         self.reads.fail(|_| true, &Response::Interrupted, cx.outputs);

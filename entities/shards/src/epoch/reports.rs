@@ -10,14 +10,14 @@ use ordu_core::{Blob, Time, WallTime};
 use crate::epoch::{OwnRecord, ShardEpoch};
 use crate::interface::Shell;
 use crate::interface::event::{EntityStatus, KindReport, LargeEntity, MailboxView, Report};
-use crate::records::entity_record::ENTITY_BYTES_MAX;
+use crate::rows::STORED_BYTES_MAX;
 use crate::store::Key;
 use crate::stored_calls::stuck::{LATE, LISTED_MAX};
 use crate::stored_calls::view::{CallRole, CallView};
 use crate::turns::kind::KindState;
 
 /// Entities of at least this size are reported as close to the limit.
-const LARGE_BYTES: usize = ENTITY_BYTES_MAX / 4 * 3;
+const LARGE_BYTES: usize = STORED_BYTES_MAX / 4 * 3;
 
 impl<S: Shell> ShardEpoch<S> {
     pub(crate) fn mailboxes(&self, now: Time) -> impl Iterator<Item = MailboxView> {

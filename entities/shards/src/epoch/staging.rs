@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::mem;
 
-use ordu_core::internal::counted_bytes;
+use ordu_core::internal::{counted_bytes, hash64_seeded};
 use ordu_core::{Blob, WallTime};
 
 use crate::bounds::Bounds;
@@ -22,16 +22,15 @@ use crate::interface::{
     TurnOutcome,
 };
 use crate::records::cleanup::Clocks;
-use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
+use crate::records::entity_record::EntityRecord;
 use crate::rollback::RollbackCause;
-use crate::rows::{RowChanges, TURN_BYTES_MAX};
+use crate::rows::{FeedReply, RowChanges, STORED_BYTES_MAX, TURN_BYTES_MAX};
 use crate::store::{Key, Row};
 use crate::stored_calls::call::CallIdentity;
 use crate::stored_calls::message::Exchange;
 use crate::stored_calls::row::RoleData;
 use crate::turns::context::Context;
 use crate::turns::gate::{Held, Waiter};
-use crate::turns::subscribers::WaitingSubscriber;
 use crate::turns::waiting_requests::Content;
 
 /// An effect queue normally has the same capacity as a mailbox. Hooks may exceed it by this factor,
@@ -181,6 +180,7 @@ impl<S: Shell> ShardEpoch<S> {
     ) {
         if finished.change == StateChange::Delete {
             finished.rows = RowChanges::default();
+            finished.feeds.clear();
         }
         let plan = match self.prepare_commit(cx, &running, &mut finished) {
             Ok(plan) => plan,
@@ -332,7 +332,6 @@ impl<S: Shell> ShardEpoch<S> {
             if let Reply::Now(reply) = &finished.reply { Some(reply.clone()) } else { None };
         let record = self.activation(key).record_mut();
         let generation = record.generation();
-        let existed = record.exists();
         let has_changed = update_record(cx, record, running, finished, &plan);
         let must_run_once = has_changed
             || finished.change != StateChange::None
@@ -357,18 +356,13 @@ impl<S: Shell> ShardEpoch<S> {
                 &cx.config.bounds,
             )
         });
-        // A subscriber cannot know the generation of an entity that does not exist yet.
-        let wakes_all = deletes || existed != record.exists();
-        let RowChanges { writes, garbage } = mem::take(&mut finished.rows);
-        let woken = self.subscribers.handle_change(key, |rows| {
-            wakes_all
-                || garbage.iter().any(|garbage| garbage.overlaps(rows))
-                || writes.iter().any(|(row, _)| rows.contains(row))
-        });
+        let life = record.life();
+        let appended = (finished.change != StateChange::None)
+            .then(|| self.feeds.stage(key, life, mem::take(&mut finished.feeds)));
         let message = is_message.then(|| self.inboxes.pop(key, true, cx.inbox_bytes));
 
         let mut transaction = self.transaction(cx, key);
-        for (row, bytes) in writes {
+        for (row, bytes) in mem::take(&mut finished.rows).writes {
             transaction.write(row, bytes.map(Row::plain));
         }
         if let Some((row, reply)) = large_reply {
@@ -386,8 +380,8 @@ impl<S: Shell> ShardEpoch<S> {
             let idempotency_key = call.and_then(|call| call.idempotency_key.as_ref());
             idempotency_key.map(|own| transaction.keep_key(own, generation, reply))
         };
-        for reply in woken {
-            transaction.hold(reply);
+        if let Some(appended) = appended.flatten() {
+            transaction.hold(appended);
         }
         let draft = transaction.draft;
         self.plan_key_removal(cx, key, key_expiry);
@@ -472,17 +466,37 @@ impl<S: Shell> ShardEpoch<S> {
                 self.replying.insert(turn, (key.clone(), waiter));
                 self.commits.hold(Held::LaterReply(turn));
             }
-            Reply::Feed(..) if self.subscribers.is_full(&cx.config.bounds) => {
-                cx.outputs.respond(waiter.caller, Response::MailboxFull);
+            Reply::Feed(head, feed) => self.reply_to_subscriber(cx, turn, key, waiter, head, feed),
+        }
+    }
+
+    fn reply_to_subscriber(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        turn: TurnId,
+        key: &Key,
+        waiter: Waiter<S>,
+        head: Blob,
+        feed: Feed,
+    ) {
+        if !self.feeds.has_room_for(&feed, &cx.config.bounds) {
+            return cx.outputs.respond(waiter.caller, Response::MailboxFull);
+        }
+        let life = self.activations[key].record().life();
+        let mut reply = FeedReply { life, head, ..FeedReply::default() };
+        match feed {
+            Feed::Empty => (),
+            Feed::Open { message, end } => {
+                // A poll can reach a later owner, which must not mistake it for one of its own.
+                let id = hash64_seeded(&self.epoch().to_be_bytes(), cx.random.draw());
+                reply.next = Some(self.feeds.open(cx.now, (key, life), id, message, end));
             }
-            Reply::Feed(head, Feed::Watch(rows)) => {
-                self.subscribers.wait_for_write(key, rows, WaitingSubscriber { waiter, head });
-            }
-            Reply::Feed(head, Feed::Read(rows)) => {
-                self.subscribers.wait_for_rows(turn, WaitingSubscriber { waiter, head });
-                self.read(cx, key, rows, ReadPurpose::Subscriber(turn));
+            Feed::Read(rows) => {
+                self.feeds.wait_for_rows(turn, waiter, reply);
+                return self.read(cx, key, rows, ReadPurpose::Subscriber(turn));
             }
         }
+        self.answer(cx, key, waiter, Response::Reply(reply.encode()));
     }
 
     pub(crate) fn handle_replied(&mut self, turn: TurnId, reply: Result<Blob, String>) {
@@ -667,11 +681,11 @@ fn check_size<S: Shell>(
     bounds: &Bounds,
 ) -> Result<(), RollbackCause> {
     if let StateChange::State(state) = change
-        && ENTITY_BYTES_MAX < counted_bytes(state)
+        && STORED_BYTES_MAX < counted_bytes(state)
     {
         return Err(RollbackCause::StateTooLarge {
             bytes: counted_bytes(state),
-            limit: ENTITY_BYTES_MAX,
+            limit: STORED_BYTES_MAX,
         });
     }
     let ranges = record.cleanup().garbage_ranges();

@@ -207,7 +207,7 @@ pub struct Report {
     pub stuck: Vec<CallView>,
     /// What operators have paused: a kind, with the key if it is only one entity. Sorted.
     pub paused: Vec<(Arc<str>, Option<Blob>)>,
-    /// The largest entity with more than three quarters of [the limit](crate::ENTITY_BYTES_MAX). A
+    /// The largest entity with more than three quarters of [the limit](crate::STORED_BYTES_MAX). A
     /// shard knows only those that it has read or written in its epoch.
     pub largest: Option<LargeEntity>,
     /// The age of the oldest message that is next in its inbox, without the failed ones.

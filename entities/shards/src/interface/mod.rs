@@ -18,8 +18,7 @@ use crate::interface::event::Event;
 use crate::rollback::RollbackCause;
 use crate::rows::{EntityGeneration, RowChanges, Rows};
 use crate::store::{
-    Attempt, CommitId, DEFAULT_CONCURRENCY, Failure, Key, OperationResult, RowId, RowRange,
-    Selection, Shard,
+    Attempt, CommitId, DEFAULT_CONCURRENCY, Failure, Key, OperationResult, RowId, Selection, Shard,
 };
 use crate::stored_calls::job::{AttemptId, JobRun, NewJob};
 use crate::stored_calls::message::{Delivery, Message};
@@ -403,6 +402,8 @@ pub struct Turn<S: Shell> {
     pub is_paused: bool,
     /// A random number, from which the shell derives the ids of new collections.
     pub seed: u64,
+    /// The id and the message of each open feed of the entity, for [`Finished::feeds`].
+    pub feeds: Vec<(u64, Blob)>,
     /// The context of the request that the turn handles.
     pub context: Option<S::Context>,
     /// When the shell must drop the turn, and report [`TurnOutcome::TimedOut`].
@@ -465,6 +466,8 @@ pub struct Finished<S: Shell> {
     pub change: StateChange,
     /// What becomes of the collections. A deletion drops them all.
     pub rows: RowChanges,
+    /// An update for each of [`Turn::feeds`], if the state changes. A feed without one closes.
+    pub feeds: Vec<FeedUpdate>,
     /// What becomes of the stored calls, in this order.
     pub commands: Vec<CallCommand>,
     /// The reply to a call, an edit or an `ask`. For an `ask`, it must be [`Reply::Now`].
@@ -481,6 +484,7 @@ impl<S: Shell> Finished<S> {
         Self {
             change: StateChange::None,
             rows: RowChanges::default(),
+            feeds: Vec::new(),
             commands: Vec::new(),
             reply: Reply::Now(reply),
             effects: Vec::new(),
@@ -537,7 +541,24 @@ pub enum Reply {
 pub enum Feed {
     /// These rows, as this turn leaves them.
     Read(Selection),
-    /// No rows yet. The reply waits until a turn changes one of these rows or deletes the entity,
-    /// or until 5 s before the deadline of the call.
-    Watch(RowRange),
+    /// No rows.
+    Empty,
+    /// No rows, but a new feed for [`Action::Poll`](crate::Action::Poll).
+    Open {
+        /// What later turns get in [`Turn::feeds`].
+        message: Blob,
+        /// The position at which the log ends now.
+        end: Blob,
+    },
+}
+
+/// What a turn has appended to the log of a feed. The machine only compares the positions.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct FeedUpdate {
+    /// The id from [`Turn::feeds`].
+    pub feed: u64,
+    /// The position that the entries follow. The feed closes unless its log has ended there.
+    pub after: Blob,
+    /// Each new entry with its position, even if the turn has truncated it again.
+    pub entries: Vec<(Blob, Blob)>,
 }

@@ -8,13 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::calls::dedup::DedupTable;
 use crate::records::cleanup::RowCleanup;
-use crate::rows::{ASKS, EntityGeneration, RowChanges, TIMERS, decode_row, encode_row};
+use crate::rows::{ASKS, EntityGeneration, EntityLife, RowChanges, TIMERS, decode_row, encode_row};
 use crate::store::{Due, Row};
 use crate::stored_calls::queue::Queue;
-
-/// The maximum size of an entity's encoded state, not counting a second encoding for the previous
-/// version.
-pub const ENTITY_BYTES_MAX: usize = 2 << 20;
 
 /// The content of a record: the state of an entity, and its recent calls. Only the work in the
 /// entity's mailbox and inbox writes it, one piece at a time.
@@ -134,7 +130,11 @@ impl EntityRecord {
         &mut self.cleanup
     }
 
-    /// Returns what counts against [`ENTITY_BYTES_MAX`].
+    pub(crate) fn life(&self) -> EntityLife {
+        EntityLife { generation: self.generation(), exists: self.exists() }
+    }
+
+    /// Returns what counts against [`STORED_BYTES_MAX`](crate::STORED_BYTES_MAX).
     pub(crate) fn size(&self) -> usize {
         self.state.as_ref().map_or(0, |state| counted_bytes(state))
     }

@@ -475,7 +475,7 @@ fn damaged_jobs_rest_and_hold_no_place() {
 #[test]
 fn jobs_count_towards_the_size_of_their_turn_but_not_of_their_entity() {
     let mut world = World::simple();
-    let large = JobCode { on_outcome: code([Do::Carry(vec![0; 400_000].into())]), ..job(100) };
+    let large = JobCode { on_outcome: code([Do::Carry(vec![0; 800_000].into())]), ..job(100) };
     let starts = Vec::from_iter((0..6).map(|name| Do::Start(name, large.clone())));
     let response = world.call(0, &code(starts.clone()));
     assert!(matches!(response, Response::RolledBack(RollbackCause::WritesTooLarge { .. })));

@@ -23,8 +23,8 @@ use crate::stored_calls::message::inbox_rows;
 use crate::tests::stored_calls::{StoredCalls, Traffic, entity_of};
 use crate::{
     CallCommand, CallRole, CallView, Collection, EncodedCall, EntityGeneration, EntityId,
-    EntityName, EntityRecord, Feed, Finished, JobPolicy, Message, NewJob, Repeat, Reply, Shell,
-    StateChange, Timer, TurnOutcome,
+    EntityName, EntityRecord, Feed, FeedUpdate, Finished, JobPolicy, Message, NewJob, Repeat,
+    Reply, Shell, StateChange, Timer, TurnOutcome,
 };
 
 pub(super) type Tokens = Vec<u64>;
@@ -282,7 +282,7 @@ impl Code {
                     let key = |index: usize| rows.row(&index.to_be_bytes());
                     let range = RowRange { start: key(*from), end: key(tokens.len()) };
                     let feed = if range.is_empty() {
-                        Feed::Watch(rows.rows())
+                        Feed::Open { message: Blob::default(), end: encode(&tokens.len()).into() }
                     } else {
                         Feed::Read(all_of(range))
                     };
@@ -561,4 +561,22 @@ impl ModelStore {
         let later = self.history(entity).iter().map(|turn| &turn.after[..]);
         core::iter::once(&[][..]).chain(later).skip(turns).any(|state| state == tokens)
     }
+}
+
+/// Returns what a turn tells its feeds: the new tokens, if it has only appended. Each is followed
+/// by `padding` bytes.
+pub(super) fn feed_updates(
+    feeds: &[(u64, Blob)],
+    before: &Tokens,
+    after: &Tokens,
+    padding: usize,
+) -> Vec<FeedUpdate> {
+    let Some(added) = after.strip_prefix(&before[..]) else { return Vec::new() };
+    let entry = |(token, end): (&u64, usize)| {
+        (encode(&end).into(), [encode(token), vec![0; padding]].concat().into())
+    };
+    let entries = Vec::from_iter(added.iter().zip(before.len() + 1..).map(entry));
+    let after = Blob::from(encode(&before.len()));
+    let update = |feed| FeedUpdate { feed, after: after.clone(), entries: entries.clone() };
+    feeds.iter().map(|(feed, _)| update(*feed)).collect()
 }

@@ -15,7 +15,7 @@ use crate::rollback::RollbackCause;
 use crate::store::CommitId;
 use crate::tests::model::{Do, code, read};
 use crate::tests::world::{World, reply};
-use crate::{ENTITY_BYTES_MAX, EntityCallId, EntityGeneration, FeedReply, Response, ShardRecord};
+use crate::{EntityCallId, EntityGeneration, FeedReply, Response, STORED_BYTES_MAX, ShardRecord};
 
 fn at(millis: u64) -> WallTime {
     WallTime::from_millis(millis)
@@ -30,12 +30,12 @@ fn state_has_its_limit_to_itself() {
     let mut world = World::simple();
     // The state has six bytes beside its padding.
     let mut pad = |bytes: usize| world.call(0, &code([Do::Pad(bytes - 6), Do::Arm(1, 9, read())]));
-    let bytes = ENTITY_BYTES_MAX + 1;
+    let bytes = STORED_BYTES_MAX + 1;
     assert_eq!(
         pad(bytes),
         Response::RolledBack(RollbackCause::StateTooLarge { bytes, limit: 2_097_152 })
     );
-    assert_eq!(pad(ENTITY_BYTES_MAX), reply(&[]));
+    assert_eq!(pad(STORED_BYTES_MAX), reply(&[]));
 }
 
 #[test]
@@ -112,8 +112,12 @@ fn rows_beside_a_record_keep_their_golden_bytes() {
     let golden = [1, 8, 5, 0xfb, 0, 4, 1, 1, 1, b'k', 1, 2, 3, 6, 1, 0, 0, 0, 0, 0, 0];
     assert_eq!(*shard.raise_watermark(Time::ZERO, 8).bytes, golden);
 
-    let reply = FeedReply { head: "h".into(), rows: vec![("k".into(), "v".into())] };
-    assert_eq!(*reply.encode(), [1, b'h', 1, 1, b'k', 1, b'v']);
+    let reply = FeedReply {
+        head: "h".into(),
+        rows: vec![("k".into(), "v".into())],
+        ..FeedReply::default()
+    };
+    assert_eq!(*reply.encode(), [0, 0, 1, b'h', 1, 1, b'k', 1, b'v', 0, 0]);
 }
 
 #[test]

@@ -13,8 +13,8 @@ use crate::store::{Operation, RowRange, Selection};
 use crate::tests::model::{COUNTER, Do, Tokens, code, push, read, tokens_in, unpack};
 use crate::tests::world::{Fate, World, action, config, reply};
 use crate::{
-    ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, EntityCallId, EntityGeneration, EventKind, FeedReply,
-    Response, Rows, TURN_BYTES_MAX,
+    Action, EntityCallId, EntityGeneration, EventKind, FeedCursor, FeedReply, Response, Rows,
+    STORED_BYTES_MAX, TURN_BYTES_MAX,
 };
 
 fn slow_commits(millis: u64) -> Box<dyn FnMut(&Operation) -> Fate> {
@@ -33,8 +33,31 @@ fn follow(world: &mut World, from: usize) -> usize {
 /// Returns the tokens of the turn, and those in the rows.
 fn fed(response: Response) -> (Tokens, Tokens) {
     let Response::Reply(bytes) = response else { panic!("{response:?} is no reply") };
-    let FeedReply { head, rows } = FeedReply::decode(&bytes).unwrap();
+    let FeedReply { head, rows, .. } = FeedReply::decode(&bytes).unwrap();
     (unpack(Some(&head)), tokens_in(&rows))
+}
+
+fn open_feed(world: &mut World) -> FeedCursor {
+    let call = follow(world, 1_000);
+    let Response::Reply(bytes) = world.wait(call) else { panic!("the feed does not open") };
+    FeedReply::decode(&bytes).unwrap().next.unwrap()
+}
+
+fn poll(world: &mut World, cursor: FeedCursor) -> usize {
+    let call = world.prepare(0, Action::Poll(cursor), 0);
+    world.calls[call].request.id = EntityCallId::SUBSCRIBER;
+    world.attempt(0, call);
+    call
+}
+
+fn polled(world: &mut World, call: usize) -> FeedReply {
+    let Response::Reply(bytes) = world.wait(call) else { panic!("the poll has no reply") };
+    FeedReply::decode(&bytes).unwrap()
+}
+
+fn poll_now(world: &mut World, cursor: FeedCursor) -> FeedReply {
+    let call = poll(world, cursor);
+    polled(world, call)
 }
 
 /// The world compares each read with the state of its turn.
@@ -88,8 +111,9 @@ fn writes_of_a_turn_have_their_limits_and_share_one_commit() {
     let fill = |rows, bytes| code([Do::Fill { id: 0, rows, bytes }]);
     // A row has a key of 14 bytes.
     let largest = TURN_BYTES_MAX / 8 - 64 - 14;
-    let cause = RollbackCause::EntryTooLarge { bytes: ENTRY_BYTES_MAX + 1, limit: ENTRY_BYTES_MAX };
-    assert_eq!(world.call(0, &fill(1, ENTRY_BYTES_MAX + 1)), Response::RolledBack(cause));
+    let cause =
+        RollbackCause::EntryTooLarge { bytes: STORED_BYTES_MAX + 1, limit: STORED_BYTES_MAX };
+    assert_eq!(world.call(0, &fill(1, STORED_BYTES_MAX + 1)), Response::RolledBack(cause));
     let cause = RollbackCause::WritesTooLarge { bytes: TURN_BYTES_MAX + 8, limit: TURN_BYTES_MAX };
     assert_eq!(world.call(0, &fill(8, largest + 1)), Response::RolledBack(cause));
     assert!(world.store.rows.is_empty());
@@ -97,7 +121,7 @@ fn writes_of_a_turn_have_their_limits_and_share_one_commit() {
     assert_eq!(world.call(0, &fill(8, largest)), reply(&[]));
     assert_eq!(world.times(|kind| matches!(kind, EventKind::Committed { .. })).len(), 1);
     assert_eq!(world.store.rows.len(), 8);
-    assert_eq!(world.call(0, &fill(1, ENTRY_BYTES_MAX)), reply(&[]));
+    assert_eq!(world.call(0, &fill(1, STORED_BYTES_MAX)), reply(&[]));
 }
 
 #[test]
@@ -114,37 +138,83 @@ fn subscriber_gets_rows_only_after_their_commit_and_blocks_no_turn() {
 }
 
 #[test]
-fn subscriber_waits_for_a_change_of_its_rows_while_its_entity_sleeps() {
-    for change in [push(2), code([Do::Delete]), code([Do::Truncate(9)])] {
-        let mut world = World::simple();
-        world.timeout = 60_000;
-        world.call(0, &push(1));
-        let subscriber = follow(&mut world, 1);
-        let other = Do::Fill { id: 0, rows: 1, bytes: 0 };
-        world.call(0, &code([Do::Pad(9), other, Do::Drop { id: 1 }, Do::Sleep]));
-        world.call(1, &code([Do::Push(1), Do::Sleep]));
-        world.pass(10_000);
-        assert_eq!((world.calls[subscriber].waits_on, world.report().awake), (Some(0), 0));
+fn commit_brings_all_its_entries_to_a_poll_and_nothing_else_does() {
+    let mut world = World::simple();
+    world.timeout = 60_000;
+    world.call(0, &push(1));
+    let cursor = open_feed(&mut world);
+    let first = poll(&mut world, cursor);
+    let other = Do::Fill { id: 0, rows: 1, bytes: 0 };
+    world.call(0, &code([Do::Pad(9), other, Do::Drop { id: 1 }]));
+    world.call(0, &code([Do::Push(7), Do::Fail]));
+    world.call(0, &code([Do::Push(8), Do::Err]));
+    world.call(0, &code([Do::Sleep]));
+    world.call(1, &code([Do::Push(1), Do::Sleep]));
+    world.pass(20_000);
+    assert_eq!((world.calls[first].waits_on, world.report().awake), (Some(0), 0));
 
-        world.fate = slow_commits(100);
+    world.fate = slow_commits(100);
+    world.begin(0, &push(2));
+    world.pass(10);
+    for change in [push(3), push(4), read().taking(5_000)] {
         world.begin(0, &change);
-        assert_eq!(fed(world.wait(subscriber)), ([1].into(), [].into()));
-        assert_eq!(world.millis(), 10_101);
+    }
+    let first = polled(&mut world, first);
+    assert_eq!((tokens_in(&first.rows), world.millis()), ([2].into(), 20_101));
+    let second = poll_now(&mut world, first.next.unwrap());
+    assert_eq!((tokens_in(&second.rows), world.millis()), ([3, 4].into(), 20_201));
+    // The reply may have been lost.
+    assert_eq!(poll_now(&mut world, first.next.unwrap()), second);
+}
+
+#[test]
+fn feed_closes_after_its_last_entry_when_the_entity_is_deleted() {
+    for deletion in [action(&code([Do::Delete])), Action::Delete] {
+        let mut world = World::simple();
+        world.call(0, &push(1));
+        let cursor = open_feed(&mut world);
+        world.call(0, &push(2));
+        world.ask(0, deletion);
+        world.call(0, &push(3));
+        let last = poll_now(&mut world, cursor);
+        assert_eq!((tokens_in(&last.rows), last.next), ([2].into(), None));
+        assert!(last.is_deleted && last.life.exists);
     }
 }
 
 #[test]
-fn subscriber_is_answered_before_its_deadline_and_at_a_release() {
+fn feed_that_nobody_empties_closes_and_holds_up_no_turn() {
     let mut world = World::simple();
-    let subscriber = follow(&mut world, 0);
-    assert_eq!(fed(world.wait(subscriber)), ([].into(), [].into()));
+    let mut cursor = Some(open_feed(&mut world));
+    for token in 0..20 {
+        let large = Do::Fill { id: 0, rows: 1, bytes: TURN_BYTES_MAX / 5 - 100 };
+        assert!(matches!(world.call(0, &code([Do::Push(token), large])), Response::Reply(_)));
+    }
+    let mut pages = Vec::new();
+    while let Some(next) = cursor {
+        let reply = poll_now(&mut world, next);
+        pages.push(reply.rows.len());
+        cursor = reply.next;
+    }
+    assert_eq!(pages, [1; 5]);
+}
+
+#[test]
+fn poll_is_answered_before_its_deadline_and_at_a_release() {
+    let mut world = World::simple();
+    let cursor = open_feed(&mut world);
+    assert_eq!(poll_now(&mut world, cursor).next, Some(cursor));
     assert_eq!(world.millis(), 3_000);
 
-    let subscriber = follow(&mut world, 0);
+    let waiting = poll(&mut world, cursor);
     world.pass(1);
     world.release(0, &world.shard(), 1_000);
-    assert_eq!(world.wait(subscriber), Response::Interrupted);
+    assert_eq!(world.wait(waiting), Response::Interrupted);
     assert_eq!(world.millis(), 3_001);
+
+    world.own(0, &world.shard());
+    open_feed(&mut world);
+    assert_eq!(poll_now(&mut world, cursor), FeedReply::default());
 }
 
 #[test]
@@ -159,17 +229,15 @@ fn subscriber_learns_that_the_store_does_not_return_its_rows() {
 }
 
 #[test]
-fn shard_refuses_the_subscriber_beyond_its_limit() {
+fn shard_refuses_a_feed_beyond_its_limit_until_unused_ones_expire() {
     let mut world = World::simple();
     for _ in 0..2 {
         for _ in 0..4_096 {
-            follow(&mut world, 9);
-            world.pass(0);
+            open_feed(&mut world);
         }
         let last = follow(&mut world, 9);
         assert_eq!(world.wait(last), Response::MailboxFull);
-        assert_eq!(world.calls[last - 1].waits_on, Some(0));
-        world.call(0, &push(1));
+        world.pass(11_000);
     }
 }
 
@@ -186,7 +254,7 @@ fn report_names_the_largest_entity_near_the_limit() {
     let mut world = World::simple();
     let largest = |world: &World| world.report().largest.map(|entity| entity.key);
     // The state has six bytes beside its padding.
-    let threshold = ENTITY_BYTES_MAX / 4 * 3 - 6;
+    let threshold = STORED_BYTES_MAX / 4 * 3 - 6;
     world.call(0, &code([Do::Pad(threshold)]));
     assert_eq!(largest(&world), None);
     world.call(1, &code([Do::Pad(threshold + 2)]));

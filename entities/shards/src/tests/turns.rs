@@ -8,7 +8,7 @@ use crate::store::Operation;
 use crate::tests::model::{Code, Do, code, failure, push, read, refusal};
 use crate::tests::world::{Fate, STORE_ID, World, action, config, keyed, ms, reply};
 use crate::{
-    AbortCause, Action, ENTITY_BYTES_MAX, EventKind, Input, REPLY_BYTES_MAX, Response, Routine,
+    AbortCause, Action, EventKind, Input, REPLY_BYTES_MAX, Response, Routine, STORED_BYTES_MAX,
 };
 
 pub(super) fn runs_of(world: &World, wanted: Routine) -> Vec<u64> {
@@ -203,11 +203,11 @@ fn repeated_deletion_gets_its_first_answer_and_is_refused_once_the_record_is_gon
 #[test]
 fn discarded_turn_leaves_no_trace_and_keeps_the_unconfirmed_turn_before_it() {
     let state =
-        RollbackCause::StateTooLarge { bytes: ENTITY_BYTES_MAX + 8, limit: ENTITY_BYTES_MAX };
+        RollbackCause::StateTooLarge { bytes: STORED_BYTES_MAX + 8, limit: STORED_BYTES_MAX };
     let large = RollbackCause::ReplyTooLarge { bytes: REPLY_BYTES_MAX + 1, limit: REPLY_BYTES_MAX };
     for (end, takes_ms, cause) in [
         (Do::Fail, 0, failure()),
-        (Do::Pad(ENTITY_BYTES_MAX), 0, state),
+        (Do::Pad(STORED_BYTES_MAX), 0, state),
         (Do::PadReply(REPLY_BYTES_MAX + 1), 0, large),
         (Do::Send, 99, RollbackCause::TimedOut { timeout: ms(5) }),
     ] {
@@ -229,7 +229,7 @@ fn discarded_turn_leaves_no_trace_and_keeps_the_unconfirmed_turn_before_it() {
 #[test]
 fn largest_reply_leaves() {
     let response = World::simple().call(0, &code([Do::PadReply(REPLY_BYTES_MAX)]));
-    assert!(matches!(&response, Response::Reply(reply) if reply.len() == 1_044_416));
+    assert!(matches!(&response, Response::Reply(reply) if reply.len() == 3_141_568));
 }
 
 #[test]

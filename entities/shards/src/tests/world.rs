@@ -756,7 +756,7 @@ impl World {
 
     fn end_turn(&mut self, node: usize, id: TurnId) {
         let Some(turn) = self.running.remove(&(node, id)) else { return };
-        let Turn { entity, work, value, state, generation, deadline, .. } = turn;
+        let Turn { entity, work, value, state, generation, feeds, deadline, .. } = turn;
         let before = unpack(state.as_ref());
         match work {
             Work::Start => assert_eq!(value, None),
@@ -770,6 +770,11 @@ impl World {
         let code = self.code_of(&work);
         let wall = self.clock(node).wall();
         let mut outcome = code.run(generation, wall, &mut after, self.is_broken);
+        if let TurnOutcome::Finished(finished) = &mut outcome {
+            let padding = finished.rows.writes.iter().flat_map(|(_, row)| row).map(|row| row.len());
+            let padding = padding.max().filter(|bytes| 1_000 < *bytes).unwrap_or(0);
+            finished.feeds = super::model::feed_updates(&feeds, &before, &after, padding);
+        }
         if deadline <= self.now {
             outcome = TurnOutcome::TimedOut;
         }
@@ -885,7 +890,7 @@ impl World {
         };
         let has_key = matches!(call.request.action, Action::Call { idempotency_key: Some(_), .. });
         if let Response::Reply(reply) = &response
-            && !matches!(call.request.action, Action::Send { .. })
+            && !matches!(call.request.action, Action::Send { .. } | Action::Poll(_))
         {
             // A key can stand for an earlier call.
             let turns_before = if has_key { 0 } else { call.turns_before };

@@ -2,15 +2,28 @@
 //! and settles them if the epoch ends first.
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
-use ordu_core::Time;
+use ordu_core::{Blob, Time};
 
 use crate::calls::protocol::Response;
 use crate::interface::event::{AbortCause, EventKind};
 use crate::interface::{EntityId, JobCommand, Output, Shell, TurnId};
+use crate::rows::EntityLife;
 use crate::store::{Key, Shard};
 use crate::stored_calls::job::{AttemptId, JobAttempt, JobRun};
 use crate::turns::context::Outputs;
+
+/// What one turn or deletion adds to the feeds of its entity, once it has committed.
+pub(crate) struct FeedChanges {
+    pub(crate) key: Key,
+    pub(crate) life: EntityLife,
+    /// The new entries of each feed; `None` closes it.
+    pub(crate) entries: Vec<(u64, Option<Vec<Entry>>)>,
+}
+
+/// A position in a log, and the entry there. Only the shell reads them.
+pub(crate) type Entry = (Blob, Blob);
 
 /// The caller of a request that has left its mailbox.
 pub(crate) struct Waiter<S: Shell> {
@@ -36,6 +49,8 @@ pub(crate) enum Held<S: Shell> {
     /// The end of a probation with this many shares. Until its commit, a crash would still count
     /// against that call, so the next suspect must wait.
     ProbationEnd(u64),
+    /// New entries for the feeds of an entity. The epoch passes them on.
+    Feeds(Box<FeedChanges>),
 }
 
 impl<S: Shell> Held<S> {
@@ -49,6 +64,7 @@ impl<S: Shell> Held<S> {
             Self::Calls(turn) => outputs.push(Output::CallsAllowed(turn)),
             Self::LaterReply(turn) => outputs.push(Output::AwaitReply(turn)),
             Self::Turn(_) => (),
+            Self::Feeds(_) => unreachable!("the feeds end with their epoch"),
             Self::ProbationEnd(shares) => outputs.probations().pass(shares),
             Self::Attempt(JobAttempt { id, job }, key, run) => {
                 let entity = EntityId { key, shard: shard.clone() };
@@ -91,8 +107,9 @@ impl<S: Shell> Held<S> {
                 let entity = EntityId { key, shard: shard.clone() };
                 outputs.push(Output::Job(id, JobCommand::Withdraw(entity, job)));
             }
-            // Ending the epoch already cancels these turns, and makes attempts poll their entities.
-            Self::Calls(_) | Self::LaterReply(_) | Self::News(..) => (),
+            // Ending the epoch already cancels these turns, makes attempts poll their entities, and
+            // drops the feeds.
+            Self::Calls(_) | Self::LaterReply(_) | Self::News(..) | Self::Feeds(_) => (),
         }
     }
 }

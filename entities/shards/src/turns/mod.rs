@@ -6,10 +6,10 @@
 pub(crate) mod activation;
 pub(crate) mod context;
 pub(crate) mod effects;
+pub(crate) mod feeds;
 pub(crate) mod gate;
 pub(crate) mod idle;
 pub(crate) mod job_attempts;
 pub(crate) mod kind;
 pub(crate) mod read_gate;
-pub(crate) mod subscribers;
 pub(crate) mod waiting_requests;

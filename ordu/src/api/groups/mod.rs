@@ -1,8 +1,11 @@
 //! Process groups: names that any number of processes share.
 
+pub(crate) mod presence;
 pub(crate) mod subscription;
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
@@ -17,6 +20,7 @@ use ordu_core::{
 use serde::Serialize;
 use tokio::sync::oneshot;
 
+use crate::api::groups::presence::{Presence, encode_metadata};
 use crate::api::groups::subscription::{GroupReader, Subscription};
 use crate::call::recipient::Recipient;
 use crate::encoding::message::{Message, check_length};
@@ -155,29 +159,31 @@ impl Groups {
         tables.scope(self.scope).groups.keys().cloned().collect()
     }
 
-    /// Returns a stream of the values that any node publishes to `group` from now on. Waits until
-    /// all members that are up know of the subscription. Default timeout: 5 s.
+    /// Returns a stream of the values that any node publishes to `group` from now on. Add
+    /// [`with_presence`](Subscribe::with_presence) to learn who else is there. Default
+    /// timeout: 5 s.
+    ///
+    /// Waits until the other nodes know of the subscription, but for at most half a second. If one
+    /// stays silent, the stream yields a [`Gap`](crate::Gap) once it has answered or is down.
     ///
     /// Each subscription is a member of the group, so it costs a small entry on every node.
     pub fn subscribe<T: Data>(
         &self,
         group: impl TryInto<Name, Error: Into<NameError>>,
-    ) -> Operation<Result<Subscription<T>, WriteError>> {
-        let this = self.clone();
-        let group = Name::new(group);
-        Operation::new((), TIMEOUT, |(), timeout| {
-            this.join_reader(group, timeout).map_ok(Subscription::new)
-        })
+    ) -> Subscribe<T> {
+        let group = self.key(Name::new(group));
+        Subscribe { groups: self.clone(), group, timeout: TIMEOUT, value: PhantomData }
     }
 
     /// Starts the process behind a subscription, and makes it a member of `group`.
     fn join_reader(
         self,
-        group: Result<Name, NameError>,
+        group: Result<(Scope, Name), RequestError>,
+        metadata: Blob,
         timeout: Duration,
     ) -> BoxFuture<Result<GroupReader, WriteError>> {
         Box::pin(async move {
-            let (scope, group) = self.key(group)?;
+            let (scope, group) = group?;
             let node = &self.node;
             let deadline = node.runtime().now() + timeout;
             let (sender, reader) = oneshot::channel();
@@ -189,13 +195,14 @@ impl Groups {
             let code = ProcessFnOnce { kind: Kind::subscriber(), begin: Box::new(begin) };
             let process =
                 Spawn::with_code(node, Ok(code), |_, process| process).timeout(timeout).await?;
-            let reader = reader.await.map_err(|_| RequestError::Interrupted)?;
-            let metadata = Blob::default();
-            let replicas = Replicas::Up;
+            let mut reader = reader.await.map_err(|_| RequestError::Interrupted)?;
+            let replicas = Replicas::One;
             let command = Command::JoinGroup { scope, group, process, metadata, replicas };
             let joined: Result<CausalToken, WriteError> =
                 node.requests().send(command, deadline.since(node.runtime().now())).await;
-            joined.map(|_| reader)
+            joined?;
+            reader.await_publishers(deadline).await;
+            Ok(reader)
         })
     }
 
@@ -314,6 +321,53 @@ impl Groups {
 
     fn key(&self, group: Result<Name, NameError>) -> Result<(Scope, Name), RequestError> {
         Ok((self.scope, group?))
+    }
+}
+
+/// Subscribes to a group, from [`Groups::subscribe`].
+#[must_use = "nothing happens before it is awaited"]
+pub struct Subscribe<T> {
+    groups: Groups,
+    group: Result<(Scope, Name), RequestError>,
+    timeout: Duration,
+    value: PhantomData<fn() -> T>,
+}
+
+impl<T: Data> Subscribe<T> {
+    /// Sets the maximum time to wait for the result.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Shows the subscription to the group with this `metadata`, which can have 64 KiB. The stream
+    /// then also yields who is present, who joins and who leaves.
+    pub fn with_presence<M: Data>(
+        self,
+        metadata: M,
+    ) -> Operation<Result<Presence<T, M>, WriteError>> {
+        let Self { groups, group, timeout, .. } = self;
+        let metadata = encode_metadata(&metadata);
+        Operation::new((), timeout, |(), timeout| async move {
+            let node = groups.node.clone();
+            let reader = groups.join_reader(group.clone(), metadata?, timeout).await?;
+            Ok(Presence::new(node, group?, reader))
+        })
+    }
+}
+
+impl<T: Data> IntoFuture for Subscribe<T> {
+    type Output = Result<Subscription<T>, WriteError>;
+    type IntoFuture = BoxFuture<Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let reader = self.groups.join_reader(self.group, Blob::default(), self.timeout);
+        Box::pin(reader.map_ok(Subscription::new))
+    }
+}
+
+impl<T> fmt::Debug for Subscribe<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscribe").field("timeout", &self.timeout).finish_non_exhaustive()
     }
 }
 

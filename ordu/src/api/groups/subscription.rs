@@ -3,9 +3,13 @@
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use futures_util::stream::{BoxStream, Stream, StreamExt, unfold};
 use ordu_core::internal::publications::GapDetector;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{CausalToken, Command, ProcessId, Replicas, Time, WriteError};
 use tokio::select;
 use tokio::sync::watch;
 
@@ -14,7 +18,12 @@ use crate::instance::Incoming;
 use crate::instance::delivery::Delivery;
 use crate::node::decoder::take_on;
 use crate::node::local::LocalProcess;
+use crate::node::operation::TIMEOUT;
 use crate::telemetry::drops::Dropped;
+
+/// How long a new subscription waits for the other nodes. This covers a round trip around the
+/// world, so in a healthy cluster, it gets all that is published after it has begun.
+const PUBLISHERS_WAIT: Duration = Duration::from_millis(500);
 
 /// The values that are published to a group, from [`Groups::subscribe`](crate::Groups::subscribe).
 /// Any task can read this stream. Dropping it ends the subscription.
@@ -35,8 +44,7 @@ pub struct Subscription<T>(BoxStream<'static, Result<T, Gap>>);
 pub struct Gap;
 
 impl<T: Data> Subscription<T> {
-    pub(super) fn new(mut reader: GroupReader) -> Self {
-        reader.gaps = GapDetector::new(reader.local.node().runtime().now());
+    pub(super) fn new(reader: GroupReader) -> Self {
         let next = |mut reader: GroupReader| async move { Some((reader.next().await?, reader)) };
         Self(unfold(reader, next).fuse().boxed())
     }
@@ -68,18 +76,56 @@ pub(super) struct GroupReader {
     gaps: GapDetector,
     /// The publication that has revealed the gap that was reported last.
     held: Option<Delivery>,
+    /// Waits for the nodes that had not heard of the subscription when it began.
+    late_publishers: Option<BoxFuture<()>>,
 }
 
 impl GroupReader {
     pub(super) fn new(local: LocalProcess) -> Self {
         let interruptions = local.node().links().interruptions();
-        Self { local, interruptions, gaps: GapDetector::default(), held: None }
+        Self {
+            local,
+            interruptions,
+            gaps: GapDetector::default(),
+            held: None,
+            late_publishers: None,
+        }
     }
 
-    async fn next<T: Data>(&mut self) -> Option<Result<T, Gap>> {
+    pub(super) fn id(&self) -> &ProcessId {
+        self.local.instance().id()
+    }
+
+    /// Gives the other nodes a moment to learn of the membership, and then begins the subscription.
+    pub(super) async fn await_publishers(&mut self, deadline: Time) {
+        let node = self.local.node().clone();
+        let until = deadline.min(node.runtime().now() + PUBLISHERS_WAIT);
+        let mut all_know: BoxFuture<()> = Box::pin(async move {
+            loop {
+                let command = Command::Replicate { replicas: Replicas::Up };
+                let result: Result<CausalToken, WriteError> =
+                    node.requests().send(command, TIMEOUT).await;
+                if !matches!(result, Err(WriteError::TimedOut { .. })) {
+                    return;
+                }
+            }
+        });
+        let node = self.local.node();
+        if node.scheduler().until(until, &mut all_know).await.is_none() {
+            self.late_publishers = Some(all_know);
+        }
+        self.gaps = GapDetector::new(node.runtime().now());
+    }
+
+    pub(super) async fn next<T: Data>(&mut self) -> Option<Result<T, Gap>> {
         if self.held.is_none() {
             let next = select! {
                 biased;
+                // Only from now on can the subscriber read the current state and miss nothing.
+                Some(()) = OptionFuture::from(self.late_publishers.as_mut()) => {
+                    self.late_publishers = None;
+                    return Some(Err(Gap));
+                }
                 Ok(()) = self.interruptions.changed() => return Some(Err(Gap)),
                 next = self.local.instance().next() => next,
                 () = self.local.instance().ended() => return None,

@@ -5,7 +5,7 @@ mod scope;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{LazyLock, RwLock, RwLockReadGuard};
+use std::sync::{LazyLock, Mutex, RwLock, RwLockReadGuard};
 
 use ordu_core::internal::Map;
 use ordu_core::internal::routing::group_on;
@@ -15,12 +15,16 @@ use ordu_core::{
     NodeId, ProcessId, Scope, ViewChange,
 };
 use papaya::{Equivalent, HashMap};
+use tokio::sync::broadcast;
 
 use crate::engine::view::scope::{ScopeView, set};
 use crate::telemetry::events::Broadcast;
-use crate::util::locks::{read, write};
+use crate::util::locks::{lock, read, write};
 
 pub(crate) use crate::engine::view::scope::RegistryPart;
+
+/// A presence that falls this many changes behind compares all members of its group instead.
+const GROUP_CHANGES_MAX: usize = 64;
 
 /// The names, children and members that users can read. Only the node's effects write to the view.
 /// Lookups of names take no lock. All other reads share a lock with the writer.
@@ -37,6 +41,8 @@ pub(crate) struct View {
     /// sees a consistent state, which is not older than the result of an earlier lookup.
     tables: RwLock<Tables>,
     pub(crate) name_changes: Broadcast<NameChange>,
+    /// For each group with a presence on this node, announces the members that change.
+    group_changes: Mutex<Map<(Scope, Name), broadcast::Sender<ProcessId>>>,
     /// The number of completed changes of any kind.
     changes: AtomicU64,
 }
@@ -165,7 +171,10 @@ impl View {
                 tables.change(scope, |scope| scope.children.set(child, view));
             }
             ViewChange::Group { scope, group, process, metadata } => {
-                tables.change(scope, |scope| scope.set_membership(group, process, metadata));
+                let (name, member) = (group.clone(), process.clone());
+                tables.change(scope, |scope| scope.set_membership(name, member, metadata));
+                drop(tables);
+                self.announce_member((scope, group), process);
             }
             ViewChange::Meta { scope, key, value } => {
                 tables.change(scope, |scope| set(&mut scope.metadata, key, value));
@@ -173,6 +182,20 @@ impl View {
             ViewChange::MemberList { listed } => tables.member_list = listed,
         }
         self.changes.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns a receiver of the members of `group` that join, leave or get new metadata. Drop it
+    /// before its own membership ends, because that change then removes an unused sender.
+    pub(crate) fn watch_group(&self, group: &(Scope, Name)) -> broadcast::Receiver<ProcessId> {
+        let new = || broadcast::Sender::new(GROUP_CHANGES_MAX);
+        lock(&self.group_changes).get_or_insert_with(group.clone(), new).subscribe()
+    }
+
+    fn announce_member(&self, group: (Scope, Name), member: ProcessId) {
+        let mut senders = lock(&self.group_changes);
+        if senders.get(&group).is_some_and(|sender| sender.send(member).is_err()) {
+            senders.remove(&group);
+        }
     }
 
     pub(crate) fn holder(&self, scope: Scope, name: &[u8]) -> Option<Holder> {
@@ -216,6 +239,7 @@ impl View {
     /// so that slow subscribers skip the changes that are still buffered.
     pub(crate) fn close(&self) {
         self.name_changes.close();
+        *lock(&self.group_changes) = Map::new();
         let mut tables = write(&self.tables);
         *tables = Tables { version: tables.version, ..Tables::default() };
         self.names.pin().clear();

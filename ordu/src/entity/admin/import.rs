@@ -4,7 +4,7 @@ use std::{fmt, mem};
 
 use ordu_core::internal::{Set, Sort as _};
 use ordu_core::{Blob, Name};
-use ordu_shards::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, EntityGeneration, Timer};
+use ordu_shards::{EntityGeneration, STORED_BYTES_MAX, Timer};
 
 use crate::encoding::decode_own;
 use crate::encoding::parts::check;
@@ -77,8 +77,8 @@ impl EntityImport {
     ) -> Result<Self> {
         let invalid = |reason| EntityAdminError::invalid("state", reason);
         let kind = admin.code()?;
-        if ENTITY_BYTES_MAX < state.len() {
-            return Err(invalid(format!("it has more than {ENTITY_BYTES_MAX} bytes")));
+        if STORED_BYTES_MAX < state.len() {
+            return Err(invalid(format!("it has more than {STORED_BYTES_MAX} bytes")));
         }
         let version = version.unwrap_or(kind.version());
         let packed = pack(&admin.kind, version, state.clone());
@@ -234,8 +234,8 @@ impl Filling {
         key: EntryKey,
         value: Blob,
     ) -> std::result::Result<ImportedEntry, String> {
-        if ENTRY_BYTES_MAX < value.len() {
-            return Err(format!("its value has more than {ENTRY_BYTES_MAX} bytes"));
+        if STORED_BYTES_MAX < value.len() {
+            return Err(format!("its value has more than {STORED_BYTES_MAX} bytes"));
         }
         if let Some(codec) = decoded.codec_of(&self.collection) {
             decoded.run(|| (codec.read)(&value))?;

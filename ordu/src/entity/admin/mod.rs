@@ -170,7 +170,7 @@ impl EntityAdmin {
     ///
     /// The edit is a turn, so it waits for the earlier calls. The entity goes to sleep without its
     /// stop hook. The value must decode on the owner, add no unknown field, and have the maps and
-    /// logs of the old state. Its first and its last change must lie within about 1 MiB.
+    /// logs of the old state.
     pub async fn replace(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,

@@ -17,6 +17,7 @@ pub trait LogMethod<E: Entity>: Data {
     type Entry: Data;
 
     /// Returns the log, which must be a part of the state. `None` counts as a log without entries.
+    /// While it has subscribers, this also runs at the end of each turn that writes.
     fn log(self, entity: &E) -> Option<&Log<Self::Entry>>;
 }
 

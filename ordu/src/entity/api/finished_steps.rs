@@ -13,7 +13,7 @@ use crate::node::decoder::{decode_on, decoding_node};
 
 /// The [steps](crate::Job::step) that a job had finished when it ended
 /// [in doubt](crate::JobOutcome::InDoubt). Pass them to a job that undoes them. If their
-/// results can exceed the 1,020 KiB that a job's arguments may have, pass only what it needs.
+/// results can exceed the 3,068 KiB that a job's arguments may have, pass only what it needs.
 ///
 /// For [writes to entities](crate::EntityCall::step) the list is exact: a write that is missing has
 /// not taken effect, and never will. Any other step that is missing may have been cut short after

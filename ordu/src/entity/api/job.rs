@@ -124,7 +124,7 @@ impl<E: Entity> Job<E> {
     /// ```
     ///
     /// A step costs one read and one commit, and counts as [progress](Self::progress). A job can
-    /// have 4,096 steps, with names of up to 256 bytes, results of up to 512 KiB each, and 16 MiB
+    /// have 4,096 steps, with names of up to 256 bytes, results of up to 2 MiB each, and 16 MiB
     /// of results in all. Beyond that, it ends with [`JobEnd::Broken`](crate::JobEnd::Broken).
     ///
     /// # Errors

@@ -143,7 +143,7 @@ impl<E: Entity> Turn<E> {
     /// instead.
     ///
     /// This turn is rolled back if the call has an invalid key, a timeout or an idempotency key, or
-    /// cannot be encoded. A turn can write and send 4 MiB, and each message has about 150 bytes of
+    /// cannot be encoded. A turn can write and send 8 MiB, and each message has about 150 bytes of
     /// overhead.
     pub fn send<T: Entity, R>(&mut self, call: EntityCall<T, R>) {
         match call.into_stored() {
@@ -210,7 +210,7 @@ impl<E: Entity> Turn<E> {
     /// Use `name` to [cancel](Self::cancel_job) the job. If an unfinished job already has that
     /// name, this turn is rolled back, unless that job has been cancelled, in which case the new
     /// one waits for it to end. The turn is also rolled back if it is the start hook, or if the
-    /// arguments cannot be encoded. They count towards the turn's limit of 4 MiB.
+    /// arguments cannot be encoded. They count towards the turn's limit of 8 MiB.
     ///
     /// ```
     /// use ordu::{Job, JobOutcome, JobResult, Turn};

@@ -47,7 +47,7 @@ const ONLY_READS_ARE_STALE: &str =
 /// of the entity's node: the caller's node retries it until the timeout, and it takes effect at
 /// most once. An [`EntityError`] says whether it has not run, was rolled back, or may have run.
 ///
-/// The encoded arguments and the encoded reply can each have 1,020 KiB.
+/// The encoded arguments and the encoded reply can each have 3,068 KiB.
 #[must_use = "nothing happens before it is awaited, or passed to `Turn::send`"]
 pub struct EntityCall<E, R> {
     call: PlainCall<R>,

@@ -12,8 +12,8 @@ use std::time::Duration;
 use ordu_core::internal::{Map, Set};
 use ordu_core::{Blob, Name};
 use ordu_shards::{
-    Action, ENTRY_BYTES_MAX, EncodedCall, EntityName, JobId, JobReport, JobRun, NewStep, STEPS_MAX,
-    Step, StepState, StepWork,
+    Action, EncodedCall, EntityName, JobId, JobReport, JobRun, NewStep, STEPS_MAX,
+    STORED_BYTES_MAX, Step, StepState, StepWork,
 };
 use tokio::sync::{Notify, SetOnce};
 
@@ -333,9 +333,9 @@ impl State {
 
     /// Returns the number for a new step with this result or these arguments.
     fn add(&mut self, name: &str, content: &[u8]) -> Result<u16, JobReport> {
-        if ENTRY_BYTES_MAX < content.len() {
+        if STORED_BYTES_MAX < content.len() {
             return Err(JobReport::Broken(format!(
-                "its step {name:?} has {} bytes, over the limit of {ENTRY_BYTES_MAX}; store large \
+                "its step {name:?} has {} bytes, over the limit of {STORED_BYTES_MAX}; store large \
                  values elsewhere, and record their keys",
                 content.len()
             )));

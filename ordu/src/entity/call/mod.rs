@@ -7,6 +7,7 @@ mod error;
 pub(crate) mod fence;
 pub(crate) mod job_error;
 pub(crate) mod journal;
+pub(crate) mod log_source;
 pub(crate) mod origin;
 pub(crate) mod route;
 pub(crate) mod shard;

@@ -36,8 +36,8 @@ pub(crate) enum Query {
     Fenced(Action, Arc<JobFence>),
     /// A read whose reply may be outdated by this many milliseconds.
     Stale(Action, u32),
-    /// The message of the subscriber of a log.
-    Feed(Blob),
+    /// A call or a poll for the subscribers of a log. It has no id of its own.
+    Feed(Action),
     /// The key of the call only selects the node that reads the page.
     Keys(KeysQuery),
     Locate,
@@ -76,6 +76,7 @@ impl Query {
             | Action::Report(..)
             | Action::Step(_)
             | Action::Repair(..)
+            | Action::Poll(_)
             | Action::SetPaused(_) => 0,
         }
     }
@@ -107,9 +108,8 @@ impl Query {
         let store_id = node.entity_store().id();
         let max_staleness_ms = if let Self::Stale(_, millis) = self { millis } else { 0 };
         let (action, attempt) = match self {
-            Self::Entity(action) | Self::Stale(action, _) => (action, None),
+            Self::Entity(action) | Self::Stale(action, _) | Self::Feed(action) => (action, None),
             Self::Fenced(action, fence) => (action, Some(fence.attempt())),
-            Self::Feed(message) => (Action::Call { message, idempotency_key: None }, None),
             Self::Keys(query) => return ShardRequest::Keys { store_id, query },
             Self::Locate => return ShardRequest::Locate(key.clone()),
         };

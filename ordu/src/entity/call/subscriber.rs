@@ -3,42 +3,28 @@
 //! A subscriber remembers the position of its last entry, and accepts only the one that comes next,
 //! so retries and moves cannot drop or duplicate entries. It asks the entity for pages until it has
 //! caught up, and then reads the [tail](crate::entity::node_state::tails) of its node.
-//!
-//! These calls are read-only long polls: the shard machine attaches the requested rows to the
-//! reply, or holds the reply until a turn changes them. Each node has one such call per log, which
-//! fills the tail.
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, Name, NameError, RequestError, Time};
-use ordu_shards::{EntityError, FeedReply, NotRunCause, RollbackCause, UnknownCause};
-use tokio::select;
+use ordu_core::{Blob, Name, NameError, RequestError, Time};
+use ordu_shards::{EntityError, EntityLife, NotRunCause};
 use tracing::{Instrument, Span};
 
-use crate::call::options::CallOptions;
+use crate::encoding::Data;
 use crate::encoding::message::Message;
-use crate::encoding::{Data, decode_own, encode_onto};
-use crate::entity::call::route::{self, Query};
+use crate::entity::call::log_source::{LogSource, PAUSE, SubscribeError, while_running};
+use crate::entity::collections::Position;
 use crate::entity::collections::value::decode_followed;
-use crate::entity::collections::{Cursor, LogHeader, Position, PositionError, entry_number};
-use crate::entity::node_state::tails::{LogName, Tail, TailPage, TailWriter};
+use crate::entity::node_state::tails::{Found, Tail, TailPage};
 use crate::node::Node;
 use crate::telemetry::log_limiter::counted;
 use crate::telemetry::spans;
-
-/// How long a subscriber tries to reach its entity before it reports an error.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The backoff after an error, so that a loop which ignores errors does not spin.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// A stream of a [`Log`](crate::Log)'s entries with their positions. It yields the stored entries
 /// first, and then each new one once it has committed. You get one by calling, on a handle, an
@@ -47,10 +33,13 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Each entry arrives exactly once and in order, even if the entity sleeps, moves or loses its
 /// node. If entries are no longer available, you get an error rather than a silent gap.
 ///
-/// A subscriber buffers one page of up to 768 KiB and reads only while it is polled, so a slow one
-/// delays neither the entity nor other subscribers. All subscribers of a log on one node share a
-/// single call that waits for the next entry. That call runs a turn every 25 s, which keeps the
-/// entity awake under the default settings.
+/// Once you have caught up, each commit brings its entries to your node, without a turn or a read
+/// of the store. All subscribers of a log on one node share these. So you also get entries that
+/// the log has truncated in the meantime, unless you fall behind or the entity changes its node.
+/// The entity can sleep while you wait.
+///
+/// A subscriber holds one page and reads only while it is polled, so a slow one delays neither the
+/// entity nor other subscribers. If many begin at once, they wait for each other.
 #[must_use = "a subscriber does nothing unless it is polled"]
 pub struct LogSubscriber<T> {
     state: State,
@@ -64,26 +53,6 @@ enum State {
     Ended(Option<SubscribeError>),
 }
 
-/// Why a [`LogSubscriber`] has no next entry.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SubscribeError {
-    /// The next entry is truncated, or the log is deleted or is another one. The subscriber ends.
-    #[error(transparent)]
-    Position(#[from] PositionError),
-    /// The next entry does not decode, or the store lacks it. The subscriber ends.
-    #[error("cannot decode {reason}")]
-    Undecodable {
-        /// The position, the type and the field.
-        reason: String,
-    },
-    /// The entity has not replied for 30 s, or has refused the call. The next poll retries without
-    /// missing an entry. The stream ends if its own node leaves or stops, or if the key or the
-    /// arguments are invalid.
-    #[error(transparent)]
-    Call(#[from] EntityError),
-}
-
 impl<T> LogSubscriber<T> {
     /// `method` is the encoded message without its cursor.
     pub(crate) fn new(
@@ -95,7 +64,7 @@ impl<T> LogSubscriber<T> {
         let name = key.map_err(RequestError::from).and_then(|key| Ok((key, method?)));
         let state = match name {
             Ok(name) => {
-                State::Ready(Box::new(Reader::new(Source { node: node.clone(), kind, name })))
+                State::Ready(Box::new(Reader::new(LogSource { node: node.clone(), kind, name })))
             }
             Err(error) => State::Ended(Some(EntityError::from(error).into())),
         };
@@ -160,8 +129,8 @@ impl<T: Data> LogSubscriber<T> {
     ///
     /// # Errors
     ///
-    /// Fails if waiting longer would not help: a log with entries is deleted, an unread entry is
-    /// truncated or cannot be decoded, the entity rejects the method, or this node stops.
+    /// Fails if waiting longer would not help: the entity is deleted, an unread entry is truncated
+    /// or cannot be decoded, the entity rejects the method, or this node stops.
     pub async fn wait_for(
         &mut self,
         mut matches: impl FnMut(&T) -> bool,
@@ -170,7 +139,7 @@ impl<T: Data> LogSubscriber<T> {
         while let Some(next) = self.next().instrument(span.clone()).await {
             match next {
                 Ok((_, entry)) if matches(&entry) => return Ok(entry),
-                Err(error) if !error.is_transient() => {
+                Err(error) if error.is_permanent() => {
                     spans::fail(&span, &error);
                     return Err(error);
                 }
@@ -208,52 +177,18 @@ impl<T> fmt::Debug for LogSubscriber<T> {
     }
 }
 
-impl SubscribeError {
-    /// Returns whether the error comes from an outage or an overload, which pass by themselves.
-    fn is_transient(&self) -> bool {
-        let Self::Call(error) = self else { return false };
-        match error {
-            EntityError::NotRun(NotRunCause::Undelivered(cause)) => {
-                !matches!(&**cause, CallError::Request(error) if *error != RequestError::NotReady)
-            }
-            EntityError::NotRun(cause) => {
-                error.is_overloaded() || matches!(cause, NotRunCause::NoShard { .. })
-            }
-            // A start hook can fail because something that it needs is down.
-            EntityError::RolledBack { cause, .. } => matches!(
-                cause,
-                RollbackCause::StartFailed { .. }
-                    | RollbackCause::TimedOut { .. }
-                    | RollbackCause::Backlog { .. }
-                    | RollbackCause::CleanupBehind { .. }
-                    | RollbackCause::StoreFull
-            ),
-            EntityError::Unknown(cause) => {
-                !matches!(cause, UnknownCause::Interrupted | UnknownCause::MalformedReply { .. })
-            }
-        }
-    }
-
-    fn is_final(&self) -> bool {
-        match self {
-            Self::Position(_) | Self::Undecodable { .. } => true,
-            Self::Call(error) => matches!(error, EntityError::Unknown(UnknownCause::Interrupted)),
-        }
-    }
-}
-
 type Entry<'a> = Result<(&'a Node, Position, Blob), SubscribeError>;
 
 impl State {
     fn span(&self) -> Span {
         let Self::Ready(reader) = self else { return Span::none() };
-        let Source { kind, name: (key, message), .. } = &reader.source;
+        let LogSource { kind, name: (key, message), .. } = &reader.source;
         spans::call(kind, key, Message::Encoded(message.clone().into()).method())
     }
 
     fn log_retry(&self, error: &SubscribeError) {
         let Self::Ready(reader) = self else { return };
-        let Source { node, kind, name: (key, _) } = &reader.source;
+        let LogSource { node, kind, name: (key, _) } = &reader.source;
         let limiter = node.reporter().log_limiter();
         counted!(limiter, warn, "cannot read a log; `wait_for` keeps trying", %kind, %key, %error);
     }
@@ -284,9 +219,11 @@ impl State {
 
 /// The part of a subscriber that is compiled once for all types.
 struct Reader {
-    source: Source,
+    source: LogSource,
     /// The position that the page follows. `None` until the log has told where it begins.
     after: Option<Position>,
+    /// The life of the entity that this subscriber has seen, so that it notices a deletion.
+    life: Option<EntityLife>,
     page: TailPage,
     tail: Option<Arc<Tail>>,
     /// When the entity has last answered a call of this subscriber.
@@ -296,11 +233,12 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(source: Source) -> Self {
+    fn new(source: LogSource) -> Self {
         Self {
             source,
             after: None,
-            page: VecDeque::new(),
+            life: None,
+            page: TailPage::new(),
             tail: None,
             answered_at: Time::ZERO,
             has_begun: false,
@@ -327,15 +265,25 @@ impl Reader {
 
     async fn wait_for_entries(&mut self) -> Result<(), SubscribeError> {
         while self.page.is_empty() {
-            let Some((tail, after)) = self.tail.clone().zip(self.after) else {
-                let end = self.read_own_page().await?;
-                self.tail = self.page.is_empty().then(|| self.source.join_tail(end));
-                continue;
-            };
-            let (version, entries) = tail.read(after);
-            match entries {
-                Some(entries) => self.page = entries,
-                None => _ = self.read_own_page().await?,
+            let tail = Arc::clone(self.tail.get_or_insert_with(|| self.source.join_tail()));
+            let (version, found) = tail.read(self.after, self.life);
+            match found {
+                Found::Entries(life, page) => (self.life, self.page) = (Some(life), page),
+                Found::Deleted => return Err(SubscribeError::Deleted),
+                Found::Opening => (),
+                // That tail is of an earlier life, or this subscriber is far behind.
+                Found::Unknown if tail.is_deleted() => {
+                    self.tail = None;
+                    continue;
+                }
+                Found::Unknown => {
+                    // The box keeps the future small that a subscriber allocates for each entry.
+                    Box::pin(self.read_own_page(&tail)).await?;
+                    // The tail can have taken the subscriber in without a change of its own.
+                    if matches!(tail.read(self.after, self.life).1, Found::Entries(..)) {
+                        continue;
+                    }
+                }
             }
             if self.page.is_empty() {
                 tail.changed(version, self.answered_at).await?;
@@ -344,118 +292,20 @@ impl Reader {
         Ok(())
     }
 
-    /// Asks the entity, and returns the position that the page follows.
-    async fn read_own_page(&mut self) -> Result<Position, SubscribeError> {
-        // The box keeps the future small that a subscriber allocates for each live entry.
-        let read = Box::pin(while_running(&self.source.node, self.source.read(self.after, false)));
-        let (after, entries) = read.await??;
-        self.answered_at = self.source.node.runtime().now();
-        self.after = Some(after);
-        self.page = entries;
-        Ok(after)
-    }
-}
-
-/// A log as a node reaches it.
-#[derive(Clone)]
-struct Source {
-    node: Node,
-    kind: &'static str,
-    name: LogName,
-}
-
-impl Source {
-    /// Returns entries, and the position that they follow. Without any, that is the end of the log.
-    async fn read(
-        &self,
-        after: Option<Position>,
-        waits: bool,
-    ) -> Result<(Position, TailPage), SubscribeError> {
-        let mut lacking = None;
-        loop {
-            let (header, rows) = self.call(Cursor { after, waits }).await?;
-            let start = header.continue_after(after)?;
-            let in_order = rows.into_iter().zip(start.number() + 1..);
-            let in_order =
-                in_order.take_while(|((row, _), number)| entry_number(row) == Some(*number));
-            let entries = VecDeque::from_iter(
-                in_order.map(|((_, bytes), number)| (header.at(number), bytes)),
-            );
-            if !entries.is_empty() || start == header.end() {
-                return Ok((start, entries));
-            }
-            // A truncation has overtaken the read, unless the same entry is missing again.
-            if lacking.replace(start) == Some(start) {
-                let reason = format!("the entry after {start}, because the store lacks it");
-                return Err(SubscribeError::Undecodable {
-                    reason: self.node.record_undecodable(reason),
-                });
-            }
-        }
-    }
-
-    async fn call(&self, cursor: Cursor) -> Result<(LogHeader, Vec<(Blob, Blob)>), EntityError> {
-        let (key, method) = &self.name;
-        let mut message = method.to_vec();
-        encode_onto(&cursor, &mut message).map_err(RequestError::from)?;
-        let now = self.node.runtime().now();
-        let options = CallOptions { delays_leave: false, ..CallOptions::new(now, TIMEOUT) };
-        let query = Query::Feed(message.into());
-        let reply = route::request(&self.node, self.kind.into(), key, query, &options).await?;
-        let malformed = |reason| {
-            EntityError::Unknown(UnknownCause::MalformedReply {
-                reason: format!("a log: {reason}"),
-            })
+    async fn read_own_page(&mut self, tail: &Tail) -> Result<(), SubscribeError> {
+        let began = self.source.now();
+        let read = async {
+            let (_permit, answered_at) = tail.begin_own_read().await;
+            // The wait for other subscribers counts against the timeout only if they got no answer.
+            let page = self.source.read(self.after, self.life, began.max(answered_at)).await?;
+            tail.note_own_read(self.source.now());
+            Ok::<_, SubscribeError>(page)
         };
-        let FeedReply { head, rows } = FeedReply::decode(&reply).map_err(malformed)?;
-        Ok((decode_own(&head).map_err(|error| malformed(error.to_string()))?, rows))
-    }
-
-    fn join_tail(&self, end: Position) -> Arc<Tail> {
-        let (tail, is_new) = self.node.entity_store().tails().join(&self.name, end);
-        if is_new {
-            let source = self.clone();
-            let writer = TailWriter::new(Arc::clone(&tail));
-            self.node.runtime().spawn(Box::pin(async move {
-                drop(while_running(&source.node, source.fill_tail(writer.tail(), end)).await);
-            }));
-        }
-        tail
-    }
-
-    /// Runs until a call has ended after the last subscriber.
-    async fn fill_tail(&self, tail: &Tail, end: Position) {
-        let runtime = self.node.runtime();
-        let mut after = Some(end);
-        while !self.node.entity_store().tails().remove_unused(&self.name) {
-            let began = runtime.now();
-            // After a gap, the tail learns at once where the log continues.
-            match self.read(after, after.is_some()).await {
-                Ok((start, entries)) => {
-                    after = Some(entries.back().map_or(start, |(last, _)| *last));
-                    tail.push(start, entries);
-                }
-                Err(SubscribeError::Call(error)) => {
-                    tail.fail(began, error);
-                    runtime.sleep_until(runtime.now() + PAUSE).await;
-                }
-                Err(SubscribeError::Position(_)) => after = None,
-                Err(SubscribeError::Undecodable { .. }) => {
-                    tail.reset();
-                    runtime.sleep_until(runtime.now() + PAUSE).await;
-                }
-            }
-        }
-    }
-}
-
-/// Ends `work` when the node stops, or begins to refuse calls for its leave.
-async fn while_running<T>(node: &Node, work: impl Future<Output = T>) -> Result<T, EntityError> {
-    let interrupted = || Err(RequestError::Interrupted.into());
-    select! {
-        biased;
-        () = node.open_calls().closed() => interrupted(),
-        _ = node.lifecycle().stopped() => interrupted(),
-        result = work => Ok(result),
+        let page = while_running(&self.source.node, read).await??;
+        self.answered_at = self.source.now();
+        self.life = Some(page.life);
+        self.after = Some(page.after);
+        self.page = page.entries;
+        Ok(())
     }
 }

@@ -6,11 +6,12 @@ use std::marker::PhantomData;
 use ordu_core::Blob;
 use ordu_core::internal::hash64;
 use ordu_shards::store::{RowRange, Selection};
-use ordu_shards::{Feed, RollbackCause};
+use ordu_shards::{Feed, FeedUpdate, RollbackCause};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::encoding::Data;
 use crate::entity::collections::id::CollectionId;
+use crate::entity::collections::limit::Limit;
 use crate::entity::collections::position::{Position, PositionError};
 use crate::entity::collections::table::{EntryTable, rows_of};
 use crate::entity::collections::turn_rows::{ReplyKind, TurnRows, fail, or_discard};
@@ -18,6 +19,9 @@ use crate::entity::collections::value;
 
 /// The most entries in one read of the store.
 const PAGE: usize = 1_000;
+
+/// What a position adds to its entry in a reply.
+const POSITION_BYTES: usize = 49;
 
 /// A truncation removes up to this many entries in its own turn. Larger ones are cleaned up in the
 /// background.
@@ -101,11 +105,11 @@ type Writer = (u64, u32);
 
 /// What a subscriber asks of a log.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Cursor {
-    /// `None` stands for the last truncated entry.
-    pub(crate) after: Option<Position>,
-    /// Whether the reply waits for a change if there is no such entry yet.
-    pub(crate) waits: bool,
+pub(crate) enum Cursor {
+    /// A page of the entries after this position. `None` stands for the last truncated entry.
+    After(Option<Position>),
+    /// A feed of the entries that later turns append.
+    Open,
 }
 
 impl<T> Log<T> {
@@ -178,21 +182,15 @@ impl<T> Log<T> {
 
     fn reply_for(&self, rows: &TurnRows, cursor: Cursor) -> Result<ReplyKind, RollbackCause> {
         let header = self.header();
-        let Ok(after) = header.continue_after(cursor.after) else {
-            return Ok(ReplyKind::EmptyFeed);
+        let Cursor::After(after) = cursor else {
+            return Ok(ReplyKind::OpenFeed(header.end().to_bytes()));
         };
-        let feed = if after.number() < self.last {
-            let range = rows_of(&rows.collection(header.id)?, &keys(after.number(), self.last));
-            Feed::Read(Selection::Range { range, is_reversed: false, limit: PAGE })
-        } else if !cursor.waits {
-            return Ok(ReplyKind::EmptyFeed);
-        } else if header.id == CollectionId::NONE {
-            // Any new collection can be this log.
-            Feed::Watch(rows.generation().rows())
-        } else {
-            Feed::Watch(rows.collection(header.id)?.rows())
+        let Some(after) = header.continue_after(after).ok().filter(|at| at.number() < self.last)
+        else {
+            return Ok(ReplyKind::Feed(Feed::Empty));
         };
-        Ok(ReplyKind::Feed(feed))
+        let range = rows_of(&rows.collection(header.id)?, &keys(after.number(), self.last));
+        Ok(ReplyKind::Feed(Feed::Read(Selection::Range { range, is_reversed: false, limit: PAGE })))
     }
 
     fn note_writer(&mut self) {
@@ -237,16 +235,19 @@ impl<T: Data> Log<T> {
             Ok(bytes) => {
                 self.last += 1;
                 self.note_writer();
-                self.table.set(key(self.last), Some(bytes));
+                self.table.set(key(self.last), Some(bytes.clone()));
+                if let Some(rows) = TurnRows::current() {
+                    rows.note_append(self.table.id(), bytes);
+                }
             }
             Err(cause) => fail(cause),
         }
         self.end()
     }
 
-    /// Returns up to `limit` entries that follow `after`, oldest first. With `None`, they begin
-    /// with the oldest entry that the log has. Takes one round trip to the store for each 1,000
-    /// entries or 256 KiB.
+    /// Returns the entries that follow `after`, oldest first, up to a [`Limit`] on their number or
+    /// their bytes. With `None`, they begin with the oldest entry that the log has. Takes one round
+    /// trip to the store for each 1,000 entries or 256 KiB.
     ///
     /// # Errors
     ///
@@ -254,50 +255,73 @@ impl<T: Data> Log<T> {
     pub async fn read(
         &self,
         after: impl Into<Option<Position>>,
-        limit: usize,
+        limit: impl Into<Limit>,
     ) -> Result<Vec<(Position, T)>, PositionError> {
-        let after = self.header().continue_after(after.into())?;
-        let last = self.last.min(after.number().saturating_add(limit as u64));
-        Ok(or_discard(self.entries(after, last)).await)
+        let after = self.header().continue_after(after.into())?.number();
+        let limit = limit.into();
+        let last = self.last.min(after.saturating_add(limit.entries as u64));
+        Ok(or_discard(self.entries(after, last, false, limit)).await)
     }
 
-    /// Returns the last `limit` entries, oldest first. Costs as much as [`read`](Self::read).
-    pub async fn latest(&self, limit: usize) -> Vec<(Position, T)> {
-        let after = self.last.saturating_sub(limit as u64).max(self.truncated);
-        or_discard(self.entries(self.header().at(after), self.last)).await
+    /// Returns the last entries up to a [`Limit`], oldest first. Costs as much as
+    /// [`read`](Self::read).
+    pub async fn latest(&self, limit: impl Into<Limit>) -> Vec<(Position, T)> {
+        let limit = limit.into();
+        let after = self.last.saturating_sub(limit.entries as u64).max(self.truncated);
+        let mut entries = or_discard(self.entries(after, self.last, true, limit)).await;
+        entries.reverse();
+        entries
     }
 
+    /// Reads the entries above `after` and up to `last`, until they reach the bytes of `limit`.
     async fn entries(
         &self,
-        mut after: Position,
+        after: u64,
         last: u64,
+        is_reversed: bool,
+        mut limit: Limit,
     ) -> Result<Vec<(Position, T)>, RollbackCause> {
         let header = self.header();
+        let number_at = |index: usize| match is_reversed {
+            true => last - index as u64,
+            false => after + 1 + index as u64,
+        };
         let mut entries = Vec::new();
-        let mut rest = Some(keys(after.number(), last));
-        while let Some(keys) = rest {
-            let page = self.table.page(keys, false, PAGE).await?;
+        let mut rest = Some(keys(after, last));
+        'pages: while let Some(keys) = rest {
+            let page = self.table.page(keys, is_reversed, PAGE).await?;
             for (key, bytes) in page.found {
-                if entry_number(&key) != Some(after.number() + 1) {
-                    break;
+                let position = header.at(number_at(entries.len()));
+                if entry_number(&key) != Some(position.number()) {
+                    break 'pages;
                 }
-                after = header.at(after.number() + 1);
-                let place = || format!("the entry at {after} of {}", value::path_of(header.id));
-                entries.push((after, value::decode(&bytes, &place)?));
+                if !limit.admits(POSITION_BYTES + bytes.len(), entries.is_empty()) {
+                    return Ok(entries);
+                }
+                let place = || format!("the entry at {position} of {}", value::path_of(header.id));
+                entries.push((position, value::decode(&bytes, &place)?));
             }
             rest = page.rest;
         }
-        if after.number() < last {
-            return Err(value::undecodable(
-                &value::path_of(header.id),
-                &format!("the store lacks the entry after {after}"),
-            ));
+        if (entries.len() as u64) < last - after {
+            let missing = header.at(number_at(entries.len()));
+            let cause = format!("the store lacks the entry at {missing}");
+            return Err(value::undecodable(&value::path_of(header.id), &cause));
         }
         Ok(entries)
     }
 }
 
 impl LogHeader {
+    /// Returns what the current turn has added to this log, for the feed with the id `feed`.
+    pub(crate) fn update(&self, feed: u64, rows: &TurnRows) -> Option<FeedUpdate> {
+        let appended = rows.appended(self.id);
+        let after = self.last.checked_sub(appended.len() as u64)?;
+        let positions = (after + 1..).map(|number| self.at(number).to_bytes());
+        let entries = positions.zip(appended).collect();
+        Some(FeedUpdate { feed, after: self.at(after).to_bytes(), entries })
+    }
+
     /// Returns the same log with its entries in the rows of `id`.
     pub(super) fn moved_to(self, id: CollectionId) -> Self {
         Self { id, origin: self.origin.or(Some(self.id)), ..self }

@@ -16,15 +16,16 @@
 //!
 //! | limit | |
 //! |---|---|
-//! | an encoded value | 512 KiB |
+//! | an encoded value | 2 MiB |
 //! | an encoded key of a map | 1,000 bytes |
-//! | the writes of one turn, with about 80 bytes for each entry | 4 MiB |
+//! | the writes of one turn, with about 80 bytes for each entry | 8 MiB |
 //!
 //! Outside a turn, a newly created collection works in memory, so unit tests don't need a node. A
 //! collection that was loaded from the store panics if it has to read outside a turn.
 
 mod id;
 pub(crate) mod key;
+mod limit;
 pub(crate) mod listing;
 mod log;
 mod map;
@@ -36,6 +37,7 @@ pub(crate) mod turn_rows;
 pub(crate) mod value;
 
 pub use crate::entity::collections::key::ordered::OrderedKey;
+pub use crate::entity::collections::limit::Limit;
 pub use crate::entity::collections::log::Log;
 pub(crate) use crate::entity::collections::log::{Cursor, LogHeader, entry_number};
 pub use crate::entity::collections::map::{Map, Range};

@@ -5,6 +5,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
+use ordu_core::Blob;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::entity::collections::id::CollectionId;
@@ -14,8 +15,9 @@ use crate::entity::collections::id::CollectionId;
 /// restore of an older backup, the position becomes [unknown](PositionError::Unknown), even after a
 /// new entry has taken its number.
 ///
-/// Its string form, such as `5f3a9c01d2e47b68-17-9c41e2`, can be used as the id of a server-sent
-/// event. The positions of one log are ordered like its entries.
+/// Its string form, such as `5f3a9c01d2e47b68-00000000000000000017-9c41e2`, can be used as the id
+/// of a server-sent event. The positions of one log are ordered like its entries, and so are their
+/// strings.
 #[derive(Clone, Copy, Default)]
 pub struct Position {
     log: CollectionId,
@@ -40,6 +42,24 @@ impl Position {
 
     pub(crate) const fn log(self) -> CollectionId {
         self.log
+    }
+
+    /// Returns the form in a feed. All logs share the position before their first entry, because
+    /// a log gets its id only with that entry.
+    pub(crate) fn to_bytes(self) -> Blob {
+        let Self { log, number, writer } = if self.number == 0 { Self::START } else { self };
+        [&log.get().to_be_bytes()[..], &number.to_be_bytes(), &writer.to_be_bytes()].concat().into()
+    }
+
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (log, rest) = bytes.split_first_chunk()?;
+        let (number, writer) = rest.split_first_chunk()?;
+        let log = CollectionId::new(u64::from_be_bytes(*log));
+        Some(Self::new(
+            log,
+            u64::from_be_bytes(*number),
+            u32::from_be_bytes(writer.try_into().ok()?),
+        ))
     }
 
     /// Returns whether both positions can belong to the same entry.
@@ -76,7 +96,7 @@ impl Hash for Position {
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{}-{:x}", self.log.get(), self.number, self.writer)
+        write!(f, "{:016x}-{:020}-{:x}", self.log.get(), self.number, self.writer)
     }
 }
 
@@ -117,7 +137,7 @@ impl<'de> Deserialize<'de> for Position {
 
 /// The error for a string that is not a valid [`Position`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("invalid position; pass one from a log, such as `5f3a9c01d2e47b68-17-9c41e2`")]
+#[error("invalid position; pass the unchanged text of one that a log has returned")]
 pub struct ParsePositionError(());
 
 /// Why a log cannot continue after a [`Position`].

@@ -65,6 +65,8 @@ struct Progress {
     cache_bytes: usize,
     reply: ReplyKind,
     listings: Vec<Listing>,
+    /// The entries that the turn has appended to each log; `None` if no feed needs them.
+    appended: Option<Map<CollectionId, Vec<Blob>>>,
 }
 
 /// Why a value is being encoded or decoded.
@@ -94,9 +96,9 @@ enum Met {
 pub(crate) enum ReplyKind {
     #[default]
     Plain,
-    /// The caller is a subscriber, and gets no rows.
-    EmptyFeed,
     Feed(Feed),
+    /// The caller opens a feed at this end of the log.
+    OpenFeed(Blob),
 }
 
 impl TurnRows {
@@ -117,6 +119,7 @@ impl TurnRows {
             cache_bytes: 0,
             reply: ReplyKind::Plain,
             listings: Vec::new(),
+            appended: None,
         };
         Arc::new(Self {
             source,
@@ -227,6 +230,23 @@ impl TurnRows {
         self.stored_state.as_ref()
     }
 
+    /// Makes the turn remember what it appends. Its writes don't tell that, because a truncation
+    /// removes them again.
+    pub(crate) fn keep_appends(&self) {
+        lock(&self.progress).appended = Some(Map::new());
+    }
+
+    pub(super) fn note_append(&self, log: CollectionId, entry: Blob) {
+        if let Some(appended) = &mut lock(&self.progress).appended {
+            appended.get_or_default(log).push(entry);
+        }
+    }
+
+    pub(super) fn appended(&self, log: CollectionId) -> Vec<Blob> {
+        let appended = &lock(&self.progress).appended;
+        appended.as_ref().and_then(|all| all.get(&log)).cloned().unwrap_or_default()
+    }
+
     pub(crate) fn take_reply(&self) -> ReplyKind {
         mem::take(&mut lock(&self.progress).reply)
     }
@@ -241,10 +261,6 @@ impl TurnRows {
 
     pub(super) fn purpose(&self) -> Purpose {
         lock(&self.progress).purpose
-    }
-
-    pub(super) fn generation(&self) -> EntityGeneration {
-        self.generation
     }
 
     pub(super) fn epoch(&self) -> u64 {

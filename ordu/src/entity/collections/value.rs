@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use ordu_core::Blob;
-use ordu_shards::{ENTRY_BYTES_MAX, RollbackCause};
+use ordu_shards::{RollbackCause, STORED_BYTES_MAX};
 
 use crate::encoding::codec::Codec;
 use crate::encoding::loss::Loss;
@@ -112,8 +112,8 @@ fn unencodable(error: EncodingError) -> RollbackCause {
 }
 
 fn check_size(bytes: Vec<u8>) -> Result<Blob, RollbackCause> {
-    if ENTRY_BYTES_MAX < bytes.len() {
-        return Err(RollbackCause::EntryTooLarge { bytes: bytes.len(), limit: ENTRY_BYTES_MAX });
+    if STORED_BYTES_MAX < bytes.len() {
+        return Err(RollbackCause::EntryTooLarge { bytes: bytes.len(), limit: STORED_BYTES_MAX });
     }
     Ok(bytes.into())
 }

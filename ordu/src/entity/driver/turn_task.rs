@@ -147,7 +147,7 @@ impl TurnTask {
 }
 
 /// Returns `false` for the turns that would only fill a trace viewer with noise: wakes without a
-/// hook, and the polls that all subscribers of a log share.
+/// hook, and the reads of subscribers.
 fn has_span(work: &Work, kind: &EntityKind) -> bool {
     match work {
         Work::Start => kind.has_start_hook(),

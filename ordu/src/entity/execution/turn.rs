@@ -3,13 +3,14 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use futures_util::future::{self, Either};
 use ordu_core::internal::hash64;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, Name, WallTime};
 use ordu_shards::{
-    self as machine, Argument, CallCommand, Delivery, FeedReply, Finished, Receiver, Repeat, Reply,
-    RollbackCause, RowChanges, Shell, StateChange, Step, Timer, TurnOutcome, Work,
+    self as machine, Argument, CallCommand, Delivery, Feed, FeedUpdate, Finished, Receiver, Repeat,
+    Reply, RollbackCause, RowChanges, Shell, StateChange, Step, Timer, TurnOutcome, Work,
 };
 
 use crate::encoding::message::{AnyData, Message};
@@ -20,6 +21,7 @@ use crate::entity::api::job_call::JobOutcome;
 use crate::entity::api::schedule::Schedule;
 use crate::entity::api::turn::{Turn, TurnEnd};
 use crate::entity::api::{Entity, commit};
+use crate::entity::collections::LogHeader;
 use crate::entity::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
 use crate::entity::execution::edit::{self, Rewritten};
 use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
@@ -31,7 +33,7 @@ use crate::node::decoder::on_node;
 use crate::node::local::LocalProcess;
 use crate::process::state::StateOwner;
 use crate::telemetry::observer::{self, Activity, Fact, TurnSeed, Watch};
-use crate::util::panics::{Contained, discard};
+use crate::util::panics::{Contained, catch, discard};
 use crate::util::text::shortened;
 
 /// The types that this crate stores in the shard machine.
@@ -289,6 +291,7 @@ impl<E: Entity> Awake<E> {
             return Err(RollbackCause::StartFailed { reason: reason.into() });
         }
         let mut rows = RowChanges::default();
+        let mut feeds = Vec::new();
         let change = match &end {
             Some(TurnEnd::Fail(_)) => unreachable!("`take_end` has returned that failure"),
             Some(TurnEnd::Delete) => {
@@ -307,17 +310,28 @@ impl<E: Entity> Awake<E> {
                 let state;
                 (state, rows) = commit::finish(&mut self.cx, &self.value, &run.rows)?;
                 run.turn.state = Some(state.clone());
+                feeds = run.feed_updates(&mut |message| self.call_at_once(run, message));
                 StateChange::State(state)
             }
         };
         Ok(TurnOutcome::Finished(Finished {
             change,
             rows,
+            feeds,
             commands,
             reply,
             effects: run.gate.take(),
             sleeps: end == Some(TurnEnd::Sleep),
         }))
+    }
+
+    /// Runs a method that only reads and does not wait, such as one that returns a log.
+    fn call_at_once(&mut self, run: &TurnRun<'_>, message: Message) -> Option<Box<dyn AnyData>> {
+        let (method, offset) = run.kind.accept(&message).ok()?;
+        let arguments = message.into_arguments(offset);
+        let method = (E::METHODS[method].begin)(arguments, &mut self.value, &mut self.cx).ok()?;
+        let Either::Left(reply) = method.now_or_never()?.into_inner() else { return None };
+        Some(reply)
     }
 
     fn encode(&self) -> Result<Vec<u8>, RollbackCause> {
@@ -333,6 +347,9 @@ impl<'a> TurnRun<'a> {
         gate: Arc<Gate>,
         rows: Arc<TurnRows>,
     ) -> Self {
+        if !turn.feeds.is_empty() {
+            rows.keep_appends();
+        }
         Self { turn, shard, kind, gate, rows, later: None, watch: Watch::default() }
     }
 
@@ -357,6 +374,20 @@ impl<'a> TurnRun<'a> {
         Ok(self.rows.with(Purpose::State, || edit::run(self.turn, message, &rewrite)))
     }
 
+    /// Returns what the turn has appended for each feed. The method of a feed runs again, because
+    /// it may now return another log, or none to a user who has lost access. If it panics, only the
+    /// feed closes, and its subscribers meet that panic in their own calls.
+    fn feed_updates(
+        &self,
+        call: &mut dyn FnMut(Message) -> Option<Box<dyn AnyData>>,
+    ) -> Vec<FeedUpdate> {
+        let update = |(feed, message): &(u64, Blob)| {
+            let reply = catch(|| call(Message::Encoded(message.clone().into()))).ok()??;
+            (reply as Box<dyn Any>).downcast::<LogHeader>().ok()?.update(*feed, &self.rows)
+        };
+        self.turn.feeds.iter().filter_map(update).collect()
+    }
+
     /// Encodes a reply that the store keeps, for an `ask` or for a retry of the call.
     fn encode_saved_reply(&self, reply: &dyn AnyData) -> Result<Blob, RollbackCause> {
         let bytes = encode_reply(reply)?;
@@ -370,8 +401,11 @@ impl<'a> TurnRun<'a> {
                 self.watch.note(|| Fact::Reply(reply.clone()));
                 Reply::Now(reply)
             }
-            ReplyKind::EmptyFeed => {
-                Reply::Now(FeedReply { head: reply, rows: Vec::new() }.encode())
+            ReplyKind::OpenFeed(end) => {
+                let Work::Call { message, .. } = &self.turn.work else {
+                    unreachable!("only a call has a caller")
+                };
+                Reply::Feed(reply, Feed::Open { message: message.clone(), end })
             }
             ReplyKind::Feed(feed) => Reply::Feed(reply, feed),
         }

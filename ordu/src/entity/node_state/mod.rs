@@ -16,7 +16,7 @@ use std::time::Duration;
 use ordu_core::internal::Sort as _;
 use ordu_core::{NodeId, Time, WallTime};
 use ordu_shards::{
-    Admission, CallIds, CallState, CallView, ENTITY_BYTES_MAX, Report, UnavailableReason,
+    Admission, CallIds, CallState, CallView, Report, STORED_BYTES_MAX, UnavailableReason,
 };
 use tokio::sync::SetOnce;
 
@@ -295,7 +295,7 @@ impl EntityStore {
                 kind: entity.shard.kind().to_owned(),
                 key: entity.key.to_string(),
                 bytes: entity.bytes,
-                limit: ENTITY_BYTES_MAX,
+                limit: STORED_BYTES_MAX,
             }),
         ];
         let degraded = degradations.into_iter().map(|reason| Problem::StoreDegraded { reason });

@@ -32,29 +32,29 @@ async fn wake_and_append_cost_the_same_at_any_size() {
     assert_eq!(rig.operations() - operations, 2, "one read and one commit");
     let after = rig.rows().await;
     assert!(after[1..=10_000] == before[1..] && after.len() == 10_002);
-    assert!(after[0].1.bytes.len() < 300);
+    assert!(after[0].1.bytes.len() < 350);
 }
 
 #[tokio::test(start_paused = true)]
 async fn turn_beyond_a_limit_is_discarded_with_the_remedy() {
     let (_rig, _node, room) = lone_room().await;
-    let limit = 512 << 10;
+    let limit = 2 << 20;
     // The encoding of a long text adds five bytes.
-    room.fill(7, limit - 5).await.unwrap();
+    room.fill(3, limit - 5).await.unwrap();
     let too_large = cause(room.fill(1, limit - 4).await);
     assert_eq!(too_large, RollbackCause::EntryTooLarge { bytes: limit + 1, limit });
 
-    let too_much = cause(room.fill(8, limit - 5).await);
-    assert!(matches!(too_much, RollbackCause::WritesTooLarge { limit: 4_194_304, .. }));
+    let too_much = cause(room.fill(4, limit - 5).await);
+    assert!(matches!(too_much, RollbackCause::WritesTooLarge { limit: 8_388_608, .. }));
     assert!(too_much.to_string().ends_with("spread the work over several turns"));
 
     room.join("x".repeat(888), String::new()).await.unwrap();
     let too_long = cause(room.join("x".repeat(889), String::new()).await);
     assert_eq!(too_long, RollbackCause::KeyTooLong { bytes: 1_009, limit: 1_000 });
-    assert_eq!(room.sizes().await, Ok((7, 1)));
+    assert_eq!(room.sizes().await, Ok((3, 1)));
 
     let mut subscriber = room.messages();
-    for _ in 0..7 {
+    for _ in 0..3 {
         assert_eq!(subscriber.next().await.unwrap().unwrap().1.len(), limit - 5);
     }
 }

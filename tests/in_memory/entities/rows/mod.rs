@@ -2,6 +2,7 @@
 
 mod cleanup;
 mod limits;
+mod live;
 mod model;
 mod states;
 mod subscribers;

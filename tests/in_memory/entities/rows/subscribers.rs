@@ -152,7 +152,9 @@ async fn gap_is_an_error_and_never_a_skip() {
     let first = room.fill(1, 0).await.unwrap();
     let mut slow = room.messages();
     expect(&mut slow, [1]).await;
-    let through = room.fill(199, 0).await.unwrap();
+    // These are more than the tail of the node keeps for long.
+    let through = room.fill(199, 2_000).await.unwrap();
+    pass(30).await;
     let last = room.fill(2, 0).await.unwrap();
     room.keep_last(2).await.unwrap();
 
@@ -167,7 +169,7 @@ async fn gap_is_an_error_and_never_a_skip() {
     let other = node.entity::<Room>("8");
     other.fill(300, 0).await.unwrap();
     expect_end(&mut other.messages().after(last), PositionError::Unknown).await;
-    let ahead: Position = last.to_string().replace("-202", "-203").parse().unwrap();
+    let ahead: Position = last.to_string().replace("0202-", "0203-").parse().unwrap();
     expect_end(&mut room.messages().after(ahead), PositionError::Unknown).await;
 }
 
@@ -178,7 +180,7 @@ async fn deletion_ends_a_subscriber_even_if_the_entity_returns() {
     let mut waiting = room.messages().after(old);
     expect_silence(&mut waiting, 1).await;
     assert_eq!(room.as_handle().delete().await, Ok(true));
-    expect_end(&mut waiting, PositionError::Unknown).await;
+    expect_end(&mut waiting, SubscribeError::Deleted).await;
 
     // The record is gone too by then.
     pass(700).await;
@@ -207,20 +209,21 @@ async fn thousand_subscribers_cost_as_much_as_one_and_a_slow_one_misses_nothing(
         room.fill(1, 100_000).await.unwrap();
         expect(&mut subscribers[0], [number]).await;
     }
+    pass(30).await;
     expect(&mut slow, 2..20).await;
     assert_eq!(slow.next().now_or_never(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn entity_sleeps_once_its_last_subscriber_is_gone() {
+async fn entity_sleeps_while_its_subscriber_waits() {
     let (_rig, node, room) = lone_room().await;
     room.fill(1, 0).await.unwrap();
     let mut subscriber = room.messages();
     expect(&mut subscriber, [1]).await;
     expect_silence(&mut subscriber, 100).await;
-    drop(subscriber);
-    pass(90).await;
     assert_eq!(node.stats().entities.awake, 0);
+    room.fill(1, 0).await.unwrap();
+    expect(&mut subscriber, [2]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -220,9 +220,10 @@ async fn job_without_a_result_ends_in_doubt_with_its_cause() {
     assert_eq!(attempts.count(), 2);
     let hurried = Policy { max_attempts: None, timeout: Some(5 * SECOND) };
     assert_eq!(outcome(Task::Wait(HOUR), hurried).await, attempts.in_doubt(JobEnd::Deadline));
-    let large = outcome(Task::ReturnBytes(1 << 20), Policy::default()).await;
+    let large = outcome(Task::ReturnBytes(3 << 20), Policy::default()).await;
     assert!(matches!(large, JobOutcome::InDoubt { cause: JobEnd::Broken { .. }, .. }), "{large:?}");
-    let largest = outcome(Task::ReturnBytes(1_017 << 10), Policy::default()).await;
+    // The entity keeps each outcome in its state.
+    let largest = outcome(Task::ReturnBytes(2_040 << 10), Policy::default()).await;
     assert!(matches!(largest, JobOutcome::Done(_)));
 }
 

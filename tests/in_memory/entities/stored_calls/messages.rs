@@ -344,7 +344,7 @@ async fn long_backlog_of_one_sender_starves_no_other_sender_and_no_call() {
 #[tokio::test(start_paused = true)]
 async fn turn_that_sends_too_much_sends_nothing() {
     let (rig, node) = Bank::default().lone_node().await;
-    let error = account(&node, "ann").pay_all(30_000).await.unwrap_err();
+    let error = account(&node, "ann").pay_all(60_000).await.unwrap_err();
     let EntityError::RolledBack { cause: RollbackCause::WritesTooLarge { .. }, .. } = error else {
         panic!("{error}");
     };

@@ -7,7 +7,7 @@ use ordu::admin::{
 };
 use ordu::inspect::KindStats;
 use ordu::store::Fault;
-use ordu::{Blob, EntityError, Log, Node, NotRunCause, Turn};
+use ordu::{Blob, Log, Node, Turn};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -185,7 +185,7 @@ async fn edit_whose_owner_dies_after_the_commit_succeeds_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn state_beyond_one_message_takes_a_small_edit_and_refuses_a_large_one() {
+async fn largest_state_can_be_edited_from_another_node() {
     let rig = usual_rig();
     let nodes = rig.store_pair(|builder| builder.entity::<Meter>(())).await;
     meter(&nodes[0], "1").fill(2_000_000, 0).await.unwrap();
@@ -195,12 +195,6 @@ async fn state_beyond_one_message_takes_a_small_edit_and_refuses_a_large_one() {
     let mut value = state.value().to_vec();
     value[100] = b'y';
     value[1_500_000] = b'y';
-    let error = admin.replace("1", state.tag(), &value).await.unwrap_err();
-    assert!(
-        matches!(error, EntityAdminError::Call(EntityError::NotRun(NotRunCause::Undelivered(_)))),
-        "{error}"
-    );
-    value[100] = b'x';
     admin.replace("1", state.tag(), &value).await.unwrap();
     assert!(**admin.read("1").await.unwrap().state.unwrap().value() == value);
 }

@@ -213,7 +213,7 @@ impl Account {
                 let sum = join_all((0..count).map(step)).await.into_iter().sum();
                 return if job.attempt() == 1 { Err("once more".into()) } else { sum };
             }
-            Plan::Large => drop(job.step("text", async |_| Ok("x".repeat(600_000))).await?),
+            Plan::Large => drop(job.step("text", async |_| Ok("x".repeat(2 << 20))).await?),
             Plan::Throttled if job.attempt() <= 5 => {
                 return Err(JobError::RetryAfter(100 * SECOND, "too many requests".into()));
             }

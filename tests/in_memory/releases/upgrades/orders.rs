@@ -54,6 +54,7 @@ impl Extended {
         self.euros
     }
 
+    #[allow(deprecated, reason = "these bytes are a list of numbers")]
     fn redeem(&mut self, coupon: u8) -> (Vec<u8>, SortedStatus) {
         self.coupons.push(coupon);
         (self.coupons.clone(), self.status.clone())

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ordu::admin::EntityAdminError;
 use ordu::store::MemoryStore;
 use ordu::{Entity, EntityError, Node, NodeBuilder, NotRunCause, RollbackCause, Upgrade};
-use ordu_shards::ENTITY_BYTES_MAX;
+use ordu_shards::STORED_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{Rig, cluster, pass};
@@ -178,11 +178,11 @@ async fn only_one_version_counts_against_the_limit() {
     let mut deploys = Deploys::with_pages(1, 1_100_000).await;
     let page = deploys.next::<Second>().await.entity::<Second>("0");
     page.append(1).await.unwrap();
-    page.append(ENTITY_BYTES_MAX - 1_100_101).await.unwrap();
+    page.append(STORED_BYTES_MAX - 1_100_101).await.unwrap();
     assert!(matches!(cause(page.append(100).await), RollbackCause::StateTooLarge { .. }));
 
     let page = deploys.next::<First>().await.entity::<First>("0");
-    assert_eq!(page.append(0).await, Ok(ENTITY_BYTES_MAX - 100));
+    assert_eq!(page.append(0).await, Ok(STORED_BYTES_MAX - 100));
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -216,8 +216,8 @@ async fn record_has_the_previous_version_only_within_twice_the_limit() {
         node.entity::<Compressed>("0").set(length).await.unwrap();
         node.admin().entities("page").read("0").await.unwrap().bytes
     };
-    assert!(2 * ENTITY_BYTES_MAX - 100 < stored_bytes(2 * ENTITY_BYTES_MAX - 100).await);
-    assert!(stored_bytes(2 * ENTITY_BYTES_MAX).await < 1_000);
+    assert!(2 * STORED_BYTES_MAX - 100 < stored_bytes(2 * STORED_BYTES_MAX - 100).await);
+    assert!(stored_bytes(2 * STORED_BYTES_MAX).await < 1_000);
 }
 
 #[tokio::test(start_paused = true)]

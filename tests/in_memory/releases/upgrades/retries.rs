@@ -43,6 +43,7 @@ impl Till {
         self.0 += order.cents;
     }
 
+    #[allow(deprecated, reason = "these bytes are a list of numbers")]
     fn book_all(&mut self, prices: HashMap<u64, HashSet<u64>>, _queue: Vec<u8>) -> u64 {
         self.book(1, prices.len() as u64)
     }

@@ -11,6 +11,7 @@ use ordu_shards::store::RowRange;
 use crate::encoding::Data;
 use crate::entity::collections::key::ordered::OrderedKey;
 use crate::entity::collections::key::{self, EncodedKey};
+use crate::entity::collections::limit::Limit;
 use crate::entity::collections::map::Map;
 use crate::entity::collections::table::end_of_keys;
 use crate::entity::collections::turn_rows::{fail, or_discard};
@@ -69,21 +70,26 @@ impl<'a, K: OrderedKey + Data, V: Data> Range<'a, K, V> {
         if self.page.is_empty() {
             self.page_length = PAGE_MAX.min(2 * length);
         }
-        or_discard(self.next_of(length)).await
+        or_discard(async { self.fill(length).await.and_then(|()| self.pop()) }).await
     }
 
-    /// Returns the next `limit` entries, or all that remain.
-    pub async fn take(mut self, limit: usize) -> Vec<(K, V)> {
+    /// Returns the next entries, up to a [`Limit`] on their number or their bytes.
+    pub async fn take(mut self, limit: impl Into<Limit>) -> Vec<(K, V)> {
+        let mut limit = limit.into();
         let mut entries = Vec::new();
-        while entries.len() < limit
-            && let Some(entry) = or_discard(self.next_of(PAGE_MAX.min(limit - entries.len()))).await
-        {
-            entries.push(entry);
+        while entries.len() < limit.entries {
+            or_discard(self.fill(PAGE_MAX.min(limit.entries - entries.len()))).await;
+            let Some(((raw, _), value)) = self.page.front() else { break };
+            if !limit.admits(raw.len() + value.len(), entries.is_empty()) {
+                break;
+            }
+            entries.extend(or_discard(async { self.pop() }).await);
         }
         entries
     }
 
-    async fn next_of(&mut self, page_length: usize) -> Result<Option<(K, V)>, RollbackCause> {
+    /// Reads the next page if none is left.
+    async fn fill(&mut self, page_length: usize) -> Result<(), RollbackCause> {
         while self.page.is_empty()
             && let Some(keys) = self.rest.clone()
         {
@@ -92,6 +98,10 @@ impl<'a, K: OrderedKey + Data, V: Data> Range<'a, K, V> {
             self.rest = page.rest;
             self.add_page(page.found)?;
         }
+        Ok(())
+    }
+
+    fn pop(&mut self) -> Result<Option<(K, V)>, RollbackCause> {
         let Some(((raw, key), bytes)) = self.page.pop_front() else { return Ok(None) };
         Ok(Some((key, self.map.decode_value(&raw, &bytes)?)))
     }
