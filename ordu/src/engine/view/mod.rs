@@ -171,7 +171,8 @@ impl View {
                 tables.change(scope, |scope| scope.children.set(child, view));
             }
             ViewChange::Group { scope, group, process, metadata } => {
-                let (name, member) = (group.clone(), process.clone());
+                let name = group.clone();
+                let member = process.clone();
                 tables.change(scope, |scope| scope.set_membership(name, member, metadata));
                 drop(tables);
                 self.announce_member((scope, group), process);
