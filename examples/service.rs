@@ -76,7 +76,7 @@ async fn run() -> Result<()> {
     // The probes must answer while the node joins, so nothing waits until it is ready.
     let mut console = Console::new(node.clone()).without_token(AccessLevel::Operator);
     if let Some(token) = variable("SHOP_TOKEN") {
-        console = console.token(AccessLevel::Operator, token);
+        console = console.token("operator", AccessLevel::Operator, token);
     }
     let _console = console.serve(address("SHOP_CONSOLE", "127.0.0.1:8080")?).await?;
 

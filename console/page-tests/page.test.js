@@ -240,7 +240,7 @@ describe("entities", () => {
   test("the URL of a waiting order leads to the entity that fails", async () => {
     await page.goto(`${url}#kind=order&key=12`);
     await page.reload();
-    await link("stock lamp", sheet).click();
+    await link("stock lamp", sheet.getByRole("list", { name: "Stored calls" })).click();
     await sees(".rows .error", "the stock is locked");
     // The pause keeps the next retry from taking the message away before its restart.
     await agree("Pause stored calls", "Pause");
@@ -258,7 +258,7 @@ describe("entities", () => {
   test("the kinds lead to the order whose payment fails", async () => {
     await link("Entities").click();
     await link("order", sheet.getByRole("table", { name: "Kinds" })).click();
-    await sees("#sheet", "place(item: String, cents: u64, currency: String)");
+    await sees("#sheet", "place(customer: String, item: String, cents: u64, currency: String)");
     // The response waits, so the page first draws a sheet without content.
     const afterFocus = (route) => focuses("#sheet-title", "order 7").then(() => route.continue());
     await page.route("**/api/entity?*", afterFocus);
@@ -279,10 +279,10 @@ describe("entities", () => {
     await submit("Correct job", "7");
     await sees("#editor .error", "invalid arguments");
     await submit("Correct job", json);
-    await sees("#timeline", "corrected the stored call");
+    await sees("#timeline", 'corrected the job "charge"');
     await button("Restart job", sheet).click();
     await button("Restart job", question).click();
-    await sees("#notice", "restarted the stored call");
+    await sees("#notice", 'restarted the job "charge"');
     await button("Resume stored calls", sheet).click();
     await button("Resume", question).click();
     await sees("#sheet .rows", /job charge[^]*backing off/);
@@ -302,12 +302,13 @@ describe("entities", () => {
     await button("Close", editor).click();
   });
 
-  test("the corrected order finishes, and its log follows", async () => {
+  test("the corrected order finishes, and its history has the repair", async () => {
     await submit("Save", (await openEditor()).replace("EURO", "EUR"));
     await button("Correct job", sheet).click();
     await submit("Correct job", '{"currency": "EUR"}');
     await sees("#sheet pre", '"status": "Paid"');
-    await sees("#sheet table", /has called[^]*now Paid/);
+    await sees("#sheet table", "has called");
+    await sees(".history .operator", /operator \w+ edited the entity[^]*currency "EURO" → "EUR"/);
     await sees("#health", "The cluster reports no problems");
     await sees("#timeline", "an operator replaced the state of order 7");
     assert.match(program.output, /ordu::audit: the change is made operation="replace".*key="7"/);
@@ -326,12 +327,14 @@ describe("entities", () => {
 
   test("the search finds a key, and markup in keys and states stays text", async () => {
     const markup = "</textarea><img src=x><b id=injected>&a/b";
-    await call(markup, "place", { item: "pen", cents: 1, currency: markup });
+    await call(markup, "place", { customer: markup, item: "pen", cents: 1, currency: markup });
+    await call(markup, "note", { text: markup });
+    await call(markup, "pay", {});
     await page.getByRole("searchbox").fill(markup);
     await link(`order ${markup}`, page.locator("#panel")).click();
     await focuses("#sheet-title", markup);
     await page.reload();
-    for (const part of ["#sheet pre", "#sheet td", "#sheet .error", "#health"]) {
+    for (const part of ["#sheet pre", "#sheet td", "#sheet .error", ".history", "#health"]) {
       await sees(part, markup);
     }
     assert.ok((await openEditor()).includes(markup));
@@ -339,33 +342,76 @@ describe("entities", () => {
     await button("Close", editor).click();
   });
 
-  test("orders that a bug has corrupted are listed and restored", async () => {
-    await page.goto(`${url}#kind=order`);
-    const [backup] = await Promise.all([page.waitForEvent("download"), button("Export").click()]);
-    const deployedAt = new Date(Math.ceil(Date.now() / 1000) * 1000);
-    await until("the next second", () => deployedAt < Date.now());
-    for (const key of ["1", "2", "4", "new"]) await call(key, "discount", { percent: 10 });
+  test("the histories tell two cancelled orders apart, and link to the stock", async () => {
+    await page.goto(`${url}#kind=order&key=18`);
+    await sees(".history", /cancel\(reason: "[^]*after 1 attempt[^]*→ "Cancelled"/);
+    assert.doesNotMatch(await page.locator(".history").innerText(), /step pay|refund/);
+    await page.goto(`${url}#kind=order&key=17`);
+    const story = /after 3 attempts[^]*bank is busy[^]*step pay\s+done\s+"PAY-[^]*refunded\(/;
+    await sees(".history", story);
+    await link("stock book-17", page.locator(".history")).first().click();
+    await sees(".history", /reserve\(\)\s+by\s+message of order 17/);
+  });
 
-    const localTime = deployedAt - deployedAt.getTimezoneOffset() * 60_000;
-    const since = page.getByLabel("Changed since");
-    await since.evaluate((input, time) => (input.valueAsNumber = time), localTime);
-    await button("List").click();
-    await sees("#sheet", "4 entities changed");
-    assert.ok(await button("Restore from a backup").isDisabled());
-    await agree("Pause kind", "Pause");
-    await button("Restore from a backup").click();
-    await page.getByLabel("Backup, from an export").setInputFiles(await backup.path());
-    const keys = page.locator("#restore textarea");
-    await keys.fill((await keys.inputValue()).replace("4\n", ""));
-    await button("Overwrite").click();
-    await sees("#result[open]", /Restored 2 of 3 entities\s+new\s*not in the backup/);
-    await button("Close", page.locator("#result")).click();
-    await agree("Resume kind", "Resume");
-    await button("Pause kind").waitFor();
-    for (const [key, cents] of [[2, 900], [4, 180]]) {
-      await page.goto(`${url}#kind=order&key=${key}`);
-      await sees("#sheet pre", `"cents": ${cents},`);
-    }
+  async function filter(name, value) {
+    const form = page.getByRole("form", { name: "Filter by a field" });
+    await form.getByLabel("Field").fill(name);
+    await form.getByLabel("Value").pressSequentially(`${value}\n`);
+  }
+
+  test("a filter is a part of the URL, and a misspelt field is an error", async () => {
+    await page.goto(`${url}#kind=order`);
+    await sees(".grid th", "customer");
+    await filter("state", "a/b");
+    await sees("#sheet .problem", 'No entity has a field "state"');
+    await link("Remove: state is a/b").click();
+    await filter("status", "open");
+    await sees("#sheet .problem", 'No entity has "status=open"');
+    await link("Remove: status is open").click();
+    await filter("status", "Open");
+    await sees("#sheet", "Found 4 of 21 entities");
+    await page.reload();
+    await sees(".grid tr", /10\s+customer-10\s*book-10\s*4500\s*EUR\s*Open/);
+    const [file] = await Promise.all([page.waitForEvent("download"), button("Export").click()]);
+    assert.equal(file.suggestedFilename(), "order.jsonl");
+    await sees("#notice", "exported 4 entities");
+  });
+
+  test("a cancelled scan offers no repair", async (t) => {
+    t.after(() => page.unrouteAll({ behavior: "ignoreErrors" }));
+    await page.route("**/api/list?*", () => {});
+    await button("Scan again").click();
+    await button("Cancel scan").click();
+    await sees("#sheet", "Incomplete");
+    assert.equal(await button("Call a method of these").count(), 0);
+  });
+
+  test("a run that has lost a reply is resumed, and calls each order once", async (t) => {
+    t.after(() => page.unrouteAll({ behavior: "wait" }));
+    const dialog = page.locator("#run");
+    const loseReply = (route) => route.fetch().then(() => route.abort());
+    await page.route("**/api/call?kind=order&key=10&*", loseReply, { times: 1 });
+    await button("Scan again").click();
+    await button("Call a method of these").click();
+    await dialog.getByLabel("Method").selectOption("discount");
+    await button("Preview", dialog).click();
+    await sees("#run .error", "percent");
+    await dialog.getByLabel("Arguments").fill('{"percent": 10}');
+    await button("Preview", dialog).click();
+    await sees("#run", /order 5, 10, 15, 20[^]*discount@\d+/);
+    await button("Begin", dialog).click();
+    await sees("#run", /3 of 4 succeeded[^]*order 10\s*the console does not respond/);
+    await page.reload();
+    await button("Call a method of these").click();
+    await sees("#run", "This resumes an earlier run");
+    await button("Preview", dialog).click();
+    await button("Begin", dialog).click();
+    await sees("#run", "4 of 4 succeeded");
+    await button("Close", dialog).click();
+    await sees(".grid tr", /book-10\s*450\s*EUR/);
+    await link("10", page.locator(".grid")).click();
+    await sees("#sheet pre", '"cents": 450,');
+    await sees(".history .operator", /discount\(percent: 10\)[^]*discount@\d+[^]*4500 → 450/);
   });
 
   test("a deleted entity is gone, and the ring returns", async () => {

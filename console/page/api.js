@@ -30,8 +30,7 @@ async function send(path, options = {}) {
   const response = await fetch(`api/${path}`, { ...options, headers }).catch(() => {
     throw new Error("the console does not respond");
   });
-  // 422 is an import that names its failures.
-  if (response.ok || response.status === 422) return response;
+  if (response.ok) return response;
   const body = await response.json().catch(() => ({}));
   const error = new Error(body.message ?? `the console has responded with ${response.status}`);
   throw Object.assign(error, { code: body.code });
@@ -58,13 +57,6 @@ export async function getExport(query) {
   const last = (await file.slice(-LAST_LINE_BYTES).text()).trimEnd().split("\n").at(-1);
   if (!last.startsWith('{"end":')) throw new Error("the export was cut off; try again");
   return { file, ...JSON.parse(last).end };
-}
-
-/** Overwrites the entities with these `keys` from the export in `file`. */
-export async function overwrite(kind, keys, file) {
-  const body = new Blob([JSON.stringify({ select: keys }), "\n", file]);
-  const options = { method: "POST", headers: { "content-type": "application/x-ndjson" }, body };
-  return (await send(`import?${new URLSearchParams({ kind, overwrite: true })}`, options)).json();
 }
 
 /** Returns the state of an entity as text, with its tag. */
@@ -117,7 +109,7 @@ export async function follow({ onEvent, onLost, askToken }) {
     abort.abort();
     onLost(failure.message);
     if (failure.code === "unauthorized") {
-      setToken(await askToken(token !== null));
+      await askToken(token !== null);
     } else {
       await new Promise((resolve) => setTimeout(resolve, retryMs));
       retryMs = Math.min(retryMs * 2, RETRY_MS.last);

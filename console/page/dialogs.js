@@ -80,13 +80,13 @@ export function edit({ title, text, verb, json, submit }) {
   dialog.showModal();
 }
 
-/** Shows the result of an action on many entities. Each remark is a name and a text. */
-export function showResult({ title, isComplete, remarks }) {
+/** Reports an action that has failed for some entities. Each remark is a name and a text. */
+export function showFailures({ title, remarks }) {
   const dialog = document.getElementById("result");
   const row = ([name, text]) => html`<tr><td><b>${name}</b></td><td>${text}</td></tr>`;
   render(nothing, document.getElementById("notice"));
   render(
-    html`<h2 id="result-title">${isComplete ? title : badge("error", title)}</h2>
+    html`<h2 id="result-title">${badge("error", title)}</h2>
       <table><tbody>${remarks.map(row)}</tbody></table>
       <div class="buttons"><button @click=${() => dialog.close()}>Close</button></div>`,
     dialog,

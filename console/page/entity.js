@@ -3,14 +3,15 @@
 import { html, nothing } from "./vendor/lit-html.js";
 import { getState } from "./api.js";
 import { edit } from "./dialogs.js";
-import { badge, count, duration, mark, moment, number, sentence, words } from "./format.js";
-import { findKind, sheetTitle, signature } from "./kinds.js";
-import { entityLink, jsonBlock, link, note } from "./parts.js";
+import { badge, blankArguments, count, duration, moment, number } from "./format.js";
+import { sentence, signature, words } from "./format.js";
+import { entityHistory } from "./history.js";
+import { findKind, sheetTitle } from "./kinds.js";
+import { entityLink, inline, jsonBlock, link, note, problem, step } from "./parts.js";
 import { change, pauseButton, repair, report } from "./repairs.js";
 import { turnPage } from "./sheet.js";
 import { can, state } from "./state.js";
 
-const INLINE_CHARACTERS_MAX = 500;
 const COLLECTIONS_MAX = 100;
 
 /** What becomes of a discarded call, by its role. */
@@ -23,18 +24,16 @@ const CONSEQUENCES = {
 
 export function entitySheet() {
   const { kind, key } = state.sheet;
-  const { entity, rows, steps } = state.sheetData ?? {};
+  const { entity, rows, steps, history } = state.sheetData ?? {};
   const mayChange = can("repair") && entity && !entity.error;
   const buttons = mayChange ? actions({ kind, key }, entity) : nothing;
   const title = sheetTitle(html`${entityLink({ kind })} ${key}`, buttons);
   if (!entity || entity.error) {
     return html`${title}<p class="quiet">${entity ? sentence(entity.error) : "Loading…"}</p>`;
   }
-  const problem = (text) =>
-    text && html`<p class="problem error">${mark("error")}<span>${sentence(text)}</span></p>`;
   return html`${title}
     <p class="badges">${status(entity)}</p>
-    ${problem(entity.problem)}
+    ${problem(entity.problem && sentence(entity.problem))}
     ${storedCalls({ kind, key }, entity, steps)}
     <div class="columns wide">
       <div>
@@ -43,6 +42,7 @@ export function entitySheet() {
       </div>
       ${rows ? html`<div>${rowPage(entity.collections, rows)}</div>` : nothing}
     </div>
+    ${entityHistory(history, entity.history)}
     ${mayChange ? methodButtons({ kind, key }) : nothing}`;
 }
 
@@ -65,12 +65,6 @@ function foldCollection(_, value) {
   return `(${type} with ${count(length, "entry", "entries")})`;
 }
 
-function inline(value) {
-  const json = JSON.stringify(value);
-  const rest = json.length > INLINE_CHARACTERS_MAX ? "…" : "";
-  return html`<code>${json.slice(0, INLINE_CHARACTERS_MAX)}${rest}</code>`;
-}
-
 function storedCalls(target, { time_ms: now, calls, has_more_calls }, steps) {
   if (calls.length === 0) return nothing;
   const isIdle = ({ role, last_error }) => role === "timer" && !last_error;
@@ -83,7 +77,7 @@ function storedCalls(target, { time_ms: now, calls, has_more_calls }, steps) {
       </p>
       <p><code>${call.method}</code> ${call.arguments === null ? "" : inline(call.arguments)}</p>
       ${call.last_error ? html`<p>${badge("error", call.last_error)}</p>` : nothing}
-      ${note(history(call, now))}
+      ${note(progress(call, now))}
       ${call.has_steps ? jobSteps(call, steps.get(call.id)) : nothing}
     </div>
     ${can("repair") ? repairButtons(target, call) : nothing}
@@ -102,19 +96,11 @@ function jobSteps({ id, name }, loaded) {
   const more = state.sheet.job === id ? `${earlier}; see ordu steps.` : choose(earlier);
   return html`<div class="steps" role="group" aria-label="Steps of ${name}">
     ${note(loaded.earlier > 0 && more)}
-    ${loaded.steps.map(step)}
+    ${loaded.steps.map((own) => step(own, inline))}
   </div>`;
 }
 
-function step({ name, state: progress, receiver, result }) {
-  const isWaiting = progress === "waiting";
-  const place = receiver && html`${isWaiting ? "for" : "at"} ${entityLink(receiver)}`;
-  return html`<p>
-    step <b>${name}</b> ${badge(progress)} ${place} ${result === null ? nothing : inline(result)}
-  </p>`;
-}
-
-function history(call, now) {
+function progress(call, now) {
   const facts = [
     call.created_ms && `${duration(Math.max(now - call.created_ms, 0))} old`,
     call.attempts && count(call.attempts, "attempt"),
@@ -198,7 +184,7 @@ function actions(target, { tag, location }) {
 }
 
 function methodButtons(target) {
-  const methods = findKind(target.kind)?.methods ?? [];
+  const methods = findKind(target.kind)?.methods.filter(({ is_log }) => !is_log) ?? [];
   if (methods.length === 0) return nothing;
   const button = (method) =>
     html`<button @click=${() => call(target, method)}>Call ${method.name}</button>`;
@@ -220,12 +206,11 @@ function editState(target) {
 }
 
 function call(target, method) {
-  const blanks = Object.fromEntries(method.parameters.map(([name]) => [name, null]));
   edit({
     title: `Call ${target.kind} ${target.key}`,
     text: html`<code>${signature(method)}</code>`,
     verb: "Call",
-    json: JSON.stringify(blanks, null, 2),
+    json: blankArguments(method),
     async submit(json) {
       const { reply } = await change("call", { ...target, method: method.name }, json);
       return html`<p>The reply:</p>${jsonBlock("Reply", reply)}`;

@@ -29,6 +29,22 @@ export function time(ms) {
   return new Date(ms).toTimeString().slice(0, 8);
 }
 
+export const TIME_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
+
+/** Swedish happens to write dates as ISO 8601 does. */
+export function dateTime(ms) {
+  return new Date(ms).toLocaleString("sv");
+}
+
+export function signature({ name, parameters }) {
+  return `${name}(${parameters.map((parameter) => parameter.join(": ")).join(", ")})`;
+}
+
+/** Returns the JSON in which an operator fills in the arguments of a method. */
+export function blankArguments({ parameters }) {
+  return JSON.stringify(Object.fromEntries(parameters.map(([name]) => [name, null])), null, 2);
+}
+
 export function words(snakeCase) {
   return snakeCase.replaceAll("_", " ");
 }

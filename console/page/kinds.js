@@ -2,11 +2,10 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { attention } from "./attention.js";
-import { badge, count, duration, number, sentence } from "./format.js";
+import { badge, count, duration, number, signature } from "./format.js";
+import { entityList } from "./list.js";
 import { entityLink, figure, note, table } from "./parts.js";
 import { pauseButton } from "./repairs.js";
-import { exportButton, recentChanges } from "./restore.js";
-import { turnPage } from "./sheet.js";
 import { can, state } from "./state.js";
 
 const LISTED_MAX = 8;
@@ -20,10 +19,6 @@ export function sheetTitle(content, buttons) {
 
 export function findKind(kind) {
   return state.cluster.entities.kinds.find(({ name }) => name === kind);
-}
-
-export function signature({ name, parameters }) {
-  return `${name}(${parameters.map((parameter) => parameter.join(": ")).join(", ")})`;
 }
 
 function latency(kind, ms) {
@@ -67,7 +62,12 @@ export function kindSheet() {
   // The snapshot has the numbers at once, but no keys.
   const kind = state.sheetData?.kind ?? findKind(name);
   if (!kind) return html`${sheetTitle(name)}<p class="quiet">No member has this kind now.</p>`;
-  const { keys, backlog = {} } = state.sheetData ?? {};
+  // Other entities below the list would look like its results.
+  if (state.sheet.filter.length > 0) {
+    return html`${sheetTitle(entityLink({ kind: name }), pauseButtons({ kind: name }, [kind]))}
+      ${entityList(kind)}`;
+  }
+  const { backlog = {} } = state.sheetData ?? {};
   const stored = (amount) =>
     amount === undefined ? "–" : number(amount) + (backlog.complete ? "" : "+");
   const ranking = (heading, columns, entities = []) => {
@@ -78,10 +78,10 @@ export function kindSheet() {
     const rows = entities.slice(0, LISTED_MAX).map(row);
     return rows.length > 0 ? html`<div>${table(heading, ["Key", ...columns], rows)}</div>` : "";
   };
-  const isReadable = keys && !keys.error;
-  const buttons = html`${isReadable ? exportButton("Export", { kind: name }) : nothing}
-    ${pauseButtons({ kind: name }, [kind])}`;
-  return html`${sheetTitle(name, buttons)}
+  const method = (own) => html`<li>
+    <code>${signature(own)}</code> ${own.exposed ? badge("info", "exposed") : nothing}
+  </li>`;
+  return html`${sheetTitle(name, pauseButtons({ kind: name }, [kind]))}
     <div class="figures">
       ${figure(number(kind.calls_per_second), "calls/s")}
       ${figure(number(kind.failures_per_second), "errors/s")}
@@ -92,7 +92,7 @@ export function kindSheet() {
       ${figure(stored(backlog.jobs), "with a job")}
     </div>
     ${state.sheetData ? attention([kind]) : nothing}
-    ${isReadable ? recentChanges(kind) : nothing}
+    ${entityList(kind)}
     <div class="columns">
       ${ranking("Busiest", ["Turns/s"], kind.busiest)}
       ${ranking("Largest in use", ["Bytes"], kind.largest)}
@@ -100,21 +100,9 @@ export function kindSheet() {
       ${ranking("With a job", [], backlog.with_jobs?.map((key) => [key]))}
     </div>
     ${kind.methods.length > 0 ? html`<h3>Public methods</h3>` : nothing}
-    <ul>${kind.methods.map((method) => html`<li><code>${signature(method)}</code></li>`)}</ul>
-    <h3>Keys</h3>
-    ${keys ? keyPage(name, keys) : html`<p class="quiet">Loading…</p>`}
+    <ul>${kind.methods.map(method)}</ul>
     <p class="quiet">${number(kind.awake)} in memory, in ${count(kind.shards, "shard")}.
       ${commits(state.cluster.entities)}</p>`;
-}
-
-function keyPage(kind, { error, keys, next }) {
-  if (error) return html`<p class="quiet">${sentence(error)}</p>`;
-  const button = (text, after) => html`<button @click=${() => turnPage({ after })}>${text}</button>`;
-  const item = (key) => html`<li>${entityLink({ kind, key }, key)}</li>`;
-  return html`<ul class="keys">${keys.map(item)}</ul>
-    <div class="buttons">
-      ${next ? button("Next keys", next) : ""} ${state.sheet.after ? button("First keys", "") : ""}
-    </div>`;
 }
 
 function commits({ commit_ms, batch_size }) {

@@ -8,6 +8,7 @@ import { refreshDetail, search, select } from "./commands.js";
 import { askToken } from "./dialogs.js";
 import { entitySheet } from "./entity.js";
 import { homeSheet, kindSheet } from "./kinds.js";
+import { openList } from "./list.js";
 import { panel } from "./panel.js";
 import { drawRing } from "./ring.js";
 import { addressOf, openSheet, refreshSheet } from "./sheet.js";
@@ -19,6 +20,7 @@ function readAddress() {
   const parameters = new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B"));
   if (parameters.get("token")) setToken(parameters.get("token"));
   openSheet(parameters);
+  if (state.sheet?.kind && !state.sheet.key) openList(state.sheet);
   const hash = addressOf(state.sheet).replace(/^#$/, "");
   history.replaceState(null, "", location.pathname + location.search + hash);
 }
@@ -47,7 +49,7 @@ onChange(() => {
 
 addEventListener("keydown", (event) => {
   if (document.querySelector("dialog[open]") || event.ctrlKey || event.metaKey) return;
-  if (event.key === "/" && !event.target.matches("#search, #since")) {
+  if (event.key === "/" && !event.target.matches("input")) {
     event.preventDefault();
     document.getElementById("search").select();
     document.getElementById("search").focus();
@@ -74,5 +76,10 @@ follow({
     refreshSheet();
   },
   onLost: (lost) => changed({ lost }),
-  askToken,
+  async askToken(wasWrong) {
+    setToken(await askToken(wasWrong));
+    // The list has failed without the token.
+    changed({ list: null });
+    readAddress();
+  },
 });

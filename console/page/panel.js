@@ -8,6 +8,8 @@ import { entityLink, facts, figure, jsonBlock, table } from "./parts.js";
 import { can, compare, isBroken, nodes, showsSheet, state } from "./state.js";
 
 const RESULTS_MAX = 50;
+const ENTITY_ADVICE =
+  "An entity needs its whole key. To find one by a field, open its kind and add a filter.";
 
 /** These actions can lose the state of a child. */
 const DESTRUCTIVE = ["evict", "restart"];
@@ -126,7 +128,7 @@ function results(query) {
     ${state.found.error ? html`<p class="quiet">${sentence(state.found.error)}</p>` : ""}
     ${total > first.length ? html`<p class="quiet">These are the first ${first.length}.</p>` : ""}
     ${entities.length + total === 0
-      ? html`<p class="quiet">${allKinds.length > 0 ? "An entity needs its whole key." : ""}
+      ? html`<p class="quiet">${allKinds.length > 0 ? ENTITY_ADVICE : ""}
           For a child, type a part of its name, the start of its id, or a filter such as
           <code>state:waiting</code>, <code>node:a</code> or <code>kind:cart</code>.</p>`
       : ""}

@@ -1,11 +1,12 @@
 // The pieces of which the panel and the sheet consist.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { count } from "./format.js";
+import { badge, count, mark } from "./format.js";
 import { addressOf } from "./sheet.js";
 
 /** The browser takes seconds to lay out megabytes of text. */
 const JSON_CHARACTERS_MAX = 50_000;
+const INLINE_CHARACTERS_MAX = 500;
 
 /** Returns a list of terms and values, without the terms that have no value. */
 export function facts(entries) {
@@ -38,6 +39,26 @@ export function entityLink({ kind, key }, text = key ? `${kind} ${key}` : kind) 
 
 export function note(text) {
   return text ? html`<p class="quiet">${text}</p>` : nothing;
+}
+
+export function problem(text) {
+  return text ? html`<p class="problem error">${mark("error")}<span>${text}</span></p>` : nothing;
+}
+
+export function inline(value) {
+  const json = JSON.stringify(value);
+  const rest = json.length > INLINE_CHARACTERS_MAX ? "…" : "";
+  return html`<code>${json.slice(0, INLINE_CHARACTERS_MAX)}${rest}</code>`;
+}
+
+/** Returns one step of a job. `show` formats its result. */
+export function step({ name, state: progress, receiver, key, result }, show) {
+  const isWaiting = progress === "waiting";
+  const place = receiver && html`${isWaiting ? "for" : "at"} ${entityLink(receiver)}`;
+  return html`<p>
+    step <b>${name}</b> ${badge(progress)} ${place} ${result === null ? nothing : show(result)}
+    ${key ? html`<span class="quiet">idempotency key <code>${key}</code></span>` : nothing}
+  </p>`;
 }
 
 export function jsonBlock(label, value, replacer = null) {

@@ -2,7 +2,7 @@
 
 import { html } from "./vendor/lit-html.js";
 import { postText } from "./api.js";
-import { confirm, notify, showResult } from "./dialogs.js";
+import { confirm, notify, showFailures } from "./dialogs.js";
 import { number } from "./format.js";
 import { loadSheet } from "./sheet.js";
 
@@ -27,29 +27,40 @@ export async function repair(target, body, question) {
   }
 }
 
-/** Sends one request for each `{entity, body}`, and then names each one that has not succeeded. */
-export async function changeEach(path, requests) {
+/**
+ * Sends one request for each `{entity, json}`, as long as `goesOn` agrees, which gets the number of
+ * finished ones. Returns a summary, and a remark on each request that has not succeeded.
+ */
+export async function sendEach(path, query, requests, goesOn) {
   const remarks = [];
-  let unanswered = 0;
-  for (const [index, { entity, body }] of requests.entries()) {
+  let [done, unanswered] = [0, 0];
+  for (; done < requests.length && unanswered < OUTAGE_FAILURES && goesOn(done); done++) {
+    const { entity, json } = requests[done];
     const name = `${entity.kind} ${entity.key}`;
-    if (unanswered === OUTAGE_FAILURES) {
-      remarks.push([name, "not attempted"]);
-      continue;
-    }
-    notify(`Working on ${number(index + 1)} of ${number(requests.length)}…`);
     try {
-      await postText(path, entity, JSON.stringify(body));
+      const { is_err, reply } = await postText(path, { ...entity, ...query }, json);
+      if (is_err) remarks.push([name, `the method has returned ${JSON.stringify(reply)}`]);
       unanswered = 0;
     } catch (error) {
       unanswered = OUTAGE_CODES.includes(error.code) ? unanswered + 1 : 0;
       remarks.push([name, error.message]);
     }
   }
-  const succeeded = requests.length - remarks.length;
-  const title = `${number(succeeded)} of ${number(requests.length)} succeeded`;
+  const title = `${number(done - remarks.length)} of ${number(requests.length)} succeeded`;
+  const rest = requests.length - done;
+  if (rest > 0) remarks.push([`the last ${number(rest)}`, "not attempted"]);
+  return { title, remarks };
+}
+
+/** Sends one request for each `{entity, body}`, and then names each one that has not succeeded. */
+export async function changeEach(path, changes) {
+  const requests = changes.map(({ entity, body }) => ({ entity, json: JSON.stringify(body) }));
+  const { title, remarks } = await sendEach(path, {}, requests, (done) => {
+    notify(`Working on ${number(done + 1)} of ${number(requests.length)}…`);
+    return true;
+  });
   if (remarks.length === 0) notify(title);
-  else showResult({ title, isComplete: false, remarks });
+  else showFailures({ title, remarks });
   loadSheet();
 }
 

@@ -5,12 +5,15 @@ import { coalesce } from "./commands.js";
 import { changed, showsSheet, state } from "./state.js";
 
 const INTERVAL_MS = 900;
-const KEYS_PER_PAGE = 60;
 const LISTED_MAX = 8;
 const ROWS_PER_PAGE = 20;
 const PREVIEWED_JOBS = 5;
 const PREVIEWED_STEPS = 10;
 const CHOSEN_STEPS = 500;
+const FILTERS = ["where", "changed_since", "changed_before"];
+
+/** How many of the last entries of a history are shown at first, and on request. */
+export const HISTORY_ENTRIES = { first: 30, most: 1_000 };
 
 const read = (path, query) => get(path, query).catch((error) => ({ error: error.message }));
 
@@ -18,22 +21,27 @@ async function readKinds() {
   return { kinds: await get("kinds", {}).catch(() => undefined) };
 }
 
-async function readKind({ kind, after = "" }) {
-  const [kinds, keys, backlog] = await Promise.all([
+async function readKind({ kind }) {
+  const [kinds, backlog] = await Promise.all([
     get("kinds", {}).catch(() => []),
-    read("keys", { kind, after, limit: KEYS_PER_PAGE }),
     read("backlog", { kind, limit: LISTED_MAX }),
   ]);
-  return { kind: kinds.find(({ name }) => name === kind), keys, backlog };
+  return { kind: kinds.find(({ name }) => name === kind), backlog };
 }
 
 async function readEntity(sheet) {
   const entity = await read("entity", { kind: sheet.kind, key: sheet.key });
-  const [rows, steps] = await Promise.all([
+  const [rows, steps, history] = await Promise.all([
     readRows(sheet, entity.collections ?? []),
     readSteps(sheet, entity.calls ?? []),
+    readHistory(sheet, entity),
   ]);
-  return { entity, rows, steps };
+  return { entity, rows, steps, history };
+}
+
+function readHistory({ kind, key, hasWholeHistory }, entity) {
+  const limit = hasWholeHistory ? HISTORY_ENTRIES.most : HISTORY_ENTRIES.first;
+  return entity.history > 0 ? read("history", { kind, key, limit }) : {};
 }
 
 /** Returns a few steps of the first jobs, and many of the chosen `job`, by the id of each call. */
@@ -78,19 +86,22 @@ export const refreshSheet = coalesce(loadSheet, INTERVAL_MS);
 /** Returns the URL of a sheet. `null` stands for the ring. */
 export function addressOf(sheet) {
   if (!sheet) return "#cluster";
-  const parts = ["kind", "key"].filter((name) => sheet[name]);
-  return `#${parts.map((name) => `${name}=${encodeURIComponent(sheet[name])}`).join("&")}`;
+  const names = ["kind", "key"].filter((name) => sheet[name]);
+  const parts = [...names.map((name) => [name, sheet[name]]), ...(sheet.filter ?? [])];
+  return `#${parts.map(([name, value]) => `${name}=${encodeURIComponent(value)}`).join("&")}`;
 }
 
 /** Shows the sheet that the `parameters` of the URL name. */
 export function openSheet(parameters) {
   const kind = parameters.get("kind");
-  const sheet = parameters.has("cluster") ? null : { kind, key: kind && parameters.get("key") };
-  changed({ sheet, sheetData: null, ticked: new Set(), changes: null });
+  const filter = [...parameters].filter(([name]) => FILTERS.includes(name));
+  const key = kind && parameters.get("key");
+  const sheet = parameters.has("cluster") ? null : { kind, key, filter };
+  changed({ sheet, sheetData: null, ticked: new Set() });
   loadSheet();
 }
 
-/** Goes to another page of the keys or the rows, or to the steps of another job. */
+/** Goes to another page of the rows, to the steps of another job, or to the whole history. */
 export function turnPage(fields) {
   changed({ sheet: { ...state.sheet, ...fields } });
   loadSheet();

@@ -20,14 +20,14 @@ export const state = {
   names: [],
   /** The entities that have the query as their key, and why the search for them has failed. */
   found: { entities: [] },
-  /** What covers the ring: `{}` for all kinds, `{kind, after}`, `{kind, key, rows}` or `null`. */
+  /** What covers the ring: `{}` for all kinds, `{kind, filter}`, `{kind, key, rows}` or `null`. */
   sheet: null,
   /** What the console has said about it; `null` while it loads. */
   sheetData: null,
   /** The ids of the rows that are ticked for a bulk action. */
   ticked: new Set(),
-  /** The search for changed entities: `{since, keys, isDone}`, or `null`. */
-  changes: null,
+  /** The last scan of a kind: `{address, status, keys, rows, scanned}`, or `null`. */
+  list: null,
 };
 
 let draw = () => {};

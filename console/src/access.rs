@@ -1,5 +1,7 @@
 //! What a client may do once the [guard](crate::guard) has let it in.
 
+use std::sync::Arc;
+
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::MethodRouter;
@@ -16,13 +18,15 @@ pub enum AccessLevel {
     /// inspection. The data of entities stays hidden, although health and the timeline can name a
     /// key or quote an error. This suits Prometheus and dashboards.
     Monitor,
-    /// Like `Monitor`, and also list, read and export entities, which often hold personal data.
+    /// Like `Monitor`, and also list, read and export entities and their histories, which often
+    /// hold personal data.
     Read,
-    /// Call the `pub` and `pub(..)` methods of any entity and see their replies, but nothing else.
-    /// This suits a web tier or a script.
+    /// Call the methods and subscribe to the logs that have `#[ordu(expose)]`, for any key, but
+    /// nothing else. This suits a web tier or a script.
     Call,
-    /// Everything: read and call, repair, edit, delete and import entities, and operate the
-    /// cluster. Each change to an entity is logged with the target `ordu::audit`, without values.
+    /// Everything: read, repair, edit, delete and import entities, call their `pub` and `pub(..)`
+    /// methods, and operate the cluster. Each change to an entity is logged with the target
+    /// `ordu::audit` and the name of the token, without values.
     Operator,
 }
 
@@ -39,8 +43,15 @@ impl AccessLevel {
 /// A path, the access that its handler needs, and that handler.
 pub(crate) type Route<S> = (&'static str, AccessLevel, MethodRouter<S>);
 
-/// The access of the current request, which the guard has determined.
-pub(crate) type Granted = Extension<AccessLevel>;
+/// The holder of a token.
+#[derive(Clone)]
+pub(crate) struct Holder {
+    pub(crate) name: Arc<str>,
+    pub(crate) access: AccessLevel,
+}
+
+/// The sender of the current request, whom the guard has determined.
+pub(crate) type Granted = Extension<Holder>;
 
 /// Returns a router that checks the access of each request before its handler sees it.
 pub(crate) fn restricted<S: Clone + Send + Sync + 'static>(
@@ -55,7 +66,7 @@ pub(crate) fn restricted<S: Clone + Send + Sync + 'static>(
 
 async fn require(
     State(needed): State<AccessLevel>,
-    Extension(granted): Granted,
+    Extension(Holder { access: granted, .. }): Granted,
     request: Request,
     next: Next,
 ) -> HttpResult {

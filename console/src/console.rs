@@ -9,7 +9,7 @@ use axum::Router;
 use ordu::Node;
 use tokio::net::{TcpListener, ToSocketAddrs};
 
-use crate::access::AccessLevel;
+use crate::access::{AccessLevel, Holder};
 use crate::guard::Guard;
 use crate::live::Live;
 use crate::routes;
@@ -17,6 +17,7 @@ use crate::server::Server;
 
 /// The minimum length of a token. The console does not limit the rate of guesses.
 const TOKEN_BYTES_MIN: usize = 16;
+const NAME_BYTES_MAX: usize = 64;
 
 /// The probes, the metrics, the JSON API and the web page of one node.
 ///
@@ -26,7 +27,7 @@ const TOKEN_BYTES_MIN: usize = 16;
 #[must_use = "a console serves nothing before `serve` or `router`"]
 pub struct Console {
     live: Arc<Live>,
-    tokens: Vec<(AccessLevel, String)>,
+    tokens: Vec<(Holder, String)>,
     /// The access of all clients if there are no tokens.
     anonymous: Option<AccessLevel>,
     hosts: Vec<String>,
@@ -52,8 +53,11 @@ impl Console {
 
     /// Grants `access` to requests with the header `Authorization: Bearer TOKEN`. Call it once for
     /// each token. A token must have at least 16 visible ASCII characters, and should be random.
-    pub fn token(mut self, access: AccessLevel, token: impl Into<String>) -> Self {
-        self.tokens.push((access, token.into()));
+    ///
+    /// The histories of entities and the audit log record `name`, so give each person and each
+    /// service a token of their own. Two tokens can share a name, as during a rotation.
+    pub fn token(mut self, name: &str, access: AccessLevel, token: impl Into<String>) -> Self {
+        self.tokens.push((Holder { name: name.into(), access }, token.into()));
         self
     }
 
@@ -81,7 +85,12 @@ impl Console {
     /// clients can reach it.
     pub fn router(self) -> Result<Router, ConsoleError> {
         let mut seen = BTreeSet::new();
-        for (_, token) in &self.tokens {
+        for (Holder { name, .. }, token) in &self.tokens {
+            // The name is shown to all readers, so it must not be the token in the wrong place.
+            let is_token = self.tokens.iter().any(|(_, token)| **token == **name);
+            if name.is_empty() || NAME_BYTES_MAX < name.len() || is_token {
+                return Err(ConsoleError::InvalidToken);
+            }
             let fits_header = token.bytes().all(|byte| byte.is_ascii_graphic());
             // A token with two access levels would silently get the wrong one.
             if token.len() < TOKEN_BYTES_MIN || !fits_header || !seen.insert(token) {
@@ -147,10 +156,10 @@ pub enum ConsoleError {
     /// The router would be open to all clients that reach the program.
     #[error("the console has no token; set one, or call `without_token` if it is protected")]
     NoToken,
-    /// A token is too short, does not fit into a header, or was given twice.
+    /// A token is too short, does not fit into a header, was given twice, or has no usable name.
     #[error(
         "each token must be unique, and consist of at least {TOKEN_BYTES_MIN} visible ASCII \
-         characters"
+         characters; its name must be another text of 1 to {NAME_BYTES_MAX} bytes"
     )]
     InvalidToken,
     /// The server would be open to the network.

@@ -7,29 +7,30 @@ use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use subtle::ConstantTimeEq;
 
-use crate::access::AccessLevel;
+use crate::access::{AccessLevel, Holder};
 use crate::model::{ApiError, ErrorCode};
 
 /// The rule for all routes that contain data. It has no `Debug`, which would print the token.
 pub(crate) enum Guard {
     /// A request must contain one of these tokens. Browsers never add the header by themselves, so
     /// other sites cannot use it.
-    Tokens(Vec<(AccessLevel, String)>),
+    Tokens(Vec<(Holder, String)>),
     /// Any client has this `access`, but a browser only from a page of the console. `hosts` are the
     /// names of this host besides `localhost`.
     SameSite { access: AccessLevel, hosts: Vec<String> },
 }
 
 impl Guard {
-    pub(crate) fn check(&self, request: &Parts) -> Result<AccessLevel, ApiError> {
+    pub(crate) fn check(&self, request: &Parts) -> Result<Holder, ApiError> {
         match self {
             Self::Tokens(tokens) => check_token(request, tokens),
-            Self::SameSite { access, hosts } => check_site(request, hosts).map(|()| *access),
+            Self::SameSite { access, hosts } => check_site(request, hosts)
+                .map(|()| Holder { name: "anonymous".into(), access: *access }),
         }
     }
 }
 
-fn check_token(request: &Parts, tokens: &[(AccessLevel, String)]) -> Result<AccessLevel, ApiError> {
+fn check_token(request: &Parts, tokens: &[(Holder, String)]) -> Result<Holder, ApiError> {
     let header = request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let given = header.and_then(|header| header.split_once(' '));
     let given = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
@@ -39,7 +40,7 @@ fn check_token(request: &Parts, tokens: &[(AccessLevel, String)]) -> Result<Acce
     };
     // The time of a failed comparison reveals only whether the lengths are equal.
     match tokens.iter().find(|(_, token)| given.as_bytes().ct_eq(token.as_bytes()).into()) {
-        Some((access, _)) => Ok(*access),
+        Some((holder, _)) => Ok(holder.clone()),
         None => Err(ApiError::new(ErrorCode::Unauthorized, "the token is wrong")),
     }
 }

@@ -41,6 +41,12 @@ pub(crate) fn parameters<const N: usize>(
     }
 }
 
+/// Returns all values of a parameter that can be repeated.
+pub(crate) fn repeated_parameter(uri: &Uri, name: &str) -> Vec<String> {
+    let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    query.filter(|(own, _)| own == name).map(|(_, value)| value.into_owned()).collect()
+}
+
 pub(crate) fn has_empty_parameter(uri: &Uri) -> bool {
     let query = uri.query().unwrap_or_default().as_bytes();
     form_urlencoded::parse(query).any(|(_, value)| value.is_empty())

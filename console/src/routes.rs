@@ -88,8 +88,8 @@ pub(crate) fn router(live: Arc<Live>, guard: Guard, entity_routes: Router<Arc<Li
 
 async fn authenticate(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> HttpResult {
     let (mut parts, body) = request.into_parts();
-    let access = guard.check(&parts)?;
-    parts.extensions.insert(access);
+    let holder = guard.check(&parts)?;
+    parts.extensions.insert(holder);
     Ok(next.run(Request::from_parts(parts, body)).await)
 }
 
@@ -122,20 +122,20 @@ async fn metrics(State(live): Shared) -> HttpResult {
     Ok(([(CONTENT_TYPE, content_type)], live.metrics().await?).into_response())
 }
 
-async fn snapshot(State(feeds): State<Feeds>, Extension(access): Granted) -> HttpResult {
-    Ok(json(&feeds.select(access).snapshot().await?))
+async fn snapshot(State(feeds): State<Feeds>, Extension(holder): Granted) -> HttpResult {
+    Ok(json(&feeds.select(holder.access).snapshot().await?))
 }
 
-async fn overview(State(feeds): State<Feeds>, Extension(access): Granted) -> HttpResult {
-    let mut snapshot = feeds.select(access).snapshot().await?;
+async fn overview(State(feeds): State<Feeds>, Extension(holder): Granted) -> HttpResult {
+    let mut snapshot = feeds.select(holder.access).snapshot().await?;
     snapshot.children = Arc::default();
     Ok(json(&snapshot))
 }
 
-async fn stream(State(feeds): State<Feeds>, Extension(access): Granted) -> HttpResult {
+async fn stream(State(feeds): State<Feeds>, Extension(holder): Granted) -> HttpResult {
     // The second header tells nginx to forward each event at once.
     let headers = [("content-type", "text/event-stream"), ("x-accel-buffering", "no")];
-    Ok((headers, Body::from_stream(feeds.select(access).open().await?)).into_response())
+    Ok((headers, Body::from_stream(feeds.select(holder.access).open().await?)).into_response())
 }
 
 async fn health(State(live): Shared) -> HttpResult {
@@ -165,9 +165,9 @@ async fn plan(State(live): Shared, uri: Uri) -> HttpResult {
     Ok(json(&live.plan(supervisor, without).await?))
 }
 
-async fn action(State(live): Shared, request: Request) -> HttpResult {
+async fn action(State(live): Shared, Extension(holder): Granted, request: Request) -> HttpResult {
     let action = body(request).await?;
-    tracing::info!(?action, "the console has received an action");
+    tracing::info!(?action, by = &*holder.name, "the console has received an action");
     Ok(json(&live.act(action).await?))
 }
 

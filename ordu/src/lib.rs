@@ -114,12 +114,60 @@ pub mod admin {
     pub use crate::entity::admin::copy::{CopyError, CopyReport, copy_store};
     #[cfg(feature = "entities")]
     pub use crate::entity::admin::{
-        Backlog, BacklogQueue, EntityAdmin, EntityAdminError, EntityImport, EntryKey,
-        EntrySelection, KindDeletion, MethodCall, PublicMethod, StoredCall, StoredEntity,
-        StoredEntry, StoredState, StoredStep, StoredTimer, VersionReport,
+        Backlog, BacklogQueue, EntityAdmin, EntityAdminError, EntityFilter, EntityImport,
+        EntityList, EntryKey, EntrySelection, KindDeletion, MethodCall, PublicMethod, StoredCall,
+        StoredEntity, StoredEntry, StoredState, StoredStep, StoredTimer, VersionReport,
     };
     #[cfg(feature = "entities")]
     pub use crate::entity::collections::stored::StoredCollection;
+
+    /// What has happened to an entity. A kind keeps a history if its attribute has the option
+    /// `history`, and [`EntityAdmin::history`] reads it.
+    ///
+    /// ```
+    /// use ordu::admin::history::{Change, Event};
+    ///
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     cents: u64,
+    /// }
+    ///
+    /// #[ordu::entity(kind = "order", history)]
+    /// impl Order {
+    ///     fn set_price(&mut self, cents: u64) {
+    ///         self.cents = cents;
+    ///     }
+    /// }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let store = ordu::store::MemoryStore::new();
+    /// # let node = ordu::test::node().store(store).entity::<Order>(()).start().await?;
+    /// node.entity::<Order>("17").set_price(900).await?;
+    ///
+    /// let history = node.admin().entities("order").history("17", None, 100).await?;
+    /// assert_eq!(history[0].event, Event::Turn("set_price".into()));
+    /// let Change::Field { path, old: Some(old), .. } = &history[0].changes[0] else { panic!() };
+    /// assert_eq!((path.as_str(), old.decode::<u64>()), ("cents", Some(0)));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// **An entry commits with its turn**, so the history has each recorded turn exactly once, and
+    /// in order. It leaves out what could crowd out the past: reads, rolled-back turns, the single
+    /// attempts of a job, and the turns of callers, hooks and repeating timers that do nothing. The
+    /// end of a job and an operator's repair of a stored call follow in a commit of their own,
+    /// which waits while the entity is paused.
+    ///
+    /// Each entity keeps its last 100 entries, or the number in `history = N`. A value above 1 KiB
+    /// is abbreviated, and the arguments, changes and actions of an entry have about 8 KiB each.
+    /// None of that counts towards the limits of a turn. Deleting the entity deletes its history.
+    #[cfg(feature = "entities")]
+    pub mod history {
+        pub use crate::entity::history::entry::{
+            Action, Cause, Change, EndedJob, Entry, Event, RepairedCall, Step, Value,
+        };
+    }
 }
 
 /// Tests of children, without a socket or a thread. A [`Network`](test::Network) runs several
@@ -495,7 +543,13 @@ pub use ordu_macros::child;
 /// |---|---|
 /// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the store. Required. |
 /// | `env = Shop` | The type of the [environment](Turn::env). Default: `()`. |
+/// | `history`, `history = 500` | Keeps a [history](admin::history) of 100 or 500 entries. |
+/// | `redact = ["card"]` | The history leaves out the values of these top-level fields. |
 /// | `version`, `oldest`, `removed` | The [earlier forms](#versions) of the state. |
+///
+/// `#[ordu(redact)]` on a parameter leaves its value out of the history. `#[ordu(expose)]` on a
+/// method or a log lets [clients](admin::EntityAdmin::client) of the console use it, such as a web
+/// tier with a `Call` token. Operators can also call each method with `pub` or `pub(..)`.
 ///
 /// These functions are hooks rather than messages. All are optional.
 ///

@@ -13,8 +13,8 @@ use ordu_core::{Blob, CallFailure, ChildSpec, Name, Restart, WallTime};
 use ordu_fixtures::golden::{Samples, assert_golden, read_golden};
 use ordu_shards::{
     Action, AttemptId, ClockReading, Control, EncodedCall, EntityCallId, EntityName, EntityRecord,
-    JobAttempt, JobId, JobReport, NewStep, Queue, Repair, Repeat, Request, Response, RollbackCause,
-    StepWork, Timer,
+    JobAttempt, JobId, JobReport, NewStep, Principal, Queue, Repair, Repeat, Request, Response,
+    RollbackCause, StepWork, Timer,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ use crate::encoding::{Data, encode};
 use crate::entity::api::job_call::JobOutcome;
 use crate::entity::collections::key::EncodedKey;
 use crate::entity::collections::{Cursor, Log, Map, entry_number};
-use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Splice, Verdict};
+use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Verdict};
 use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
 use crate::entity::node_state::awaited_reads::Target;
 use crate::entity::protocol::{EntityLocation, KeysPage, KeysQuery, ShardReply, ShardRequest};
@@ -135,6 +135,7 @@ fn requests_to_shards_match_their_golden_file() {
             attempt: Some(attempt.clone()),
             seen: SEEN,
             max_staleness_ms: 9,
+            by: Some(Principal { name: "ann".into(), is_operator: true }.into()),
         })
     };
     let stored = EncodedCall {
@@ -201,17 +202,9 @@ fn edits_and_reports_match_their_golden_file() {
         end: Some(1),
         ..ImportStep::default()
     };
-    let edits =
-        [Edit::Replace { tag: 7, splice: Splice::between(b"old", b"odd") }, Edit::Import(import)];
+    let edits = [Edit::Replace { tag: 7, state: "odd".into() }, Edit::Import(import)];
     let invalid = Verdict::Invalid("why".into());
-    let verdicts = [
-        Verdict::Done,
-        Verdict::Needless,
-        Verdict::Cleared,
-        Verdict::Stale,
-        invalid,
-        Verdict::Refused("why".into()),
-    ];
+    let verdicts = [Verdict::Done, Verdict::Needless, Verdict::Cleared, Verdict::Stale, invalid];
     let place = EntityLocation { node: node().id().clone(), shard: 1, presence: <_>::default() };
     let report = MemberReport {
         is_ready: true,
@@ -371,6 +364,7 @@ fn golden_stored_values_keep_their_bytes() {
     samples.add_variants("recipient of a handle", bytes::<To>);
     samples.add_variants("specification in a handle", bytes::<ChildSpec>);
     samples.add_variants("outcome of a job", bytes::<JobOutcome<u8>>);
+    samples.add_variants("entry of a history", bytes::<ordu::admin::history::Entry>);
     samples.add("value in version 2", &bytes(&Price { cents: 5 }));
     samples.add("method that awaits a reply", &open_pair(("jar", "paid"), &7_u8).unwrap());
     samples.add("schedule", &bytes(&ordu::Schedule::cron("30 6 * * 1", "Europe/Berlin").unwrap()));

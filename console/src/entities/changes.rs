@@ -3,25 +3,27 @@
 use axum::Extension;
 use axum::extract::{Request, State};
 use ordu::Name;
-use ordu::admin::{Admin, EntityAdmin, EntityAdminError, MethodCall};
+use ordu::admin::{Admin, CallRole, EntityAdmin, EntityAdminError};
 use serde::Deserialize;
 
-use crate::access::{AccessLevel, Granted};
-use crate::convert::text::{key_text, parse_key};
+use crate::access::{Granted, Holder};
+use crate::convert::text::parse_key;
 use crate::entities::VALUE_BYTES_MAX;
 use crate::entities::gateway::{Gateway, SharedGateway, key_of, not_found, required};
 use crate::entities::lines::{LineWriter, respond};
 use crate::http::{
     HttpResult, bad_request, body, body_within, has_empty_parameter, json, parameters,
 };
-use crate::model::{ApiError, Json, Line, Outcome, Repair, Reply};
+use crate::live::entities::entity_name;
+use crate::model::{ApiError, Json, Line, Outcome, Repair};
 
-/// The largest JSON for the arguments of a call, whose encoding must fit into 3 MiB.
-const ARGUMENTS_BYTES_MAX: usize = 4 << 20;
-
-pub(super) async fn replace(State(gateway): SharedGateway, request: Request) -> HttpResult {
+pub(super) async fn replace(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    request: Request,
+) -> HttpResult {
     let [kind, key, tag] = parameters(request.uri(), ["kind", "key", "tag"])?;
-    let change = gateway.change(kind)?;
+    let change = gateway.change(&holder, kind)?;
     change.check_in_use()?;
     let key = &key_of(key)?;
     // A proxy can make the header `ETag` weak.
@@ -36,42 +38,13 @@ pub(super) async fn replace(State(gateway): SharedGateway, request: Request) -> 
     Ok(json(&Outcome::new(text)))
 }
 
-/// An operator's call is audited like any other change. Calls with `AccessLevel::Call` are the
-/// ordinary traffic of an application, which would flood the log and the timeline.
-pub(super) async fn call(
+pub(super) async fn repair(
     State(gateway): SharedGateway,
-    Extension(access): Granted,
+    Extension(holder): Granted,
     request: Request,
 ) -> HttpResult {
-    let [kind, key, method, idempotency_key] =
-        parameters(request.uri(), ["kind", "key", "method", "idempotency_key"])?;
-    let kind = required(kind, "kind")?;
-    let key = &key_of(key)?;
-    let method = &required(method, "method")?;
-    // An unset variable in a script must not turn a safe retry into a second payment.
-    if has_empty_parameter(request.uri()) {
-        return Err(bad_request("the idempotency key is empty; give one, or omit the parameter"));
-    }
-    let idempotency_key = idempotency_key.map(Name::new).transpose().map_err(bad_request)?;
-    let run = async |admin: EntityAdmin| {
-        let arguments = body_within::<Json>(request, ARGUMENTS_BYTES_MAX).await?.to_stored();
-        let call = MethodCall { method: method.clone(), arguments };
-        let reply = admin.call(key.clone(), &call, idempotency_key).await?;
-        Ok::<_, ApiError>((format!("called {method} of"), reply))
-    };
-    let (text, reply) = if access == AccessLevel::Operator {
-        gateway.change(Some(kind))?.run(&format!("call {method}"), Some(key), run).await?
-    } else {
-        let _permit = gateway.admit_call()?;
-        let (done, reply) = run(gateway.live().node().admin().entities(&kind)).await?;
-        (format!("{done} {kind} {}", key_text(key.as_bytes())), reply)
-    };
-    Ok(json(&Reply { text, reply: Json::from_stored(&reply) }))
-}
-
-pub(super) async fn repair(State(gateway): SharedGateway, request: Request) -> HttpResult {
     let [kind, key] = parameters(request.uri(), ["kind", "key"])?;
-    let change = gateway.change(kind)?;
+    let change = gateway.change(&holder, kind)?;
     let key = &key_of(key)?;
     let repair: &Repair = &body(request).await?;
     // A message can wait for a kind that no member has.
@@ -79,8 +52,12 @@ pub(super) async fn repair(State(gateway): SharedGateway, request: Request) -> H
         change.check_in_use()?;
     }
     let (verb, done, subject) = match repair {
-        Repair::RestartCall(id) => ("restart", "restarted", format!("stored call {id}")),
-        Repair::DiscardCall(id) => ("discard", "discarded", format!("stored call {id}")),
+        Repair::RestartCall(id) => {
+            ("restart", "restarted", describe(change.admin(), key, id).await)
+        }
+        Repair::DiscardCall(id) => {
+            ("discard", "discarded", describe(change.admin(), key, id).await)
+        }
         Repair::Delete => ("delete", "deleted", "state".to_owned()),
     };
     let run = async |admin| match carry_out(&admin, key.clone(), repair).await? {
@@ -89,6 +66,21 @@ pub(super) async fn repair(State(gateway): SharedGateway, request: Request) -> H
     };
     let (text, ()) = change.run(&format!("{verb} {subject}"), Some(key), run).await?;
     Ok(json(&Outcome::new(text)))
+}
+
+/// Names a stored call for people. A repair must also work if the store is too slow for that.
+async fn describe(admin: &EntityAdmin, key: &Name, id: &str) -> String {
+    let calls = admin.read(key.clone()).await.map(|entity| entity.calls).unwrap_or_default();
+    let Some(call) = calls.into_iter().find(|call| call.id == id) else {
+        return format!("stored call {id}");
+    };
+    let peer = call.peer.as_ref().map_or("outside".into(), |peer| entity_name(peer).to_string());
+    match call.role {
+        CallRole::Timer => format!("timer {:?}", call.name),
+        CallRole::Job => format!("job {:?}", call.name),
+        CallRole::Message => format!("message {:?} from {peer}", call.call.method),
+        CallRole::Ask => format!("ask to {peer}"),
+    }
 }
 
 /// Returns whether the entity has had the subject of the repair.
@@ -104,28 +96,41 @@ async fn carry_out(
     }
 }
 
-pub(super) async fn correct_call(State(gateway): SharedGateway, request: Request) -> HttpResult {
+pub(super) async fn correct_call(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    request: Request,
+) -> HttpResult {
     let [kind, key, id] = parameters(request.uri(), ["kind", "key", "id"])?;
-    let change = gateway.change(kind)?;
+    let change = gateway.change(&holder, kind)?;
     change.check_in_use()?;
     let key = &key_of(key)?;
     let id = &required(id, "id")?;
     let arguments = body_within::<Json>(request, VALUE_BYTES_MAX).await?.to_stored();
+    let subject = describe(change.admin(), key, id).await;
     let run =
         async |admin: EntityAdmin| match admin.correct_call(key.clone(), id, arguments).await? {
-            true => Ok((format!("corrected the stored call {id} of"), ())),
-            false => Err(not_found(format!("the entity has no stored call {id} now"))),
+            true => Ok((format!("corrected the {subject} of"), ())),
+            false => Err(not_found(format!("the entity has no {subject} now"))),
         };
-    let (text, ()) = change.run(&format!("correct stored call {id}"), Some(key), run).await?;
+    let (text, ()) = change.run(&format!("correct {subject}"), Some(key), run).await?;
     Ok(json(&Outcome::new(text)))
 }
 
-pub(super) async fn pause_calls(State(gateway): SharedGateway, request: Request) -> HttpResult {
-    set_paused(&gateway, request, true).await
+pub(super) async fn pause_calls(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    request: Request,
+) -> HttpResult {
+    set_paused(&gateway, &holder, request, true).await
 }
 
-pub(super) async fn resume_calls(State(gateway): SharedGateway, request: Request) -> HttpResult {
-    set_paused(&gateway, request, false).await
+pub(super) async fn resume_calls(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    request: Request,
+) -> HttpResult {
+    set_paused(&gateway, &holder, request, false).await
 }
 
 /// The body `{}`. It refuses a misplaced kind, which would widen the request to all kinds.
@@ -134,7 +139,12 @@ pub(super) async fn resume_calls(State(gateway): SharedGateway, request: Request
 struct NoFields {}
 
 /// Pauses or resumes one entity, one kind or all kinds. A retry succeeds, and says so.
-async fn set_paused(gateway: &Gateway, request: Request, pauses: bool) -> HttpResult {
+async fn set_paused(
+    gateway: &Gateway,
+    holder: &Holder,
+    request: Request,
+    pauses: bool,
+) -> HttpResult {
     let [kind, key] = parameters(request.uri(), ["kind", "key"])?;
     // An unset variable in a script must not widen the request either.
     if has_empty_parameter(request.uri()) {
@@ -151,9 +161,9 @@ async fn set_paused(gateway: &Gateway, request: Request, pauses: bool) -> HttpRe
             let shards = if pauses { admin.pause_calls() } else { admin.resume_calls() };
             outcome(!shards.await.map_err(EntityAdminError::Call)?.is_empty())
         };
-        gateway.change_all_kinds()?.run(operation, None, run).await?
+        gateway.change_all_kinds(holder)?.run(operation, None, run).await?
     } else {
-        let change = gateway.change(kind)?;
+        let change = gateway.change(holder, kind)?;
         change.check_in_use()?;
         let key = key.as_deref().map(parse_key).transpose()?;
         let run = async |admin: EntityAdmin| {
@@ -175,9 +185,13 @@ struct Confirmation {
     confirm: String,
 }
 
-pub(super) async fn delete_kind(State(gateway): SharedGateway, request: Request) -> HttpResult {
+pub(super) async fn delete_kind(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    request: Request,
+) -> HttpResult {
     let [kind] = parameters(request.uri(), ["kind"])?;
-    let change = gateway.change(kind)?;
+    let change = gateway.change(&holder, kind)?;
     if body::<Confirmation>(request).await?.confirm != change.kind() {
         return Err(bad_request("`confirm` must repeat the name of the kind"));
     }

@@ -6,14 +6,15 @@ use axum::extract::State;
 use axum::http::Uri;
 use ordu::Name;
 use ordu::admin::{
-    CallRole, EntityAdmin, EntrySelection, StoredCall, StoredCollection, StoredEntity, StoredState,
+    CallRole, EntityAdmin, EntityFilter, EntrySelection, StoredCall, StoredCollection,
+    StoredEntity, StoredState,
 };
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::convert::text::key_text;
 use crate::entities::gateway::SharedGateway;
 use crate::entities::lines::{LineWriter, encode, respond};
-use crate::entities::reads::ChangeFilter;
+use crate::entities::list::filter_of;
 use crate::entities::views;
 use crate::http::{HttpResult, parameters};
 use crate::model::{ApiError, ExportedEntity, Json, Line};
@@ -30,8 +31,9 @@ const ATTEMPTS: usize = 10;
 const HELD_BYTES_MAX: usize = 8 << 20;
 
 pub(super) async fn export(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
-    let [kind, changed_since] = parameters(&uri, ["kind", "changed_since"])?;
-    let filter = ChangeFilter::parse(changed_since)?;
+    let [kind, _, since, before] =
+        parameters(&uri, ["kind", "where", "changed_since", "changed_before"])?;
+    let filter = filter_of(&uri, since, before)?;
     let admin = gateway.reader(kind).await?;
     let permit = gateway.open_stream()?;
     Ok(respond(|writer| {
@@ -52,19 +54,36 @@ struct Export {
 }
 
 impl Export {
-    async fn run(mut self, filter: ChangeFilter, _: OwnedSemaphorePermit) -> Result<(), ApiError> {
+    async fn run(mut self, filter: EntityFilter, _: OwnedSemaphorePermit) -> Result<(), ApiError> {
         let kind = self.admin.kind().to_owned();
         self.writer.write_line(&Line::Export { format: FORMAT, kind }).await?;
-        let mut keys = self.admin.keys(None, PAGE).await?;
-        while !keys.is_empty() {
-            for keys in filter.apply(&self.admin, &keys).await?.chunks(ENTITIES_AT_ONCE) {
+        let mut page = self.keys_after(&filter, None).await?;
+        loop {
+            let (keys, next) = page;
+            for keys in keys.chunks(ENTITIES_AT_ONCE) {
                 for entity in self.admin.read_many(keys).await? {
                     self.write_entity(entity).await?;
                 }
             }
-            keys = self.admin.keys(keys.last(), PAGE).await?;
+            let Some(next) = next else { break };
+            page = self.keys_after(&filter, Some(&next)).await?;
         }
         self.writer.write_line(&Line::End { entities: self.entities, failed: self.failed }).await
+    }
+
+    /// Returns the next keys that pass `filter`, and where the list goes on.
+    async fn keys_after(
+        &self,
+        filter: &EntityFilter,
+        after: Option<&Name>,
+    ) -> Result<(Vec<Name>, Option<Name>), ApiError> {
+        if *filter == EntityFilter::new() {
+            let keys = self.admin.keys(after, PAGE).await?;
+            let next = keys.last().cloned();
+            return Ok((keys, next));
+        }
+        let page = self.admin.list(filter, after, PAGE).await?;
+        Ok((page.entities.into_iter().map(|entity| entity.key).collect(), page.next))
     }
 
     async fn write_entity(&mut self, mut entity: StoredEntity) -> Result<(), ApiError> {
@@ -110,7 +129,9 @@ impl Export {
             calls: others.map(|call| views::stored_call(call, None)).collect(),
         }));
         let mut has_map = false;
-        for collection in state.collections().iter().filter(|found| 0 < found.entries()) {
+        let mut collections = state.collections();
+        collections.push(state.history());
+        for collection in collections.iter().filter(|found| 0 < found.entries()) {
             has_map |= collection.numbers().is_none();
             if !self.try_entries(&entity.key, state, collection).await? {
                 return Ok(false);
@@ -155,7 +176,11 @@ impl Export {
         let mut count = 0;
         loop {
             let page = self.admin.entries(key, state, collection, which, PAGE).await?;
-            let Some(last) = page.last() else { return Ok(count == collection.entries()) };
+            // Each turn of a busy entity drops the oldest entry of its history, which nobody needs.
+            let is_history = collection.path() == StoredCollection::HISTORY;
+            let Some(last) = page.last() else {
+                return Ok(count == collection.entries() || is_history);
+            };
             which = EntrySelection::After(last.raw_key.clone());
             count += page.len() as u64;
             if collection.entries() < count {

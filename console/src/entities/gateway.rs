@@ -7,6 +7,7 @@ use ordu::admin::{Admin, EntityAdmin, EntityAdminError};
 use ordu::{CallError, EntityError, Name, NotRunCause, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
+use crate::access::{AccessLevel, Holder};
 use crate::convert::text::{key_text, parse_key};
 use crate::http::bad_request;
 use crate::live::Live;
@@ -23,6 +24,9 @@ const CHANGES_MAX: usize = 8;
 /// busy web tier cannot lock an operator out.
 const CALLS_MAX: usize = 256;
 
+/// How many exposed logs are followed at once. Half of the server's connections stay free.
+const SUBSCRIPTIONS_MAX: usize = 64;
+
 pub(super) type SharedGateway = State<Arc<Gateway>>;
 
 pub(super) struct Gateway {
@@ -31,6 +35,9 @@ pub(super) struct Gateway {
     streams: Arc<Semaphore>,
     changes: Arc<Semaphore>,
     calls: Semaphore,
+    subscriptions: Arc<Semaphore>,
+    /// The pages of all lists take turns, so that many readers load the store no more than one.
+    scans: Semaphore,
 }
 
 /// The permit to make one change to a kind, or with an [`Admin`], to all kinds.
@@ -38,6 +45,7 @@ pub(super) struct Change<A = EntityAdmin> {
     live: Arc<Live>,
     admin: A,
     kind: Option<String>,
+    by: Arc<str>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -49,6 +57,8 @@ impl Gateway {
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             changes: Arc::new(Semaphore::new(CHANGES_MAX)),
             calls: Semaphore::new(CALLS_MAX),
+            subscriptions: Arc::new(Semaphore::new(SUBSCRIPTIONS_MAX)),
+            scans: Semaphore::new(1),
         }
     }
 
@@ -71,13 +81,22 @@ impl Gateway {
         kind_names(node).iter().map(|kind| node.admin().entities(kind)).collect()
     }
 
-    pub(super) fn change(&self, kind: Option<String>) -> Result<Change, ApiError> {
-        let Change { live, admin, _permit, .. } = self.change_all_kinds()?;
+    pub(super) fn change(&self, holder: &Holder, kind: Option<String>) -> Result<Change, ApiError> {
+        let Change { live, by, _permit, .. } = self.change_all_kinds(holder)?;
         let kind = required(kind, "kind")?;
-        Ok(Change { live, admin: admin.entities(&kind), kind: Some(kind), _permit })
+        Ok(Change { live, admin: self.admin_for(holder, &kind), kind: Some(kind), by, _permit })
     }
 
-    pub(super) fn change_all_kinds(&self) -> Result<Change<Admin>, ApiError> {
+    /// Returns what acts in the name of `holder`, and calls only the methods that it may.
+    pub(super) fn admin_for(&self, holder: &Holder, kind: &str) -> EntityAdmin {
+        let admin = self.live.node().admin().entities(kind);
+        match holder.access == AccessLevel::Operator {
+            true => admin.operator(&holder.name),
+            false => admin.client(&holder.name),
+        }
+    }
+
+    pub(super) fn change_all_kinds(&self, holder: &Holder) -> Result<Change<Admin>, ApiError> {
         let live = Arc::clone(&self.live);
         let admin = live.node().admin();
         let _permit = Arc::clone(&self.changes).try_acquire_owned().map_err(|_| {
@@ -86,7 +105,7 @@ impl Gateway {
                 format!("{CHANGES_MAX} changes are running; retry"),
             )
         })?;
-        Ok(Change { live, admin, kind: None, _permit })
+        Ok(Change { live, admin, kind: None, by: Arc::clone(&holder.name), _permit })
     }
 
     pub(super) fn admit_call(&self) -> Result<SemaphorePermit<'_>, ApiError> {
@@ -101,6 +120,16 @@ impl Gateway {
         permit.map_err(|_| ApiError::new(ErrorCode::TooManyStreams, message))
     }
 
+    pub(super) fn open_subscription(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let message = format!("{SUBSCRIPTIONS_MAX} logs are followed; use another node");
+        let permit = Arc::clone(&self.subscriptions).try_acquire_owned();
+        permit.map_err(|_| ApiError::new(ErrorCode::TooManyStreams, message))
+    }
+
+    pub(super) async fn wait_to_scan(&self) -> SemaphorePermit<'_> {
+        self.scans.acquire().await.expect("the semaphore is never closed")
+    }
+
     pub(super) fn live(&self) -> &Live {
         &self.live
     }
@@ -109,6 +138,10 @@ impl Gateway {
 impl Change {
     pub(super) fn kind(&self) -> &str {
         self.admin.kind()
+    }
+
+    pub(super) fn admin(&self) -> &EntityAdmin {
+        &self.admin
     }
 
     /// Fails unless a member has the kind.
@@ -128,7 +161,7 @@ impl<A> Change<A> {
         key: Option<&Name>,
         work: impl FnOnce(A) -> F,
     ) -> Result<(String, T), ApiError> {
-        let mut audit = Audit::begin(&self.live, self.kind.as_deref(), operation, key);
+        let mut audit = Audit::begin(&self.live, &self.by, self.kind.as_deref(), operation, key);
         let result = work(self.admin).await;
         audit.end(result.as_ref().map(|(done, _)| &**done));
         result.map(|(done, result)| (format!("{done} {}", audit.subject()), result))
@@ -138,6 +171,7 @@ impl<A> Change<A> {
 /// The records of one change, in the log and in the timeline.
 struct Audit<'a> {
     live: &'a Arc<Live>,
+    by: &'a str,
     kind: Option<&'a str>,
     operation: &'a str,
     key: Option<String>,
@@ -147,12 +181,13 @@ struct Audit<'a> {
 impl<'a> Audit<'a> {
     fn begin(
         live: &'a Arc<Live>,
+        by: &'a str,
         kind: Option<&'a str>,
         operation: &'a str,
         key: Option<&Name>,
     ) -> Self {
         let key = key.map(|key| key_text(key.as_bytes()));
-        let audit = Self { live, kind, operation, key, has_ended: false };
+        let audit = Self { live, by, kind, operation, key, has_ended: false };
         audit.log("an operator begins a change", None);
         audit
     }
@@ -181,8 +216,8 @@ impl<'a> Audit<'a> {
     }
 
     fn log(&self, message: &str, result: Option<&str>) {
-        let Self { operation, kind, key, .. } = self;
-        tracing::warn!(target: "ordu::audit", operation, kind, key, result, "{message}");
+        let Self { operation, kind, key, by, .. } = self;
+        tracing::warn!(target: "ordu::audit", operation, kind, key, by, result, "{message}");
     }
 }
 
@@ -216,9 +251,12 @@ fn unknown_kind(admin: &EntityAdmin) -> ApiError {
 impl From<EntityAdminError> for ApiError {
     #[allow(clippy::wildcard_enum_match_arm, reason = "all other errors are temporary")]
     fn from(error: EntityAdminError) -> Self {
-        use EntityAdminError::{Call, Invalid, KindInUse, NoPublicMethod, Stale, UnknownKind};
+        use EntityAdminError::{
+            Call, Invalid, KindInUse, NoPublicMethod, NotExposed, Stale, UnknownKind,
+        };
         let code = match &error {
             UnknownKind(_) | NoPublicMethod(_) => ErrorCode::NotFound,
+            NotExposed(_) => ErrorCode::Forbidden,
             Invalid { .. } => ErrorCode::BadRequest,
             Stale => ErrorCode::Stale,
             KindInUse(_) | Call(EntityError::RolledBack { .. }) => ErrorCode::Refused,

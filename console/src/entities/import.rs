@@ -1,8 +1,9 @@
-//! Creates or overwrites entities from JSON lines, as fast as the cluster takes them.
+//! Creates entities from JSON lines, as fast as the cluster takes them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::{BodyDataStream, Bytes};
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
@@ -15,21 +16,19 @@ use ordu::admin::{
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::access::Granted;
 use crate::convert::text::parse_key;
 use crate::entities::VALUE_BYTES_MAX;
 use crate::entities::export::FORMAT;
 use crate::entities::gateway::SharedGateway;
 use crate::hex::from_hex;
 use crate::http::{
-    HttpResult, JSON_LINES, bad_request, check_content_type, flag_of, json, parameters, parse,
+    HttpResult, JSON_LINES, bad_request, check_content_type, json, parameters, parse,
 };
-use crate::live::recording::now_ms;
 use crate::model::{ApiError, Entry, ErrorCode, ExportedEntity, Imported, Line, Timer};
 
-/// How many entities wait for their last commit at once. An overwrite keeps all entries of its
-/// entity in memory, so fewer of those run.
+/// How many entities wait for their last commit at once.
 const CREATIONS_AT_ONCE: usize = 128;
-const OVERWRITES_AT_ONCE: usize = 8;
 
 /// Long enough for a turn to wait out a failover.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,20 +40,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const LISTED_MAX: usize = 100;
 const TEXT_CHARS_MAX: usize = 2_000;
 
-#[derive(Clone, Copy)]
-struct Options {
-    overwrites: bool,
-    allows_private_timers: bool,
-}
-
-pub(super) async fn import(State(gateway): SharedGateway, request: Request) -> HttpResult {
-    let [kind, first_line, overwrite] =
-        parameters(request.uri(), ["kind", "first_line", "overwrite"])?;
-    let options = Options {
-        overwrites: flag_of(overwrite, "overwrite")?,
-        allows_private_timers: gateway.allows_private_timers(),
-    };
-    let change = gateway.change(kind)?;
+pub(super) async fn import(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    request: Request,
+) -> HttpResult {
+    let [kind, first_line] = parameters(request.uri(), ["kind", "first_line"])?;
+    let change = gateway.change(&holder, kind)?;
     change.check_in_use()?;
     check_content_type(&request, JSON_LINES)?;
     let first_line = first_line.map_or(Ok(1), |number| number.parse::<u32>());
@@ -64,9 +56,8 @@ pub(super) async fn import(State(gateway): SharedGateway, request: Request) -> H
         chunk: Bytes::new(),
         number: first_line.saturating_sub(1).into(),
     };
-    let run = |admin| run(admin, lines, options);
-    let operation = if options.overwrites { "overwrite" } else { "import" };
-    let (_, imported) = change.run(operation, None, run).await?;
+    let run = |admin| run(admin, lines, gateway.allows_private_timers());
+    let (_, imported) = change.run("import", None, run).await?;
     let status =
         if imported.is_complete() { StatusCode::OK } else { StatusCode::UNPROCESSABLE_ENTITY };
     Ok((status, json(&imported)).into_response())
@@ -75,11 +66,10 @@ pub(super) async fn import(State(gateway): SharedGateway, request: Request) -> H
 async fn run(
     admin: EntityAdmin,
     lines: LineReader,
-    options: Options,
+    allows_private_timers: bool,
 ) -> Result<(String, Imported), ApiError> {
     let mut import = Import {
-        timer_methods: Some(admin.methods()?).filter(|_| !options.allows_private_timers),
-        overwrites: options.overwrites,
+        timer_methods: Some(admin.methods()?).filter(|_| !allows_private_timers),
         awaited: None,
         admin: admin.timeout(TURN_TIMEOUT),
         current: Current::None,
@@ -91,11 +81,7 @@ async fn run(
         result = result.and(import.count_next().await);
     }
     let mut tally = import.tally;
-    let done = if options.overwrites {
-        format!("overwrote {} entities", tally.overwritten)
-    } else {
-        format!("imported {} entities", tally.created)
-    };
+    let done = format!("imported {} entities", tally.created);
     result.map_err(|ApiError { code, message }| {
         let advice = "remove the cause, and retry the import";
         ApiError::new(code, format!("{message}; before that, this request {done}; {advice}"))
@@ -108,54 +94,20 @@ struct Import {
     admin: EntityAdmin,
     /// The methods that a timer may run; `None` stands for all.
     timer_methods: Option<Vec<PublicMethod>>,
-    overwrites: bool,
     /// The selected keys that have not appeared yet; `None` if the import takes all entities.
     awaited: Option<BTreeSet<String>>,
     current: Current,
-    /// Each task also returns whether it has written its entity.
-    finishing: JoinSet<(Target, Result<bool, ApiError>)>,
+    /// Each task returns the key of its entity, and whether it has created that.
+    finishing: JoinSet<(String, Result<bool, ApiError>)>,
     tally: Imported,
 }
 
 /// The entity to which the next entries belong.
 enum Current {
     None,
-    Open(Target, Box<EntityImport>),
+    Open(String, Box<EntityImport>),
     /// It has failed, or is not selected.
     Skipped,
-}
-
-/// What the result says about an entity.
-struct Target {
-    key: String,
-    /// See [`Imported::mid_work`].
-    is_mid_work: bool,
-    /// The names of the timers in the export.
-    timers: Vec<String>,
-}
-
-impl Target {
-    fn of(entity: &ExportedEntity) -> Self {
-        let is_past = |timer: &Timer| timer.due_ms <= now_ms();
-        Self {
-            key: shortened(&entity.key),
-            is_mid_work: !entity.calls.is_empty() || entity.timers.iter().any(is_past),
-            timers: entity.timers.iter().map(|timer| timer.name.clone()).collect(),
-        }
-    }
-
-    /// Returns whether the entity is known to still have the timers of the export. An overwrite
-    /// does not bring back one that a bad release has cancelled.
-    async fn has_its_timers(&self, admin: &EntityAdmin) -> bool {
-        if self.timers.is_empty() {
-            return true;
-        }
-        let Ok(key) = parse_key(&self.key) else { return false };
-        let Ok(entity) = admin.read(key).await else { return false };
-        let live = entity.calls.iter().filter_map(|call| call.timer.as_ref());
-        let live = BTreeSet::from_iter(live.map(|timer| &timer.name));
-        self.timers.iter().all(|timer| live.contains(timer))
-    }
 }
 
 impl Import {
@@ -180,7 +132,7 @@ impl Import {
                 Line::Entity(entity) => {
                     exported = exported.map(|count| count + 1);
                     if self.selects(&entity.key) {
-                        self.open(Target::of(&entity), self.begin(entity))?;
+                        self.open(shortened(&entity.key), self.begin(entity))?;
                     } else {
                         self.current = Current::Skipped;
                     }
@@ -188,9 +140,7 @@ impl Import {
                 Line::Entry(entry) => {
                     match std::mem::replace(&mut self.current, Current::Skipped) {
                         Current::None => return Err(lines.error("an entry must follow its entity")),
-                        Current::Open(target, import) => {
-                            self.open(target, add(*import, entry).await)?
-                        }
+                        Current::Open(key, import) => self.open(key, add(*import, entry).await)?,
                         Current::Skipped => (),
                     }
                 }
@@ -205,7 +155,10 @@ impl Import {
                         return Err(lines.error(format!("entities are missing; {advice}")));
                     }
                 }
-                Line::Export { .. } | Line::Progress { .. } | Line::Error(_) => {
+                Line::Export { .. }
+                | Line::Item { .. }
+                | Line::Progress { .. }
+                | Line::Error(_) => {
                     return Err(lines.error("the export was interrupted here"));
                 }
                 Line::Select(_) => return Err(lines.error("only the first line can select keys")),
@@ -227,9 +180,6 @@ impl Import {
                 lines.number -= 1;
                 lines.next().await
             }
-            _ if self.overwrites => {
-                Err(bad_request(r#"an overwrite must begin with the line {"select":["KEY"]}"#))
-            }
             first => Ok(first),
         }
     }
@@ -239,10 +189,6 @@ impl Import {
     }
 
     fn begin(&self, entity: ExportedEntity) -> Result<EntityImport, ApiError> {
-        if self.overwrites {
-            let key = parse_key(&entity.key)?;
-            return Ok(self.admin.overwrite(key, entity.version, &entity.state.to_stored())?);
-        }
         self.check_timers(&entity)?;
         begin_creation(&self.admin, entity)
     }
@@ -257,50 +203,35 @@ impl Import {
 
     fn open(
         &mut self,
-        target: Target,
+        key: String,
         import: Result<EntityImport, ApiError>,
     ) -> Result<(), ApiError> {
         self.current = match import {
-            Ok(import) => Current::Open(target, Box::new(import)),
-            Err(error) => self.count(target, Err(error)).map(|()| Current::Skipped)?,
+            Ok(import) => Current::Open(key, Box::new(import)),
+            Err(error) => self.count(key, Err(error)).map(|()| Current::Skipped)?,
         };
         Ok(())
     }
 
     async fn finish_current(&mut self) -> Result<(), ApiError> {
-        if let Current::Open(mut target, import) =
-            std::mem::replace(&mut self.current, Current::None)
-        {
-            let admin = self.overwrites.then(|| self.admin.clone());
+        if let Current::Open(key, import) = std::mem::replace(&mut self.current, Current::None) {
             self.finishing.spawn(async move {
-                if let Some(admin) = admin {
-                    target.is_mid_work |= !target.has_its_timers(&admin).await;
-                }
                 let refusal = refusal_of(&import);
-                (target, import.finish().await.map_err(refusal))
+                (key, import.finish().await.map_err(refusal))
             });
         }
-        let limit = if self.overwrites { OVERWRITES_AT_ONCE } else { CREATIONS_AT_ONCE };
-        if self.finishing.len() < limit { Ok(()) } else { self.count_next().await }
+        if self.finishing.len() < CREATIONS_AT_ONCE { Ok(()) } else { self.count_next().await }
     }
 
     async fn count_next(&mut self) -> Result<(), ApiError> {
         let ended = self.finishing.join_next().await.expect("an entity is finishing");
-        let (target, result) =
-            ended.map_err(|error| ApiError::new(ErrorCode::Unavailable, error))?;
-        self.count(target, result)
+        let (key, result) = ended.map_err(|error| ApiError::new(ErrorCode::Unavailable, error))?;
+        self.count(key, result)
     }
 
     /// Fails if the cluster is at fault, so that the next entities would fail too.
-    fn count(&mut self, target: Target, result: Result<bool, ApiError>) -> Result<(), ApiError> {
-        let Target { key, is_mid_work, .. } = target;
+    fn count(&mut self, key: String, result: Result<bool, ApiError>) -> Result<(), ApiError> {
         match result {
-            Ok(true) if self.overwrites => {
-                let kind = self.admin.kind();
-                tracing::warn!(target: "ordu::audit", kind, key, "an entity is overwritten");
-                self.tally.overwritten += 1;
-                self.tally.mid_work.extend(is_mid_work.then_some(key));
-            }
             Ok(true) => self.tally.created += 1,
             Ok(false) => {
                 self.tally.existing += 1;

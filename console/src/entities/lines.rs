@@ -13,6 +13,9 @@ use crate::model::{ApiError, ErrorCode, Line};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Proxies close silent connections, so a stream sends an empty line after this time.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
+
 #[derive(Clone)]
 pub(super) struct LineWriter(mpsc::Sender<Vec<u8>>);
 

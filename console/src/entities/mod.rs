@@ -3,11 +3,14 @@
 //! `model/json.rs` turns MessagePack into JSON and back, without the types. `gateway.rs` limits the
 //! concurrent requests, and logs each change.
 
+mod calls;
 mod changes;
 mod export;
 mod gateway;
+mod history;
 mod import;
 mod lines;
+mod list;
 mod reads;
 mod views;
 
@@ -26,17 +29,20 @@ const VALUE_BYTES_MAX: usize = 32 << 20;
 pub(crate) fn router<S>(live: Arc<Live>, allows_private_timers: bool) -> Router<S> {
     let routes = [
         ("/api/kinds", AccessLevel::Monitor, get(reads::kinds)),
-        ("/api/keys", AccessLevel::Read, get(reads::keys)),
+        ("/api/list", AccessLevel::Read, get(list::list)),
         ("/api/backlog", AccessLevel::Read, get(reads::backlog)),
         ("/api/find", AccessLevel::Read, get(reads::find)),
         ("/api/entity", AccessLevel::Read, get(reads::entity)),
+        ("/api/history", AccessLevel::Read, get(history::history)),
         ("/api/steps", AccessLevel::Read, get(reads::steps)),
         ("/api/rows", AccessLevel::Read, get(reads::rows)),
         ("/api/follow", AccessLevel::Read, get(reads::follow)),
         ("/api/state", AccessLevel::Read, get(reads::state)),
         ("/api/export", AccessLevel::Read, get(export::export)),
         ("/api/state", AccessLevel::Operator, post(changes::replace)),
-        ("/api/call", AccessLevel::Call, post(changes::call)),
+        ("/api/call", AccessLevel::Call, post(calls::call)),
+        ("/api/subscribe", AccessLevel::Call, post(calls::subscribe)),
+        ("/api/plan-run", AccessLevel::Operator, post(calls::plan_run)),
         ("/api/repair", AccessLevel::Operator, post(changes::repair)),
         ("/api/correct-call", AccessLevel::Operator, post(changes::correct_call)),
         ("/api/pause-calls", AccessLevel::Operator, post(changes::pause_calls)),

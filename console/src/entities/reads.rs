@@ -16,17 +16,17 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
 use crate::access::{AccessLevel, Granted};
-use crate::convert::text::{key_text, parse_key};
+use crate::convert::text::key_text;
 use crate::entities::gateway::{SharedGateway, key_of, not_found, required};
-use crate::entities::lines::{LineWriter, encode, respond};
+use crate::entities::lines::{LineWriter, SILENCE_MAX, encode, respond};
 use crate::entities::views;
 use crate::hex::{from_hex, to_hex};
 use crate::http::{HttpResult, JSON, bad_request, flag_of, json, limit_of, parameters};
 use crate::live::recording::now_ms;
-use crate::model::{ApiError, Backlog, Entity, ErrorCode, Json, Keys, Kind, Line, Rows, Steps};
+use crate::model::{ApiError, Backlog, Entity, ErrorCode, Json, Kind, Line, Rows, Steps};
 
-const PAGE_DEFAULT: usize = 100;
-const PAGE_MAX: usize = 1_000;
+pub(super) const PAGE_DEFAULT: usize = 100;
+pub(super) const PAGE_MAX: usize = 1_000;
 
 /// A job cannot have more steps.
 const STEPS_MAX: usize = 4_096;
@@ -38,55 +38,17 @@ const OWNER_TIMEOUT: Duration = Duration::from_millis(500);
 const FOLLOW_BEGINS_WITH: u64 = 10;
 const FOLLOW_PERIOD: Duration = Duration::from_millis(250);
 
-/// Proxies close silent connections.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
-
 pub(super) async fn kinds(
     State(gateway): SharedGateway,
-    Extension(access): Granted,
+    Extension(holder): Granted,
     uri: Uri,
 ) -> HttpResult {
     let [fresh] = parameters(&uri, ["fresh"])?;
     let mut kinds = gateway.live().kinds(flag_of(fresh, "fresh")?).await;
-    if !access.includes(AccessLevel::Read) {
+    if !holder.access.includes(AccessLevel::Read) {
         kinds = kinds.into_iter().map(Kind::without_keys).collect();
     }
     Ok(json(&kinds))
-}
-
-/// The parameter `changed_since` of a listing or an export.
-#[derive(Clone, Copy)]
-pub(super) struct ChangeFilter(Option<WallTime>);
-
-impl ChangeFilter {
-    pub(super) fn parse(parameter: Option<String>) -> Result<Self, ApiError> {
-        let since = parameter.map(|text| text.parse().map(WallTime::from_millis)).transpose();
-        since.map(Self).map_err(|_| bad_request("changed_since must be milliseconds since 1970"))
-    }
-
-    pub(super) async fn apply(
-        self,
-        admin: &EntityAdmin,
-        keys: &[Name],
-    ) -> Result<Vec<Name>, ApiError> {
-        match self.0 {
-            Some(since) => Ok(admin.changed_since(keys, since).await?),
-            None => Ok(keys.to_vec()),
-        }
-    }
-}
-
-pub(super) async fn keys(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
-    let [kind, after, limit, changed_since] =
-        parameters(&uri, ["kind", "after", "limit", "changed_since"])?;
-    let filter = ChangeFilter::parse(changed_since)?;
-    let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
-    let after = after.as_deref().map(parse_key).transpose()?;
-    let admin = gateway.reader(kind).await?;
-    let scanned = admin.keys(after.as_ref(), limit).await?;
-    let text = |key: &Name| key_text(key.as_bytes());
-    let keys = filter.apply(&admin, &scanned).await?.iter().map(text).collect();
-    Ok(json(&Keys { keys, next: scanned.get(limit - 1).map(text) }))
 }
 
 pub(super) async fn backlog(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
@@ -142,6 +104,7 @@ pub(super) async fn entity(State(gateway): SharedGateway, uri: Uri) -> HttpResul
         problem: entity.defect.or_else(|| admin.check(state?)),
         bytes: entity.bytes,
         collections: collections.iter().map(views::collection).collect(),
+        history: state.map_or(0, |state| state.history().entries()),
         calls,
         has_more_calls: entity.has_more_calls,
     }))
@@ -160,7 +123,10 @@ pub(super) async fn steps(State(gateway): SharedGateway, uri: Uri) -> HttpResult
     let job = job.ok_or_else(|| not_found(format!("the entity lists no job {id} now")))?;
     let all = admin.steps(&key, job).await?;
     let earlier = all.len().saturating_sub(last);
-    Ok(json(&Steps { steps: all[earlier..].iter().map(views::step).collect(), earlier }))
+    Ok(json(&Steps {
+        steps: all[earlier..].iter().map(|step| views::step(job, step)).collect(),
+        earlier,
+    }))
 }
 
 /// Returns the text for an editor. A parser in the client could reorder its fields.

@@ -1,8 +1,8 @@
 //! Turns the parts of a stored entity into the model.
 
-use ordu::WallTime;
 use ordu::admin::{self, StoredCollection, StoredEntry, StoredStep, StoredTimer};
 use ordu::inspect::EntityLocation;
+use ordu::{JobId, WallTime};
 
 use crate::convert::text::millis;
 use crate::hex::to_hex;
@@ -85,14 +85,15 @@ pub(super) fn stored_call(
     }
 }
 
-pub(super) fn step(step: &StoredStep) -> Step {
+pub(super) fn step(job: JobId, step: &StoredStep) -> Step {
     let (state, result) = match step.result.as_deref().map(Json::from_stored_result) {
         None => (StepState::Waiting, Json::default()),
         Some(Ok(value)) => (StepState::Done, value),
         Some(Err(error)) => (StepState::Failed, error),
     };
     let receiver = step.receiver.as_ref().map(entity_name);
-    Step { name: step.name.clone(), state, receiver, result }
+    let key = receiver.is_none().then(|| job.step_key(&step.name).to_string());
+    Step { name: step.name.clone(), state, receiver, key, result }
 }
 
 /// Returns the state of `call` and the time of its next attempt. Only the owner knows which call a

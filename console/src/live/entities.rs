@@ -137,6 +137,8 @@ fn method(method: &PublicMethod) -> Method {
         name: method.name().to_owned(),
         parameters: parameters.map(|&(name, ty)| (name.to_owned(), ty.to_owned())).collect(),
         only_reads: method.only_reads(),
+        exposed: method.is_exposed(),
+        is_log: method.is_log(),
     }
 }
 

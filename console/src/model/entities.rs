@@ -21,15 +21,44 @@ impl fmt::Display for EntityName {
     }
 }
 
-/// One page of the keys of a kind, in the order of their hashes.
+/// One page of the entities of a kind that pass a filter, in the order of the hashes of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Keys {
-    /// A key that is no printable text is `$hex:` and its digits, in all of the model.
-    pub keys: Vec<String>,
+pub struct List {
+    /// The entities.
+    pub entities: Vec<ListedEntity>,
     /// The parameter `after` for the next page; `None` on the last page. With a filter, a page
     /// can be empty although more follow.
     pub next: Option<String>,
+    /// How many entities the page has looked at.
+    pub scanned: usize,
+    /// The paths in the filter that none of those has.
+    pub absent_paths: Vec<String>,
+    /// The same for its values, each as `PATH=VALUE`.
+    pub absent_values: Vec<String>,
+}
+
+/// An entity in a [`List`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ListedEntity {
+    /// A key that is no printable text is `$hex:` and its digits, in all of the model.
+    pub key: String,
+    /// When its state, a map or a log last changed.
+    pub changed_ms: Option<u64>,
+    /// The names of its first 32 top-level fields, each with up to 60 characters for people. If the
+    /// state is a single value, its name is empty.
+    pub fields: Vec<(String, String)>,
+    /// Why no release can read it. It is then listed whether or not its fields would match.
+    pub problem: Option<String>,
+}
+
+/// The result of the check of a repair run.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PlannedRun {
+    /// The name to pass with each call.
+    pub run: String,
 }
 
 /// The stored work of a kind.
@@ -70,6 +99,8 @@ pub struct Entity {
     pub bytes: usize,
     /// The maps and the logs in its state.
     pub collections: Vec<Collection>,
+    /// The number of entries in its [history](super::History).
+    pub history: u64,
     /// Its first messages, timers, jobs and open asks, up to 100 of each.
     pub calls: Vec<StoredCall>,
     /// Whether it may have more stored calls than are listed.
@@ -203,6 +234,8 @@ pub struct Step {
     pub state: StepState,
     /// The entity to which it writes, if it is a write.
     pub receiver: Option<EntityName>,
+    /// The idempotency key that it has got for an outside service. A write has none.
+    pub key: Option<String>,
     /// Its value, or its error if it has failed; `null` while it waits.
     pub result: Json,
 }
@@ -293,6 +326,8 @@ pub struct Reply {
     pub text: String,
     /// What the method has returned.
     pub reply: Json,
+    /// Whether that is an `Err`.
+    pub is_err: bool,
 }
 
 /// A change of one entity, as in `{"restart_call": "03af"}` or `"delete"`.

@@ -13,6 +13,10 @@ const TAGS: [&str; 6] = ["$int", "$float", "$bytes", "$map", "$version", "$ext"]
 /// With its feature `arbitrary_precision`, `serde_json` passes a fraction under this key.
 const PRECISE_NUMBER: &str = "$serde_json::private::Number";
 
+/// How many fields of a state a list shows, and how much of each.
+const CELLS_MAX: usize = 32;
+const CELL_CHARS_MAX: usize = 60;
+
 /// JavaScript and jq round a larger integer.
 const EXACT_MAX: u64 = 1 << 53;
 
@@ -54,11 +58,63 @@ impl Json {
         }
     }
 
+    pub(crate) fn number(number: u64) -> Self {
+        Self(number.into())
+    }
+
+    pub(crate) fn text(text: String) -> Self {
+        Self(text.into())
+    }
+
+    pub(crate) fn object(fields: impl IntoIterator<Item = (String, Self)>) -> Self {
+        Self(Value::Map(fields.into_iter().map(|(name, value)| (name.into(), value.0)).collect()))
+    }
+
+    /// Returns the names of the first top-level fields, each with a short text for a table.
+    pub(crate) fn cells(&self) -> Vec<(String, String)> {
+        let is_struct =
+            |fields: &&Vec<(Value, Value)>| fields.iter().all(|(name, _)| name.is_str());
+        let Some(fields) =
+            self.0.as_map().filter(is_struct).filter(|_| length_of(&self.0).is_none())
+        else {
+            return vec![(String::new(), cell(&self.0))];
+        };
+        let named = |(name, value): &(Value, Value)| (cell(name), cell(value));
+        fields.iter().take(CELLS_MAX).map(named).collect()
+    }
+
+    /// Returns the fields of an object; none for another value.
+    pub fn fields(&self) -> Vec<(String, Self)> {
+        let named =
+            |(name, value): &(Value, Value)| Some((name.as_str()?.into(), Self(value.clone())));
+        self.0.as_map().into_iter().flatten().filter_map(named).collect()
+    }
+
     pub(crate) fn to_stored(&self) -> ordu::Blob {
         let mut bytes = Vec::new();
         rmpv::encode::write_value(&mut bytes, &self.0).expect("a vector has room");
         bytes.into()
     }
+}
+
+/// Returns a text without its quotes, so that it can be copied into a filter.
+fn cell(value: &Value) -> String {
+    let text = match (value.as_str(), length_of(value)) {
+        (Some(text), _) => text.to_owned(),
+        (None, Some(1)) => "1 entry".to_owned(),
+        (None, Some(length)) => format!("{length} entries"),
+        (None, None) => serde_json::to_string(&Shown(value)).unwrap_or_default(),
+    };
+    match text.char_indices().nth(CELL_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
+}
+
+/// Returns the number of entries if `value` stands for a map or a log.
+fn length_of(value: &Value) -> Option<u64> {
+    let in_log = || value["last"].as_u64()?.checked_sub(value["truncated"].as_u64()?);
+    value["$rows"].as_str().and(value["len"].as_u64().or_else(in_log))
 }
 
 impl Default for Json {

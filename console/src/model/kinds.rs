@@ -112,4 +112,8 @@ pub struct Method {
     pub parameters: Vec<(String, String)>,
     /// Whether it leaves the state and the timers as they are.
     pub only_reads: bool,
+    /// Whether `AccessLevel::Call` may use it too.
+    pub exposed: bool,
+    /// Whether it returns a log, to which one subscribes.
+    pub is_log: bool,
 }

@@ -20,10 +20,17 @@ pub enum Line {
         /// The kind of its entities.
         kind: String,
     },
-    /// An entity. The entries of its maps and logs follow.
+    /// An entity. The entries of its maps, its logs and its history follow.
     Entity(ExportedEntity),
     /// An entry of the last entity, or of the followed log.
     Entry(Entry),
+    /// An entry of an exposed log.
+    Item {
+        /// The parameter `after` with which a new subscription continues.
+        position: String,
+        /// The value.
+        value: Json,
+    },
     /// The export lacks an entity, or the rest of the last one.
     Failure {
         /// The key of that entity.
@@ -98,11 +105,6 @@ pub struct Timer {
 pub struct Imported {
     /// The entities that it has created.
     pub created: u64,
-    /// The entities that it has overwritten.
-    pub overwritten: u64,
-    /// The overwritten entities that had a job, a message or an `ask` in the backup, or a timer
-    /// that has fallen due since. If that work has finished, the restored state lacks its result.
-    pub mid_work: Vec<String>,
     /// The selected keys that the export does not contain. These entities are unchanged.
     pub missing: Vec<String>,
     /// Those that existed, and have stayed as they were.

@@ -5,6 +5,7 @@
 
 mod detail;
 mod entities;
+mod history;
 mod json;
 mod kinds;
 mod lines;
@@ -14,9 +15,10 @@ mod update;
 
 pub use self::detail::{ChildDetail, Mailbox};
 pub use self::entities::{
-    Backlog, CallRole, CallState, Collection, Entity, EntityName, Entry, Keys, Location, Repair,
-    Reply, Rows, Step, StepState, Steps, StoredCall, Turn,
+    Backlog, CallRole, CallState, Collection, Entity, EntityName, Entry, List, ListedEntity,
+    Location, PlannedRun, Repair, Reply, Rows, Step, StepState, Steps, StoredCall, Turn,
 };
+pub use self::history::{Cause, Change, EndedJob, History, HistoryEntry, TurnAction};
 pub use self::json::Json;
 pub use self::kinds::{Entities, Kind, Method, StuckCall};
 pub use self::lines::{ExportedEntity, Imported, Line, Timer};

@@ -21,7 +21,7 @@ const CALLERS: &[AccessLevel] = &[AccessLevel::Call, AccessLevel::Operator];
 const OPERATORS: &[AccessLevel] = &[AccessLevel::Operator];
 
 /// Every route with data, and who may use it.
-const ROUTES: [(&str, &str, &[AccessLevel]); 27] = [
+const ROUTES: [(&str, &str, &[AccessLevel]); 30] = [
     ("GET", "metrics", MONITORS),
     ("GET", "api/snapshot", MONITORS),
     ("GET", "api/overview", MONITORS),
@@ -32,10 +32,11 @@ const ROUTES: [(&str, &str, &[AccessLevel]); 27] = [
     ("GET", "api/plan", MONITORS),
     ("POST", "api/action", OPERATORS),
     ("GET", "api/kinds", MONITORS),
-    ("GET", "api/keys", READERS),
+    ("GET", "api/list", READERS),
     ("GET", "api/backlog", READERS),
     ("GET", "api/find", READERS),
     ("GET", "api/entity", READERS),
+    ("GET", "api/history", READERS),
     ("GET", "api/steps", READERS),
     ("GET", "api/rows", READERS),
     ("GET", "api/follow", READERS),
@@ -43,6 +44,8 @@ const ROUTES: [(&str, &str, &[AccessLevel]); 27] = [
     ("GET", "api/export", READERS),
     ("POST", "api/state", OPERATORS),
     ("POST", "api/call", CALLERS),
+    ("POST", "api/subscribe", CALLERS),
+    ("POST", "api/plan-run", OPERATORS),
     ("POST", "api/repair", OPERATORS),
     ("POST", "api/correct-call", OPERATORS),
     ("POST", "api/pause-calls", OPERATORS),
@@ -55,7 +58,8 @@ const CORDON: &str = r#"{"action": "cordon", "node": "a"}"#;
 /// A router lists its paths only in its debug output. The next test covers the methods.
 #[tokio::test]
 async fn table_lists_every_path_of_the_router() {
-    let console = Console::new(started(builder("a")).await).token(AccessLevel::Monitor, TOKEN);
+    let console =
+        Console::new(started(builder("a")).await).token("ann", AccessLevel::Monitor, TOKEN);
     let debug = format!("{:?}", console.router().unwrap());
     let mut served =
         BTreeSet::from_iter(debug.split('"').filter_map(|text| text.strip_prefix('/')));
@@ -72,7 +76,7 @@ async fn each_token_opens_only_its_own_routes() {
     let mut console =
         Console::new(node.clone()).allow_private_timers().without_token(AccessLevel::Operator);
     for access in ALL {
-        console = console.token(access, format!("{TOKEN}-{access:?}"));
+        console = console.token("ann", access, format!("{TOKEN}-{access:?}"));
     }
     let http = serve(console).await;
     assert_eq!(http.get("api/health").await.status, 401);
@@ -114,13 +118,15 @@ async fn console_is_never_open_by_accident() {
         let router = console
             .clone()
             .without_token(AccessLevel::Monitor)
-            .token(AccessLevel::Operator, token)
+            .token("ann", AccessLevel::Operator, token)
             .router();
         assert!(matches!(router, Err(ConsoleError::InvalidToken)), "{token}");
     }
-    let console = console.token(AccessLevel::Operator, TOKEN);
-    let ambiguous = console.clone().token(AccessLevel::Read, TOKEN).router();
+    let console = console.token("ann", AccessLevel::Operator, TOKEN);
+    let ambiguous = console.clone().token("ann", AccessLevel::Read, TOKEN).router();
     assert!(matches!(ambiguous, Err(ConsoleError::InvalidToken)));
+    let swapped = console.clone().token(TOKEN, AccessLevel::Read, "support-department").router();
+    assert!(matches!(swapped, Err(ConsoleError::InvalidToken)));
     assert!(!format!("{console:?}").contains(TOKEN));
     let server = console.clone().serve("0.0.0.0:0").await.unwrap();
     assert!(server.url().starts_with("http://127.0.0.1:"));
@@ -130,7 +136,7 @@ async fn console_is_never_open_by_accident() {
 #[tokio::test]
 async fn token_guards_all_routes_with_data() {
     let node = started(builder("a")).await;
-    let http = serve(Console::new(node.clone()).token(AccessLevel::Operator, TOKEN)).await;
+    let http = serve(Console::new(node.clone()).token("ann", AccessLevel::Operator, TOKEN)).await;
     for path in ["", "index.html", "healthz", "readyz"] {
         assert_eq!(http.get(path).await.status, 200, "{path}");
     }

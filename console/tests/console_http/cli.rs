@@ -27,7 +27,7 @@ pub(crate) struct Cli {
 
 impl Cli {
     /// Returns the exit status, the output and the errors of a command.
-    async fn run(&self, words: &str) -> (i32, String, String) {
+    pub(crate) async fn run(&self, words: &str) -> (i32, String, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ordu"));
         command.args(words.split(' ')).env("ORDU_URL", &self.url).env("ORDU_TOKEN", self.token);
         command.env("VISUAL", if cfg!(windows) { "cmd /c rem" } else { "true" });
@@ -52,7 +52,7 @@ impl Cli {
 async fn commands_show_and_change_the_cluster() {
     let (a, b, _) = pair(builder("a")).await;
     let cli = Cli {
-        url: serve(Console::new(a.clone()).token(AccessLevel::Operator, TOKEN)).await.url,
+        url: serve(Console::new(a.clone()).token("ann", AccessLevel::Operator, TOKEN)).await.url,
         token: TOKEN,
     };
 
@@ -92,7 +92,8 @@ async fn commands_show_and_change_the_cluster() {
 #[tokio::test]
 async fn exit_status_tells_what_went_wrong() {
     let node = started(builder("a")).await;
-    let url = serve(Console::new(node.clone()).token(AccessLevel::Operator, TOKEN)).await.url;
+    let url =
+        serve(Console::new(node.clone()).token("ann", AccessLevel::Operator, TOKEN)).await.url;
     let cli = Cli { url: url.clone(), token: TOKEN };
     // A stranger causes only a warning.
     let mut stranger = TcpStream::connect(node.local_addr().as_str()).unwrap();
@@ -117,7 +118,6 @@ async fn exit_status_tells_what_went_wrong() {
         ("evict a --yes", 1, "a is not down"),
         ("evict z --yes", 4, "not a member"),
         ("keys room --changed-since 2027-03-01T14:00", 2, "with its offset"),
-        ("import room --overwrite --yes", 2, "--keys"),
         ("kinds counter", 4, "no member has the kind"),
         ("children --node z", 4, "not a member"),
         ("names --registry other", 4, "there is no registry"),
@@ -168,7 +168,7 @@ async fn drain_fails_if_a_state_is_lost() {
     let b = started(builder("b").child::<Brittle>(()).seeds([a.local_addr()])).await;
     converge(&b).await;
     let cli = Cli {
-        url: serve(Console::new(b).token(AccessLevel::Operator, TOKEN)).await.url,
+        url: serve(Console::new(b).token("ann", AccessLevel::Operator, TOKEN)).await.url,
         token: TOKEN,
     };
     let (status, _, errors) = cli.run("drain a").await;
@@ -195,7 +195,7 @@ async fn commands_show_and_repair_an_entity() {
     let calls = async || cli.json("entity room 1&2").await["calls"].take();
     let before = calls().await;
     let [timer, job] = [0, 1].map(|index| before[index]["id"].as_str().unwrap());
-    assert!(text.contains(timer) && text.contains(job), "{text}");
+    assert!(!text.contains(timer) && !text.contains(job), "they have names: {text}");
     cli.text("restart-call room 1&2 clean").await;
     wait_until("another failure", async || {
         let job = &calls().await[1];
@@ -259,7 +259,7 @@ async fn kind_without_code_is_exported_deleted_and_imported_elsewhere() {
     assert_eq!(cli.text("rows room 4 /bar").await, "[\"tea\",2]  6\n");
 }
 
-fn file_with(text: &str) -> tempfile::TempPath {
+pub(crate) fn file_with(text: &str) -> tempfile::TempPath {
     let path = tempfile::NamedTempFile::new().expect("there is a folder for it").into_temp_path();
     fs::write(&path, text).expect("the disk has space");
     path
@@ -330,40 +330,27 @@ async fn bulk_action_fails_while_more_calls_are_stuck_than_are_listed() {
     assert!(status == 1 && errors.contains("run the command again"), "{errors}");
 }
 
-/// The backup takes several requests, each of which lacks most of the chosen keys.
 #[tokio::test]
-async fn overwrite_names_each_entity_that_it_has_not_simply_restored() {
+async fn import_with_keys_creates_only_those_and_names_the_missing_ones() {
     let (node, http) = hotel(&MemoryStore::new()).await;
     let cli = Cli { url: http.url, token: "" };
-    let room = |key| node.entity::<Room>(key);
-    let old = ["plain", "busy", "untimed", "unpaused", "unchosen"];
-    for key in old {
-        room(key).book("x".repeat(600_000)).timeout(TIMEOUT).await.unwrap();
+    // The backup takes several requests, each of which lacks most of the chosen keys.
+    for key in ["1", "2", "3", "4", "5"] {
+        node.entity::<Room>(key).book("x".repeat(600_000)).timeout(TIMEOUT).await.unwrap();
     }
-    room("busy").order_cleaning().timeout(TIMEOUT).await.unwrap();
     let backup = file_with(&cli.text("export room").await);
-    for key in old.into_iter().chain(["new"]) {
-        room(key).book("bad".into()).timeout(TIMEOUT).await.unwrap();
-        cli.text(&format!("pause-calls room {key}")).await;
-    }
-    cli.text("resume-calls room unpaused").await;
-    cli.text("discard-call room untimed leave --yes").await;
+    let deleted = file_with("1\n2\n3\n");
+    cli.text(&format!("delete room --keys {} --yes", deleted.display())).await;
+    node.entity::<Room>("4").book("new".into()).timeout(TIMEOUT).await.unwrap();
 
-    let keys = file_with("plain\nbusy\nuntimed\nunpaused\nnew\n");
-    let import = format!("import room {} --overwrite --keys {}", backup.display(), keys.display());
-    assert_eq!(cli.run(&import).await.0, 2);
-    let (status, output, errors) = cli.run(&format!("{import} --yes --json")).await;
+    let keys = file_with("1\n3\n4\n9\n");
+    let import = format!("import room {} --keys {} --json", backup.display(), keys.display());
+    let (status, output, errors) = cli.run(&import).await;
     let result: Imported = serde_json::from_str(&output).expect(&errors);
-    assert_eq!((status, result.overwritten, result.failed), (1, 3, 1));
-    let mut mid_work = result.mid_work;
-    mid_work.sort();
-    assert_eq!(mid_work, ["busy", "untimed"]);
-    assert_eq!(result.missing, ["new"]);
-    assert!(errors.contains("unpaused: invalid entity: it is not paused"), "{errors}");
-    for key in old.into_iter().chain(["new"]) {
-        let is_restored = room(key).guest().timeout(TIMEOUT).await.unwrap() != "bad";
-        assert_eq!(is_restored, ["plain", "busy", "untimed"].contains(&key), "{key}");
-    }
+    assert_eq!((status, result.created, result.existing), (1, 2, 1));
+    assert_eq!(result.missing, ["9"]);
+    assert_eq!(cli.text("keys room").await.lines().count(), 4);
+    assert_eq!(node.entity::<Room>("4").guest().timeout(TIMEOUT).await.unwrap(), "new");
 
     cli.text("pause-calls room").await;
     let (status, _, errors) =

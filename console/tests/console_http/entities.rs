@@ -40,8 +40,8 @@ async fn reading_calling_and_changing_need_their_own_access() {
     let reader = serve(console.clone().without_token(AccessLevel::Read)).await;
     let caller = serve(console.without_token(AccessLevel::Call)).await;
 
-    let of_kind = ["keys", "backlog", "export"].map(|route| format!("{route}?kind=room"));
-    let of_entity = ["entity?", "state?", "rows?path=diary&", "follow?path=diary&"];
+    let of_kind = ["list", "backlog", "export"].map(|route| format!("{route}?kind=room"));
+    let of_entity = ["entity?", "history?", "state?", "rows?path=diary&", "follow?path=diary&"];
     let of_entity = of_entity.map(|route| format!("{route}{ROOM}"));
     for route in of_kind.into_iter().chain(of_entity).chain(["find?key=1".into()]) {
         let path = format!("api/{route}");
@@ -65,9 +65,13 @@ async fn reading_calling_and_changing_need_their_own_access() {
     let call = format!("call?{ROOM}&method=guest");
     assert_eq!(post(&all, &call, "{}").await.json::<Value>()["reply"], "Ada");
     assert_eq!(post(&caller, &call, "{}").await.json::<Value>()["reply"], "Ada");
-    for private in ["leave", "clean", "cleaned", "$versions"] {
-        let refused = post(&caller, &format!("call?{ROOM}&method={private}"), "{}").await;
-        assert_eq!(refused.error(), "404 not_found", "{private}");
+    for hidden in ["book", "leave", "clean", "cleaned", "$versions", "diary", "unknown"] {
+        let refused = post(&caller, &format!("call?{ROOM}&method={hidden}"), "{}").await;
+        assert_eq!(refused.error(), "403 forbidden", "{hidden}");
+    }
+    for hidden in ["private_diary", "guest"] {
+        let refused = post(&caller, &format!("subscribe?{ROOM}&method={hidden}"), "{}").await;
+        assert_eq!(refused.error(), "403 forbidden", "{hidden}");
     }
     post(&all, &format!("pause-calls?{ROOM}"), "{}").await.json::<Value>();
     for (http, path, has_keys) in
@@ -137,7 +141,7 @@ async fn bad_changes_say_what_is_wrong_and_change_nothing() {
         ("call?method=$versions&", "{}", 404, "no public method"),
         ("call?method=book&", "{}", 400, "missing field `guest`"),
         ("call?method=guest&", r#"{"of":1}"#, 400, "no parameter `of`"),
-        ("call?method=guest&idempotency_key=&", "{}", 400, "idempotency key is empty"),
+        ("call?method=guest&idempotency_key=&", "{}", 400, "or the run is empty"),
         ("call?method=flood&", "{}", 409, "under water"),
         ("repair?", r#"{"restart_call":"03"}"#, 404, "no stored call 03"),
         ("repair?", r#"{"discard_call":"zz"}"#, 404, "no stored call zz"),
@@ -304,16 +308,24 @@ async fn deletion_names_the_message_that_blocks_it() {
 }
 
 #[tokio::test]
-async fn overwrite_needs_a_selection() {
-    let (node, http) = hotel(&MemoryStore::new()).await;
-    node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
-    node.admin().pause_calls().timeout(TIMEOUT).await.unwrap();
-    let before = export(&http).await;
-    let headers = ["Content-Type: application/x-ndjson"];
-    let body = before.replace("Ada", "Eve");
-    let response = http.send("POST", "api/import?kind=room&overwrite=true", &headers, &body).await;
-    assert_eq!(response.error(), "400 bad_request");
-    assert_eq!(export(&http).await, before);
+async fn caller_follows_an_exposed_log_and_resumes_after_a_position() {
+    let (node, _) = hotel(&MemoryStore::new()).await;
+    let caller = serve(Console::new(node.clone()).without_token(AccessLevel::Call)).await;
+    let mut after = String::new();
+    for text in ["first", "second"] {
+        let route = format!("api/subscribe?{ROOM}&method=diary&after={after}");
+        let (response, reader) = caller.open("POST", &route, &[JSON], "{}").await;
+        assert_eq!(response.status, 200);
+        node.entity::<Room>("1").write(text.into(), 1).timeout(TIMEOUT).await.unwrap();
+        let mut lines = reader.lines();
+        let item = loop {
+            if let Ok(mut line) = lines.next_line().await.unwrap().unwrap().parse::<Value>() {
+                break line["item"].take();
+            }
+        };
+        assert_eq!(item["value"], text);
+        after = item["position"].as_str().unwrap().to_owned();
+    }
 }
 
 /// Has the same number in its state and in its map.

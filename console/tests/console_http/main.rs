@@ -6,6 +6,8 @@ mod api;
 mod cli;
 mod cluster;
 mod entities;
+#[cfg(feature = "cli")]
+mod history;
 mod http;
 mod rooms;
 #[cfg(all(feature = "cli", unix))]

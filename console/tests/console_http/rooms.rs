@@ -30,8 +30,18 @@ impl Room {
         cx.set_periodic_timer("leave", DAY, cx.handle().leave());
     }
 
+    #[ordu(expose)]
     pub(crate) fn guest(&self) -> String {
         self.guest.clone()
+    }
+
+    #[ordu(expose)]
+    fn diary(&self) -> &Log<String> {
+        &self.diary
+    }
+
+    pub(crate) fn private_diary(&self) -> &Log<String> {
+        &self.diary
     }
 
     pub(crate) fn write(&mut self, text: String, times: usize) {

@@ -63,8 +63,13 @@ async fn last_steps_show_their_states_and_results_until_the_job_ends() {
     let Steps { steps, earlier, .. } = http.get(&route).await.json();
     assert_eq!((steps.len(), earlier), (100, PHOTOS + 4 - 100));
     let [bus, ferry] = ["bus", "ferry"].map(|key| json!({"kind": "trip", "key": key}));
+    let mut last = http.get(&format!("{route}&last=5")).await.json::<Value>()["steps"].take();
+    for step in last.as_array_mut().unwrap() {
+        let key = step.as_object_mut().unwrap().remove("key").unwrap();
+        assert_eq!(key.is_string(), step["receiver"].is_null(), "only a write needs no key");
+    }
     assert_eq!(
-        http.get(&format!("{route}&last=5")).await.json::<Value>()["steps"],
+        last,
         json!([
             {"name": "photo 119", "state": "done", "receiver": null, "result": 119},
             {"name": "hotel", "state": "failed", "receiver": null, "result": "no rooms"},

@@ -112,6 +112,7 @@ impl Node {
                 attempt: None,
                 seen: CommitId::default(),
                 max_staleness_ms: 0,
+                by: None,
             };
             let response = self.serve(store, request, deadline);
             match retries.handle(self.now(), Ok(response)) {

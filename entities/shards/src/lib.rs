@@ -130,7 +130,7 @@ pub use crate::calls::error::{EntityError, NotRunCause, UnknownCause};
 pub use crate::calls::fair_queue::QueuePosition;
 pub use crate::calls::idempotency::KEPT_MESSAGE_BYTES_MAX;
 pub use crate::calls::protocol::{
-    Action, EntityCallId, REPLY_BYTES_MAX, Repair, Request, Response,
+    Action, EntityCallId, Principal, REPLY_BYTES_MAX, Repair, Request, Response,
 };
 pub use crate::cluster_clock::{ClockReading, ClusterClock};
 pub use crate::interface::event::{
@@ -139,11 +139,12 @@ pub use crate::interface::event::{
 };
 pub use crate::interface::{
     CallCommand, Config, Control, EntityId, Feed, FeedUpdate, Finished, IncomingRequest, Input,
-    JobCommand, KindConfig, Output, Receiver, Reply, ShardId, Shell, StateChange, Turn, TurnId,
-    TurnOutcome, Work,
+    JobCommand, KindConfig, Output, Receiver, Reply, ShardId, Shell, StateChange, Turn, TurnCause,
+    TurnId, TurnOutcome, Work,
 };
 pub use crate::ownership::store_watch::{StoreProbe, StoreWatch, UnavailableReason};
 pub use crate::records::entity_record::EntityRecord;
+pub use crate::records::history::HISTORY_COLLECTION;
 pub use crate::records::shard_record::ShardRecord;
 pub use crate::rollback::RollbackCause;
 pub use crate::rows::{
@@ -158,6 +159,7 @@ pub use crate::stored_calls::job::{
 };
 pub use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
 pub use crate::stored_calls::message::{Argument, Delivery, Message};
+pub use crate::stored_calls::note::{EndedJob, Note, NotedEvent, NotedRepair};
 pub use crate::stored_calls::queue::Queue;
 pub use crate::stored_calls::step::{NewStep, STEPS_MAX, Step, StepState, StepWork};
 pub use crate::stored_calls::timer::{Repeat, Timer};

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | empty | the record |
 //! | 1, an idempotency key | the call that had this key |
-//! | 2, a generation, the id of a collection, a key | an entry of a map or a log |
+//! | 2, a generation, the id of a collection, a key | an entry of a map, a log or the history |
 //! | 3, a sender, a stamp | a message |
 //! | 4, a generation, a name | a timer |
 //! | 5, a generation, a name | a job |

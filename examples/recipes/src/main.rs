@@ -15,6 +15,7 @@ mod provider_limit;
 mod room;
 mod saga;
 mod singleton;
+mod sql_table;
 mod transfer;
 mod worker_per_device;
 
@@ -23,7 +24,7 @@ use std::process::ExitCode;
 
 type Main = fn() -> Result<(), Box<dyn Error>>;
 
-const RECIPES: [(&str, Main); 12] = [
+const RECIPES: [(&str, Main); 13] = [
     ("existing-code", existing_code::main),
     ("singleton", singleton::main),
     ("worker-per-device", worker_per_device::main),
@@ -36,6 +37,7 @@ const RECIPES: [(&str, Main); 12] = [
     ("agent", agent::main),
     ("daily-job", daily_job::main),
     ("index-entity", index_entity::main),
+    ("sql-table", sql_table::main),
 ];
 
 fn main() -> ExitCode {

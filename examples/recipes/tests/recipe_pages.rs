@@ -42,6 +42,7 @@ fn programs_that_end_print_what_their_pages_show() {
         "fan-out",
         "provider-limit",
         "index-entity",
+        "sql-table",
     ];
     for mut program in recipes.map(Program::start) {
         program.assert_shown(0, &Vec::from_iter(program.lines()));

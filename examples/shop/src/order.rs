@@ -52,7 +52,7 @@ pub(crate) struct Order {
     charge: Option<JobId>,
 }
 
-#[ordu::entity(kind = "order", env = OrderEnv)]
+#[ordu::entity(kind = "order", env = OrderEnv, history)]
 impl Order {
     /// A retry changes nothing. Returns `None` if the order is for another purchase.
     pub(crate) fn place(&mut self, purchase: Purchase, cx: &mut Turn<Self>) -> Option<Status> {

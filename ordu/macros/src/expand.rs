@@ -172,8 +172,11 @@ fn entity_impl(actor: &Actor) -> TokenStream {
         let message = message_name(job);
         quote!(#(#cfgs)* ::ordu::manual::JobHandler::of::<#message>())
     });
+    let Options { history, redacted, .. } = &actor.options;
     quote! {
         impl ::ordu::Entity for #ty {
+            const HISTORY: u64 = #history;
+            const REDACTED: &'static [&'static str] = &[#(#redacted),*];
             const HAS_START_HOOK: bool = #has_start_hook;
             const HAS_STOP_HOOK: bool = #has_stop_hook;
             const JOBS: &'static [::ordu::manual::JobHandler<Self>] = &[#(#jobs),*];
@@ -307,7 +310,7 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
     let (given, _) = split_parameters(method);
     let none = given.is_empty().then(|| quote!(none: ::ordu::internal::NoArguments));
     let transparent = (method.role == Role::Receive || none.is_some()).then(|| quote!(transparent));
-    let fields = given.iter().map(|Parameter { name, ty, serde }| {
+    let fields = given.iter().map(|Parameter { name, ty, serde, .. }| {
         // A parameter keeps its name in messages when a release stops using it.
         let text = name.unraw().to_string();
         let rename = text.strip_prefix('_').map(|text| quote!(#[serde(rename = #text)]));
@@ -365,12 +368,14 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
         if method.role == Role::Gap { "#gap" } else { method.role.name().unwrap_or_default() };
     let (given, reply) = split_parameters(method);
     let arguments = given.iter().map(|Parameter { name, .. }| quote!(self.#name));
+    let redacted = redacted_parameters(method);
     if let Role::Job(_) = method.role {
         let output = &method.output;
         let body = call(actor, method, arguments);
         return quote_spanned! {place(method)=>
             impl ::ordu::manual::JobMethod<#ty> for #message {
                 const NAME: &'static str = #name;
+                #redacted
                 type Output = #output;
 
                 async fn run(self, cx: &::ordu::Job<#ty>) -> #output {
@@ -390,6 +395,7 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
         return quote_spanned! {place(method)=>
             impl ::ordu::manual::ReplyMethod<#ty> for #message {
                 const NAME: &'static str = #name;
+                #redacted
                 type Value = #value;
 
                 async fn run(
@@ -407,10 +413,14 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
         };
     }
     let mut body = call(actor, method, [quote!(actor)].into_iter().chain(arguments));
+    let is_exposed = method.is_exposed;
+    let parameters = public_parameters(method);
     if let Some(entry) = &method.log_entry {
         return quote_spanned! {place(method)=>
             impl ::ordu::manual::LogMethod<#ty> for #message {
                 const NAME: &'static str = #name;
+                const EXPOSED_PARAMETERS: Option<&'static [(&'static str, &'static str)]> =
+                    #parameters;
                 type Entry = #entry;
 
                 fn log(self, actor: &#ty) -> ::core::option::Option<&::ordu::Log<#entry>> {
@@ -424,13 +434,14 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     }
     let reply = reply_type(method);
     let only_reads = method.only_reads;
-    let parameters = public_parameters(method);
     let context = context_type(actor);
     quote_spanned! {place(method)=>
         impl ::ordu::manual::Method<#ty> for #message {
             const NAME: &'static str = #name;
             const ONLY_READS: bool = #only_reads;
             const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = #parameters;
+            const IS_EXPOSED: bool = #is_exposed;
+            #redacted
             type Reply = #reply;
 
             async fn run(
@@ -448,13 +459,29 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     }
 }
 
+fn redacted_parameters(method: &Function) -> Option<TokenStream> {
+    let (given, reply) = split_parameters(method);
+    // A caller of an older release can send a value under an alias. So unless the name is certain,
+    // all arguments are left out.
+    let name_of = |given: &Parameter| {
+        let has_alias =
+            given.serde.iter().any(|serde| serde.to_token_stream().to_string().contains("alias"));
+        given.field().filter(|_| !has_alias)
+    };
+    let given = given.iter().filter(|given| given.is_redacted);
+    let mut names =
+        Vec::from_iter(given.map(|given| name_of(given).unwrap_or_else(|| "..".into())));
+    names.extend(reply.filter(|reply| reply.is_redacted).map(|_| "#reply".to_owned()));
+    (!names.is_empty()).then(|| quote!(const REDACTED: &'static [&'static str] = &[#(#names),*];))
+}
+
 fn public_parameters(method: &Function) -> TokenStream {
     let is_private = match &method.visibility {
         Visibility::Public(_) => false,
         Visibility::Restricted(within) => within.path.is_ident("self"),
         Visibility::Inherited => true,
     };
-    if is_private {
+    if !method.is_exposed && (is_private || method.log_entry.is_some()) {
         return quote!(None);
     }
     let parameters = method.parameters.iter().map(|parameter| {

@@ -31,7 +31,8 @@ pub(crate) fn expand(arguments: TokenStream, function: &mut ItemFn) -> TokenStre
 
 fn traits(arguments: TokenStream, ItemFn { sig, .. }: &ItemFn) -> Result<TokenStream> {
     let name = &sig.ident;
-    let Options { kind, env, versions, is_stateless } = parse::options(Flavor::Child, arguments)?;
+    let Options { kind, env, versions, is_stateless, .. } =
+        parse::options(Flavor::Child, arguments)?;
     if is_stateless || versions.option_of_state().is_some() {
         return refuse(name, "a function has no state; use only `kind`, `env` or `version`");
     }

@@ -5,17 +5,20 @@ use std::fmt;
 use proc_macro2::{Span, TokenStream};
 use quote::ToTokens;
 use syn::ext::IdentExt;
-use syn::parse::Parser;
+use syn::parse::{Parse, Parser};
 use syn::punctuated::Punctuated;
 use syn::visit_mut::{self, VisitMut};
 use syn::{
-    Attribute, Error, Expr, FnArg, GenericArgument, Ident, ImplItem, ImplItemFn, ItemImpl, LitStr,
-    Meta, Pat, PatType, PathArguments, PathSegment, Result, ReturnType, Token, Type, Visibility,
-    parse_quote,
+    Attribute, Error, Expr, FnArg, GenericArgument, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt,
+    LitStr, Meta, Pat, PatType, PathArguments, PathSegment, Result, ReturnType, Token, Type,
+    Visibility, bracketed, parse_quote,
 };
 
 use crate::early_exit;
 use crate::versions::Versions;
+
+/// How many entries a history keeps if the option gives no number.
+const HISTORY_ENTRIES: u64 = 100;
 
 /// The attribute on the block. It displays as its name.
 #[derive(Clone, Copy, PartialEq)]
@@ -60,12 +63,16 @@ pub(crate) struct Options {
     pub(crate) env: Option<Type>,
     pub(crate) versions: Versions,
     pub(crate) is_stateless: bool,
+    /// How many entries the history of an entity keeps; 0 without one.
+    pub(crate) history: u64,
+    pub(crate) redacted: Vec<LitStr>,
 }
 
 pub(crate) struct Function {
     pub(crate) role: Role,
     pub(crate) name: Ident,
     pub(crate) visibility: Visibility,
+    pub(crate) is_exposed: bool,
     pub(crate) docs: Vec<Attribute>,
     pub(crate) cfgs: Vec<Attribute>,
     pub(crate) is_async: bool,
@@ -114,6 +121,7 @@ pub(crate) struct Parameter {
     pub(crate) name: Ident,
     pub(crate) ty: Type,
     pub(crate) serde: Vec<Attribute>,
+    pub(crate) is_redacted: bool,
 }
 
 impl Parameter {
@@ -224,9 +232,25 @@ pub(crate) fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options>
                 let advice = "an entity has a state; remove `stateless`, or use `#[ordu::child]`";
                 return Err(meta.error(advice));
             }
+            "history" if flavor == Flavor::Entity => {
+                options.history = HISTORY_ENTRIES;
+                if meta.input.peek(Token![=]) {
+                    options.history = meta.value()?.parse::<LitInt>()?.base10_parse()?;
+                }
+            }
+            "redact" if flavor == Flavor::Entity => {
+                let names;
+                let list = meta.value()?;
+                bracketed!(names in list);
+                options
+                    .redacted
+                    .extend(names.parse_terminated(<LitStr as Parse>::parse, Token![,])?);
+            }
             "stateless" => options.is_stateless = true,
             _ if flavor == Flavor::Entity => {
-                return Err(meta.error("use `kind`, `env`, `version`, `oldest` or `removed`"));
+                let advice =
+                    "use `kind`, `env`, `history`, `redact`, `version`, `oldest` or `removed`";
+                return Err(meta.error(advice));
             }
             _ => {
                 let advice = "use `kind`, `env`, `stateless`, `version`, `oldest` or `removed`";
@@ -255,6 +279,7 @@ fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
     for attribute in attributes(&item.attrs, "ordu") {
         attribute.parse_nested_meta(|meta| {
             let next = match meta.path.require_ident()?.to_string().as_str() {
+                "expose" if flavor == Flavor::Entity => return Ok(()),
                 "start" => Role::Start,
                 "stop" => Role::Stop,
                 "merge" => Role::Merge,
@@ -265,9 +290,8 @@ fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
                 "job" => Role::Job(own_name.clone()),
                 "name" => Role::Method(meta.value()?.parse::<LitStr>()?.value()),
                 _ if flavor == Flavor::Entity => {
-                    return Err(
-                        meta.error("use `start`, `stop`, `inspect`, `reply`, `job` or `name`")
-                    );
+                    let advice = "use `start`, `stop`, `reply`, `job`, `expose` or `name`";
+                    return Err(meta.error(advice));
                 }
                 _ => {
                     let advice =
@@ -334,10 +358,18 @@ fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<
             if log_entry.is_some() { *output } else { owned(*output)? }
         }
     };
+    let is_exposed = has_flag(&attrs, "expose");
+    if is_exposed && !matches!(role, Role::Method(_)) {
+        return refuse(
+            sig.ident,
+            "only Ordu may run a hook, a job or a reply method; remove `expose`",
+        );
+    }
     let function = Function {
         role,
         name: sig.ident,
         visibility,
+        is_exposed,
         docs: attributes(&attrs, "doc"),
         cfgs: attributes(&attrs, "cfg"),
         is_async: sig.asyncness.is_some(),
@@ -423,7 +455,20 @@ fn parameter(flavor: Flavor, input: PatType, role: &Role) -> Result<Parameter> {
         }
         (_, _) => parse_quote!(value),
     };
-    Ok(Parameter { name, ty: owned(*input.ty)?, serde: attributes(&input.attrs, "serde") })
+    let is_redacted = has_flag(&input.attrs, "redact");
+    let marks = attributes(&input.attrs, "ordu");
+    if let Some(mark) = marks.first().filter(|_| !is_redacted || flavor == Flavor::Child) {
+        return refuse(mark, "the only option for a parameter is `redact`, in an entity");
+    }
+    let serde = attributes(&input.attrs, "serde");
+    Ok(Parameter { name, ty: owned(*input.ty)?, serde, is_redacted })
+}
+
+/// Returns whether one of the attributes is like `#[ordu(flag)]`, perhaps with further options.
+fn has_flag(all: &[Attribute], flag: &str) -> bool {
+    let list = Punctuated::<Meta, Token![,]>::parse_terminated;
+    let options = attributes(all, "ordu").into_iter().flat_map(|own| own.parse_args_with(list));
+    options.flatten().any(|option| matches!(option, Meta::Path(path) if path.is_ident(flag)))
 }
 
 pub(crate) fn owned(ty: Type) -> Result<Type> {
@@ -482,7 +527,9 @@ pub(crate) fn remove_own_attributes(block: &mut ItemImpl) {
         item.attrs.retain(|attribute| !attribute.path().is_ident("ordu"));
         for input in &mut item.sig.inputs {
             if let FnArg::Typed(input) = input {
-                input.attrs.retain(|attribute| !attribute.path().is_ident("serde"));
+                input
+                    .attrs
+                    .retain(|own| !own.path().is_ident("serde") && !own.path().is_ident("ordu"));
             }
         }
     }

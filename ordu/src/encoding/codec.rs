@@ -4,6 +4,7 @@ use std::any::type_name;
 
 use serde::de::DeserializeOwned;
 
+use crate::encoding::field_names::{Names, field_names};
 use crate::encoding::loss::{Difference, Loss, Reader, Verdict, first};
 use crate::encoding::parts::is_permutation;
 use crate::encoding::scope::Form;
@@ -18,6 +19,7 @@ pub(crate) struct Codec {
     /// The bytes must be a valid value.
     recode: fn(Form, &[u8]) -> Result<Vec<u8>, EncodingError>,
     reader: Reader,
+    field_names: fn() -> Option<Names>,
 }
 
 impl Reader {
@@ -32,6 +34,7 @@ impl Codec {
             type_name: type_name::<T>,
             recode: |form, bytes| encode_as(form, &decode_valid::<T>(bytes)?),
             reader: Reader::of::<T>(),
+            field_names: field_names::<T>,
         }
     }
 
@@ -42,6 +45,11 @@ impl Codec {
 
     pub(super) fn reader(self) -> Reader {
         self.reader
+    }
+
+    /// See [`field_names`].
+    pub(crate) fn field_names(self) -> Option<Names> {
+        (self.field_names)()
     }
 
     /// Decodes `bytes`, and encodes the value again.

@@ -14,7 +14,7 @@ use ordu_core::messages::Payload;
 use ordu_core::{Blob, CallFailure, RequestError, wire};
 
 use crate::encoding::codec::Codec;
-use crate::encoding::{Data, EncodingError, buffers, encode_onto};
+use crate::encoding::{Data, EncodingError, buffers, encode, encode_onto};
 
 /// The name of the method that `#[ordu(gap)]` declares. No Rust function can have this name.
 pub(crate) const GAP_METHOD: &str = "#gap";
@@ -143,9 +143,12 @@ pub fn parts_of(message: &Blob) -> Option<(String, Blob)> {
 
 /// Encodes a message whose arguments are a pair, up to the second value of that pair.
 pub(crate) fn open_pair(names: Names<'_>, first: &impl Data) -> Result<Blob, RequestError> {
-    let mut bytes = wire::encode(&names);
-    bytes.push(PAIR);
-    encode_onto(first, &mut bytes)?;
+    pair_with(names, &encode(first)?)
+}
+
+/// Like [`open_pair`], for a `first` value that is already encoded.
+pub(crate) fn pair_with(names: Names<'_>, first: &[u8]) -> Result<Blob, RequestError> {
+    let bytes = [&wire::encode(&names)[..], &[PAIR], first].concat();
     check_length(&bytes).map(|()| bytes.into())
 }
 

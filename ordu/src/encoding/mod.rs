@@ -18,6 +18,7 @@ pub(crate) mod buffers;
 mod capture;
 pub(crate) mod census;
 pub(crate) mod codec;
+pub(crate) mod field_names;
 pub(crate) mod fingerprint;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

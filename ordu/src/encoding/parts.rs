@@ -200,6 +200,9 @@ pub(crate) fn describe(bytes: &[u8]) -> String {
             let flag = || rmp::decode::read_bool(&mut &*bytes).ok();
             let text = name_of(bytes).map(str::to_owned);
             let text = text.or_else(|| Some(number()?.to_string()));
+            let narrow = || Some(rmp::decode::read_f32(&mut &*bytes).ok()?.to_string());
+            let wide = || Some(rmp::decode::read_f64(&mut &*bytes).ok()?.to_string());
+            let text = text.or_else(narrow).or_else(wide);
             text.or_else(|| Some(flag()?.to_string())).unwrap_or_else(|| "..".into())
         }
     }

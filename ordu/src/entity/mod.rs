@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `store`, `store_calls` | The trait `Store`, a store in memory, and calls with deadlines. |
 //! | `collections` | `Map` and `Log`. |
+//! | `history` | The entries that record what has happened to an entity. |
 //! | `telemetry` | Gauges, rates, and stuck calls. |
 //! | `protocol` | The requests to shards, and their replies. |
 //! | `node_state` | What one node knows about its store, its clock and its open calls. |
@@ -81,6 +82,7 @@ mod cluster;
 pub mod collections;
 mod driver;
 pub(crate) mod execution;
+pub(crate) mod history;
 mod layer;
 pub(crate) mod node_state;
 mod ownership;

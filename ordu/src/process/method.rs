@@ -31,6 +31,12 @@ pub trait Method<P: Actor>: Data {
     /// call this method of an entity. The name `..` stands for any. Default: it is private.
     const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = None;
 
+    /// Whether [clients](crate::admin::EntityAdmin::client) may call it too, if it is public.
+    const IS_EXPOSED: bool = false;
+
+    /// The parameters whose values the history of an entity leaves out. `..` stands for all.
+    const REDACTED: &'static [&'static str] = &[];
+
     /// What the caller receives.
     type Reply: Data;
 
@@ -72,6 +78,9 @@ pub struct Handler<P: Actor> {
     pub(crate) name: &'static str,
     pub(crate) only_reads: bool,
     pub(crate) public_parameters: Option<&'static [(&'static str, &'static str)]>,
+    pub(crate) is_exposed: bool,
+    pub(crate) is_log: bool,
+    pub(crate) redacted: &'static [&'static str],
     pub(crate) begin: Begin<P>,
     pub(crate) arguments: Codec,
     pub(crate) reply: Codec,
@@ -89,6 +98,9 @@ impl<P: Actor> Handler<P> {
             name: M::NAME,
             only_reads: M::ONLY_READS,
             public_parameters: M::PUBLIC_PARAMETERS,
+            is_exposed: M::IS_EXPOSED,
+            is_log: false,
+            redacted: M::REDACTED,
             begin,
             arguments: Codec::of::<M>(),
             reply: Codec::of::<M::Reply>(),

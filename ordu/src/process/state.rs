@@ -62,6 +62,10 @@ impl<P: Actor> State<P> {
         Self { codec: self.codec.with_removed(versions.removed()), versions, ..self }
     }
 
+    pub(crate) fn codec(&self) -> Codec {
+        self.codec
+    }
+
     pub(crate) fn encode(&self, state: &P) -> Result<Vec<u8>, EncodingError> {
         (self.encode)(Form::Compatible, state)
     }

@@ -6,6 +6,8 @@ mod deploys;
 mod everyday;
 mod first_tests;
 mod handles;
+mod history;
+mod lists;
 mod rows;
 mod servers;
 mod shards;

@@ -1,8 +1,11 @@
 //! A bank: accounts that pay each other and one slow shop, and that close and open again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordu::admin::EntityAdminError;
+use ordu::admin::history::{self, Cause, Change, Entry};
 use ordu::{EntityError, Job, JobEnd, JobError, JobOutcome, JobResult, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +51,7 @@ struct Payment {
     dice: u64,
 }
 
-#[ordu::entity(kind = "account", env = Arc<Load>)]
+#[ordu::entity(kind = "account", env = Arc<Load>, history = 200)]
 impl Account {
     fn books(&self) -> Books {
         self.books.clone()
@@ -342,6 +345,64 @@ async fn read_bank(node: &Node) -> Result<Bank, EntityError> {
     Ok(bank)
 }
 
+/// The bank must be at rest, so that each history belongs to the last books of its account.
+async fn check_histories(node: &Node, bank: &Bank) -> Result<(), String> {
+    let admin = node.admin().entities("account").timeout(RECOVERY);
+    for key in CUSTOMERS.into_iter().chain([SHOP, WHOLESALER, BROKER]) {
+        let mut entries = Vec::<Entry>::new();
+        loop {
+            let page = admin.history(key, entries.first().map(|first| first.number), 64).await;
+            match page {
+                Ok(page) if page.is_empty() => break,
+                Ok(page) => drop(entries.splice(..0, page)),
+                // This node is a client. Each node checks the recovery, so another one reads them.
+                Err(EntityAdminError::NoStore) => return Ok(()),
+                Err(error) => return Err(format!("the history of {key}: {error}")),
+            }
+        }
+        let books = bank.0[key].last().expect("each account was read");
+        check_history(&entries, books.balance)
+            .map_err(|reason| format!("in the history of {key}, {reason}: {entries:?}"))?;
+    }
+    Ok(())
+}
+
+/// Each change of the balance begins where the last one has ended, so a turn that is missing,
+/// repeated, out of order or rolled back breaks the chain. Each job ends once, before its outcome.
+fn check_history(entries: &[Entry], last_balance: i64) -> Result<(), String> {
+    let is_whole = entries.first().is_none_or(|first| first.number == 1);
+    let mut balance = is_whole.then_some(0);
+    let mut ended_jobs = BTreeSet::new();
+    for (entry, number) in entries.iter().zip(entries.first().map_or(1, |first| first.number)..) {
+        let mut is_right = entry.number == number;
+        for change in &entry.changes {
+            if let Change::Field { path, old: Some(old), new: Some(new) } = change
+                && path == "books.balance"
+            {
+                is_right &= balance.is_none() || old.decode() == balance;
+                balance = new.decode();
+            }
+        }
+        match (&entry.cause, &entry.event) {
+            (Cause::Job(name), history::Event::JobEnded(_)) => is_right &= ended_jobs.insert(name),
+            (Cause::Job(name), history::Event::Turn(method)) => {
+                let is_outcome = method == "cleared" || method == "wired";
+                is_right &= !is_outcome || ended_jobs.remove(name) || !is_whole;
+            }
+            (_, _) => (),
+        }
+        if !is_right {
+            return Err(format!("entry {number} does not follow from the earlier ones"));
+        }
+    }
+    match balance.is_none_or(|balance| balance == last_balance) && ended_jobs.is_empty() {
+        true => Ok(()),
+        false => {
+            Err(format!("the end does not fit the balance {last_balance}, or lacks an outcome"))
+        }
+    }
+}
+
 impl Workload for Load {
     fn add_entities(self: &Arc<Self>, builder: NodeBuilder) -> NodeBuilder {
         let config = self.draw_config().max_concurrent_jobs([2, 1_024][self.below(2) as usize]);
@@ -370,6 +431,7 @@ impl Workload for Load {
                 && differences.is_empty()
                 && previous.as_ref() == Some(&bank)
             {
+                check_histories(node, &bank).await?;
                 self.record(Event::Audit(*began, bank));
                 return Ok(());
             }

@@ -1,6 +1,6 @@
 //! The commands and their options.
 
-use clap::builder::PossibleValuesParser;
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use clap::{Arg, ArgAction, Command, value_parser};
 use clap_complete::Shell;
 use jiff::{SignedDuration, Timestamp};
@@ -94,7 +94,7 @@ fn actions() -> [Command; 9] {
     ]
 }
 
-fn entity_queries() -> [Command; 9] {
+fn entity_queries() -> [Command; 11] {
     let number = |name, help| option(name, "N", help).value_parser(value_parser!(u64));
     let path = || required("path", "The path in the state, such as /history");
     [
@@ -104,11 +104,22 @@ fn entity_queries() -> [Command; 9] {
         Command::new("kinds")
             .about("List the kinds of entities with their numbers, methods and failing entities")
             .arg(Arg::new("kind").help("Only this kind, with its backlog and notable entities")),
-        of_kind("keys", "List the keys of a kind, in the order of their hashes")
-            .arg(option("after", "KEY", "Begin after this key"))
-            .arg(number("limit", "List at most N keys"))
-            .arg(changed_since()),
-        of_entity("entity", "Show the state and the stored calls of an entity"),
+        of_kind(
+            "list",
+            "List the entities of a kind with their fields, such as one customer's orders",
+        )
+        .args(filters())
+        .arg(number("limit", "List at most N entities")),
+        of_kind("keys", "Like `list`, but print only the keys, for `--keys`")
+            .args(filters())
+            .arg(number("limit", "List at most N keys")),
+        of_entity("entity", "Show the state, the stored calls and the latest history of an entity"),
+        of_kind("history", "Show what has happened to an entity, oldest first").args([
+            Arg::new("key").required_unless_present("keys").help("The key of the entity"),
+            keys().conflicts_with("key"),
+            time("since", "Only entries since TIME"),
+            number("last", "Only the last N entries"),
+        ]),
         of_entity("state", "Print only the state of an entity, and its tag on standard error"),
         of_entity("steps", "List the steps of a job, with their results").args([
             required("id", "The name of the job, or an id that `entity` shows"),
@@ -118,11 +129,11 @@ fn entity_queries() -> [Command; 9] {
             .args([path(), number("last", "Only the last N entries")]),
         of_entity("follow", "Print the last entries of a log, and then each new one")
             .args([path(), number("after", "Begin after entry N")]),
-        of_kind("export", "Print the entities of a kind as JSON lines").arg(changed_since()),
+        of_kind("export", "Print the entities of a kind as JSON lines").args(filters()),
     ]
 }
 
-fn entity_changes() -> [Command; 12] {
+fn entity_changes() -> [Command; 13] {
     let id = || required("id", "The name of a timer or a job, or an id that `entity` shows");
     let scope = || {
         [
@@ -138,6 +149,22 @@ fn entity_changes() -> [Command; 12] {
             Arg::new("arguments").default_value("{}").help("JSON, such as '{\"units\": 2}'"),
             option("idempotency-key", "KEY", "A retry with this key has no further effect"),
         ]),
+        of_kind("repair", "Call a method of many entities, once each; a preview without --run")
+            .args([
+                required("method", "The name of the method"),
+                Arg::new("arguments").default_value("{}").help("JSON, such as '{\"units\": 2}'"),
+                keys().conflicts_with_all(FILTERS),
+                option(
+                    "calls",
+                    "FILE",
+                    "Take lines such as {\"key\": \"7\", \"arguments\": {..}} from FILE or -",
+                )
+                .conflicts_with_all(FILTERS)
+                .conflicts_with_all(["keys", "arguments"]),
+                option("run", "NAME", "Begin or resume the run that the preview has named")
+                    .value_parser(NonEmptyStringValueParser::new()),
+            ])
+            .args(filters()),
         of_entity("edit", "Replace the state of an entity, unless it has changed meanwhile").args(
             [
                 option("file", "FILE", "Take the state from FILE or -, not from EDITOR")
@@ -170,9 +197,8 @@ fn entity_changes() -> [Command; 12] {
             yes(),
         ]),
         of_kind("delete-kind", "Delete all entities of a kind that no member has").arg(yes()),
-        of_kind("import", "Create the missing entities of an export, or overwrite chosen ones")
-            .args([keys(), yes()])
-            .arg(flag("overwrite", "Replace the data of these paused entities").requires("keys"))
+        of_kind("import", "Create the missing entities of an export")
+            .arg(keys())
             .arg(Arg::new("file").default_value("-").help("The JSON lines; - is standard input")),
     ]
 }
@@ -187,13 +213,24 @@ fn keys() -> Arg {
 
 fn matching() -> Arg {
     option("matching", "TEXT", "Only the calls whose name, sender or error contains TEXT")
-        .value_parser(clap::builder::NonEmptyStringValueParser::new())
+        .value_parser(NonEmptyStringValueParser::new())
 }
 
-fn changed_since() -> Arg {
-    let help =
-        "Only entities that changed since TIME, such as 2027-03-01T14:00Z, or 90m for an age";
-    option("changed-since", "TIME", help).value_parser(parse_time)
+const FILTERS: [&str; 3] = ["where", "changed-since", "changed-before"];
+
+fn filters() -> [Arg; 3] {
+    let condition = "Only entities with such a field, as in purchase.customer=ann or status!=Paid; \
+                     several values for one field are alternatives";
+    [
+        option("where", "FIELD=VALUE", condition).action(ArgAction::Append),
+        time("changed-since", "Only entities whose last change was at TIME or later"),
+        time("changed-before", "Only entities whose last change was before TIME"),
+    ]
+}
+
+fn time(name: &'static str, help: &str) -> Arg {
+    let help = format!("{help}, such as 2027-03-01T14:00Z, or 90m for an age");
+    Arg::new(name).long(name).value_name("TIME").help(help).value_parser(parse_time)
 }
 
 /// Returns the milliseconds since 1970, as the parameter of a route.

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, Write};
 
-use ordu_console::model::{Kind, Outcome, Repair, StuckCall};
-use serde::Serialize;
+use ordu_console::model::{Json, Kind, Repair, StuckCall};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::client::Failure;
+use crate::client::{Failure, Query};
 use crate::entities::{open, unreadable};
 use crate::whole_kinds::Progress;
 use crate::{Run, entity_text, not_found, text};
@@ -24,6 +24,14 @@ struct Attention {
     kinds: Vec<Kind>,
     /// Why the lists may be incomplete.
     gaps: Vec<String>,
+}
+
+/// What matters about the response to one request. Only that to a call has these fields.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Response {
+    reply: Json,
+    is_err: bool,
 }
 
 /// The keys of a bulk action, by their results.
@@ -59,7 +67,7 @@ impl Run<'_> {
             .map_err(|error| Failure::Unmet(format!("cannot show the calls: {error}")))?;
         self.confirm(&format!("{verb} these calls ({})?", calls.len()))?;
         let repairs = calls.into_iter().map(|call| (call.entity.key, repair(call.id)));
-        match self.post_to_each("repair", repairs) {
+        match self.post_to_each("repair", &[], repairs) {
             Ok(()) | Err(Failure::Output(_)) if !gaps.is_empty() => {
                 let advice = "run the command again, or find a particular call with `ordu entity`";
                 Err(Failure::Unmet(format!("{}; {advice}", gaps.join("; "))))
@@ -72,6 +80,7 @@ impl Run<'_> {
     pub(crate) fn post_to_each(
         &self,
         route: &str,
+        parameters: &Query,
         mut requests: impl Iterator<Item = (String, impl Serialize)>,
     ) -> Result<(), Failure> {
         let mut progress = Progress::new();
@@ -80,7 +89,13 @@ impl Run<'_> {
         while unanswered < OUTAGE_FAILURES
             && let Some((key, body)) = requests.next()
         {
-            match self.client.post::<Outcome>(route, &[self.kind(), ("key", Some(&key))], &body) {
+            let query = [&[self.kind(), ("key", Some(&*key))][..], parameters].concat();
+            match self.client.post::<Response>(route, &query, &body) {
+                Ok(Response { reply, is_err: true }) => {
+                    unanswered = 0;
+                    progress.say(&format!("{key}: the method has returned {reply}"));
+                    tally.failed.push((key, reply.to_string()));
+                }
                 Ok(_) => {
                     unanswered = 0;
                     tally.succeeded.push(key);

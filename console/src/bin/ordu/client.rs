@@ -14,7 +14,7 @@ const RESPONSE_BYTES_MAX: u64 = 512 << 20;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The parameters of a route. Those without a value are left out.
-type Query<'a> = [(&'a str, Option<&'a str>)];
+pub(crate) type Query<'a> = [(&'a str, Option<&'a str>)];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -140,6 +140,7 @@ impl Client {
                     | Line::Export { .. }
                     | Line::Entity(_)
                     | Line::Entry(_)
+                    | Line::Item { .. }
                     | Line::Failure { .. }
                     | Line::Progress { .. }) => take(&line, &text)?,
                 }

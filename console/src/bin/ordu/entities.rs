@@ -8,11 +8,14 @@ use std::{env, process};
 use ordu_console::model::{Entity, Entry, Json, Line, Repair, Reply, Rows, Steps};
 
 use crate::client::Failure;
-use crate::{Run, entity_text, text};
+use crate::{Run, entity_text, history, text};
 
 /// `entity` shows the last steps of so many jobs, and so many steps of each.
 const PREVIEWED_JOBS: usize = 5;
 const PREVIEWED_STEPS: u64 = 10;
+
+/// How many entries of the history `entity` shows.
+const PREVIEWED_HISTORY: u64 = 10;
 
 /// A job cannot have more steps.
 const STEPS_MAX: u64 = 4_096;
@@ -20,7 +23,11 @@ const STEPS_MAX: u64 = 4_096;
 impl Run<'_> {
     pub(crate) fn entity(&self) -> Result<(), Failure> {
         let entity = self.client.get("entity", &self.query([]))?;
-        self.print(&entity, || entity_text::entity(&entity) + &self.preview_steps(&entity))
+        self.print(&entity, || {
+            entity_text::entity(&entity)
+                + &self.preview_steps(&entity)
+                + &self.preview_history(&entity)
+        })
     }
 
     pub(crate) fn steps(&self) -> Result<(), Failure> {
@@ -111,8 +118,11 @@ impl Run<'_> {
 
     pub(crate) fn pause_or_resume(&self, route: &str) -> Result<(), Failure> {
         if let Some(keys) = self.chosen_keys()? {
-            return self
-                .post_to_each(route, keys.into_iter().map(|key| (key, serde_json::Map::new())));
+            return self.post_to_each(
+                route,
+                &[],
+                keys.into_iter().map(|key| (key, serde_json::Map::new())),
+            );
         }
         self.report(&self.client.post(route, &self.query([]), &serde_json::Map::new())?)
     }
@@ -132,7 +142,7 @@ impl Run<'_> {
             "Their jobs stay. Delete {} of the kind {kind} for good?",
             keys.len()
         ))?;
-        self.post_to_each("repair", keys.into_iter().map(|key| (key, Repair::Delete)))
+        self.post_to_each("repair", &[], keys.into_iter().map(|key| (key, Repair::Delete)))
     }
 
     pub(crate) fn repair(&self, repair: &Repair) -> Result<(), Failure> {
@@ -192,6 +202,19 @@ impl Run<'_> {
         preview
     }
 
+    fn preview_history(&self, entity: &Entity) -> String {
+        let heading = match entity.history {
+            0 => return String::new(),
+            1..=PREVIEWED_HISTORY => "\nHistory:\n",
+            _ => "\nThe latest history; `ordu history` shows all:\n",
+        };
+        heading.to_owned()
+            + &match self.read_history(&self.value("key"), 0, PREVIEWED_HISTORY) {
+                Ok(entries) => entries.iter().map(history::describe).collect(),
+                Err(failure) => text::line(&format!("It is unknown: {failure}")),
+            }
+    }
+
     fn print_entry(&self, entry: &Entry) -> Result<(), Failure> {
         self.print(entry, || entity_text::entry(entry))
     }
@@ -234,7 +257,7 @@ pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
     if agrees { Ok(()) } else { Err(Failure::Unmet("nothing has changed".into())) }
 }
 
-fn parse(text: impl io::Read) -> Result<Json, Failure> {
+pub(crate) fn parse(text: impl io::Read) -> Result<Json, Failure> {
     serde_json::from_reader(text).map_err(|error| Failure::Usage(format!("invalid JSON: {error}")))
 }
 

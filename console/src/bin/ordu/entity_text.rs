@@ -144,27 +144,29 @@ fn stored_call(stored: &StoredCall, now: u64) -> [String; 8] {
         state.join(", "),
         stored.created_ms.map(|at| duration(now.saturating_sub(at))).unwrap_or_default(),
         stored.attempts.to_string(),
-        stored.id.clone(),
+        // The commands take the name of a timer or a job.
+        if stored.name.is_some() { String::new() } else { stored.id.clone() },
         stored.last_error.clone().unwrap_or_default(),
     ]
 }
 
 pub(crate) fn steps(Steps { steps, earlier, .. }: &Steps) -> String {
-    let text = table(["STEP", "STATE", "RESULT"], steps.iter().map(step));
+    let text = table(["STEP", "STATE", "RESULT", "IDEMPOTENCY KEY"], steps.iter().map(step));
     if *earlier == 0 {
         return text;
     }
     text + &format!("Earlier steps: {earlier}; `ordu steps` without --last lists all.\n")
 }
 
-fn step(Step { name, state, receiver, result, .. }: &Step) -> [String; 3] {
+pub(crate) fn step(Step { name, state, receiver, key, result, .. }: &Step) -> [String; 4] {
     let is_waiting = *state == StepState::Waiting;
     let state = match receiver {
         Some(receiver) if is_waiting => format!("waiting for {receiver}"),
         Some(receiver) => format!("{} at {receiver}", state.label()),
         None => state.label().to_owned(),
     };
-    [name.clone(), state, if is_waiting { String::new() } else { shortened(result.to_string()) }]
+    let result = if is_waiting { String::new() } else { shortened(result.to_string()) };
+    [name.clone(), state, result, key.clone().unwrap_or_default()]
 }
 
 pub(crate) fn entry(entry: &Entry) -> String {
@@ -184,9 +186,14 @@ pub(crate) fn json(value: &Json) -> String {
     text
 }
 
-fn signature(Method { name, parameters, only_reads, .. }: &Method) -> String {
+fn signature(Method { name, parameters, only_reads, exposed, is_log, .. }: &Method) -> String {
     let parameters = Vec::from_iter(parameters.iter().map(|(name, ty)| format!("{name}: {ty}")));
-    format!("{name}({}){}", parameters.join(", "), if *only_reads { ", which reads" } else { "" })
+    let effect = match (is_log, only_reads) {
+        (true, _) => ", a log",
+        (false, true) => ", which reads",
+        (false, false) => "",
+    };
+    format!("{name}({}){effect}{}", parameters.join(", "), if *exposed { ", exposed" } else { "" })
 }
 
 fn shortened(text: String) -> String {

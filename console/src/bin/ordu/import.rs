@@ -18,18 +18,11 @@ const BATCH_BYTES: usize = 1 << 20;
 
 impl Run<'_> {
     pub(crate) fn import(&self) -> Result<(), Failure> {
-        let overwrites = self.options.get_flag("overwrite");
         let mut total = Imported::default();
         total.missing.extend(self.chosen_keys()?.into_iter().flatten());
-        if overwrites {
-            let count = total.missing.len();
-            self.confirm(&format!(
-                "All their changes since the backup will be lost. Overwrite {count} entities?"
-            ))?;
-        }
-        let mut upload = Upload { run: self, overwrites, total, progress: Progress::new() };
+        let mut upload = Upload { run: self, total, progress: Progress::new() };
         if let Err(failure) = upload.send_file(&self.value("file")) {
-            if 0 < upload.total.created + upload.total.overwritten {
+            if 0 < upload.total.created {
                 upload.progress.say(&format!("earlier requests {}", upload.summary()));
             }
             return Err(failure);
@@ -40,7 +33,6 @@ impl Run<'_> {
 
 struct Upload<'a> {
     run: &'a Run<'a>,
-    overwrites: bool,
     /// Its `missing` keys are those that the next batch selects.
     total: Imported,
     progress: Progress,
@@ -71,23 +63,13 @@ impl Upload<'_> {
         }
         body.extend(batch.lines);
         let first_line = batch.first_line.to_string();
-        let query = [
-            self.run.kind(),
-            ("first_line", Some(&*first_line)),
-            ("overwrite", self.overwrites.then_some("true")),
-        ];
+        let query = [self.run.kind(), ("first_line", Some(&*first_line))];
         let part = self.run.client.import(&query, body)?;
         for (key, reason) in &part.failures {
             self.progress.say(&format!("{key}: {reason}"));
         }
-        for key in &part.mid_work {
-            let warning = "restored, but it had unfinished work in the backup; check its state";
-            self.progress.say(&format!("{key}: {warning}"));
-        }
         let total = &mut self.total;
         total.created += part.created;
-        total.overwritten += part.overwritten;
-        total.mid_work.extend(part.mid_work);
         total.missing = part.missing;
         total.existing += part.existing;
         total.existing_keys.extend(part.existing_keys);
@@ -121,14 +103,8 @@ impl Upload<'_> {
     }
 
     fn summary(&self) -> String {
-        let Imported { created, overwritten, existing, failed, .. } = self.total;
-        if self.overwrites {
-            format!("overwrote {overwritten} entities, and refused {failed}")
-        } else {
-            format!(
-                "created {created} entities, skipped {existing} that exist, and refused {failed}"
-            )
-        }
+        let Imported { created, existing, failed, .. } = self.total;
+        format!("created {created} entities, skipped {existing} that exist, and refused {failed}")
     }
 }
 

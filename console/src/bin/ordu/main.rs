@@ -5,7 +5,10 @@ mod bulk;
 mod client;
 mod entities;
 mod entity_text;
+mod history;
 mod import;
+mod list;
+mod repair;
 mod text;
 mod whole_kinds;
 
@@ -73,7 +76,10 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
         "restart-calls" => run.repair_stuck("Restart", Repair::RestartCall),
         "discard-calls" => run.repair_stuck("Permanently discard", Repair::DiscardCall),
         "kinds" => run.kinds(),
+        "list" => run.list(),
         "keys" => run.keys(),
+        "history" => run.history(),
+        "repair" => run.repair_each(),
         "entity" => run.entity(),
         "state" => run.state(),
         "steps" => run.steps(),

@@ -203,6 +203,12 @@ fn short(id: &str) -> String {
     id.chars().take(12).collect()
 }
 
+/// Returns a time in the form that the options of the command line take.
+pub(crate) fn timestamp(ms: u64) -> String {
+    let time = i64::try_from(ms / 1_000).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
+    time.map_or_else(|| "never".to_owned(), |time| time.to_string())
+}
+
 pub(crate) fn line(text: &str) -> String {
     harmless(text) + "\n"
 }
@@ -219,16 +225,27 @@ pub(crate) fn table<const N: usize>(
     headings: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> String {
+    grid(headings.map(String::from).into(), rows.map(Vec::from))
+}
+
+/// Like [`table`], for rows of any length.
+pub(crate) fn grid(headings: Vec<String>, rows: impl Iterator<Item = Vec<String>>) -> String {
     let cell = |text: String| if text.is_empty() { "-".to_owned() } else { harmless(&text) };
-    let mut all = vec![headings.map(String::from)];
-    all.extend(rows.map(|row| row.map(cell)));
-    let width = |column: usize| all.iter().map(|row| row[column].chars().count()).max();
-    let widths: [usize; N] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    let mut all = Vec::<Vec<String>>::new();
+    let mut widths = Vec::new();
+    for row in [headings].into_iter().chain(rows) {
+        let row = Vec::from_iter(row.into_iter().map(cell));
+        widths.resize(widths.len().max(row.len()), 0);
+        for (width, text) in widths.iter_mut().zip(&row) {
+            *width = text.chars().count().max(*width);
+        }
+        all.push(row);
+    }
     let lines = all.iter().map(|row| {
-        let padded = |(text, width): (&String, usize)| {
+        let padded = |(text, width): (&String, &usize)| {
             text.clone() + &" ".repeat(width + 2 - text.chars().count())
         };
-        line(row.iter().zip(widths).map(padded).collect::<String>().trim_end())
+        line(row.iter().zip(&widths).map(padded).collect::<String>().trim_end())
     });
     lines.collect()
 }

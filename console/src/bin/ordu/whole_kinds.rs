@@ -3,13 +3,11 @@
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use ordu_console::model::{Backlog, Keys, Kind, Line, Outcome};
+use ordu_console::model::{Backlog, Kind, Line, Outcome};
 use serde_json::json;
 
 use crate::client::Failure;
 use crate::{Run, entity_text, not_found, text};
-
-const KEYS_PER_PAGE: &str = "1000";
 
 impl Run<'_> {
     pub(crate) fn kinds(&self) -> Result<(), Failure> {
@@ -24,50 +22,23 @@ impl Run<'_> {
         self.print(&both, || entity_text::kind(kind, &backlog))
     }
 
-    pub(crate) fn keys(&self) -> Result<(), Failure> {
-        let mut remaining = self.options.get_one("limit").copied().unwrap_or(u64::MAX);
-        let mut after = self.option("after").map(String::from);
-        while 0 < remaining {
-            let query = [
-                self.kind(),
-                self.changed_since(),
-                ("after", after.as_deref()),
-                ("limit", Some(KEYS_PER_PAGE)),
-            ];
-            let mut page: Keys = self.client.get("keys", &query)?;
-            if remaining < page.keys.len() as u64 {
-                page.keys.truncate(remaining as usize);
-                page.next = page.keys.last().cloned();
-            }
-            self.print(&page, || page.keys.iter().map(|key| text::line(key)).collect())?;
-            remaining = if page.next.is_some() { remaining - page.keys.len() as u64 } else { 0 };
-            after = page.next;
-        }
-        Ok(())
-    }
-
     pub(crate) fn export(&self) -> Result<(), Failure> {
         let mut output = BufWriter::new(io::stdout().lock());
         let mut progress = Progress::new();
         let mut entities = 0;
         let mut busy = 0;
         let mut failed = 0;
-        self.client.stream(
-            "export",
-            &[self.kind(), self.changed_since()],
-            None,
-            |line, text| {
-                if let Line::Entity(entity) = line {
-                    entities += 1;
-                    busy += u64::from(!entity.calls.is_empty());
-                    progress.show(|| format!("{entities} entities so far"));
-                } else if let Line::Failure { key, reason } = line {
-                    failed += 1;
-                    progress.say(&format!("{key}: {reason}"));
-                }
-                Ok(output.write_all(text)?)
-            },
-        )?;
+        self.client.stream("export", &self.filtered_kind(), None, |line, text| {
+            if let Line::Entity(entity) = line {
+                entities += 1;
+                busy += u64::from(!entity.calls.is_empty());
+                progress.show(|| format!("{entities} entities so far"));
+            } else if let Line::Failure { key, reason } = line {
+                failed += 1;
+                progress.say(&format!("{key}: {reason}"));
+            }
+            Ok(output.write_all(text)?)
+        })?;
         output.flush()?;
         if 0 < busy {
             progress
@@ -98,10 +69,6 @@ impl Run<'_> {
         self.report(&Outcome::new(format!("deleted {deleted} entities of the kind {kind}")))
     }
 
-    fn changed_since(&self) -> (&str, Option<&str>) {
-        ("changed_since", self.option("changed-since"))
-    }
-
     pub(crate) fn kind(&self) -> (&str, Option<&str>) {
         ("kind", self.option("kind"))
     }
@@ -126,6 +93,11 @@ impl Progress {
         }
     }
 
+    /// Makes room for other output.
+    pub(crate) fn clear(&self) {
+        self.write("");
+    }
+
     /// Writes a line that stays.
     pub(crate) fn say(&self, line: &str) {
         self.write(&text::line(line));
@@ -140,6 +112,6 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        self.write("");
+        self.clear();
     }
 }

@@ -39,6 +39,17 @@ pub struct Request {
     /// How old the evidence may be that the shard has no newer owner, if the request only reads.
     /// With zero, the read is linearizable.
     pub max_staleness_ms: u32,
+    /// On whose behalf the request is made, if that is known. The history records it.
+    pub by: Option<Box<Principal>>,
+}
+
+/// Someone who uses entities from outside the program, such as the holder of a token.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Principal {
+    /// The name for people.
+    pub name: String,
+    /// Whether it is an operator, as opposed to a client of the application.
+    pub is_operator: bool,
 }
 
 impl Request {

@@ -19,7 +19,7 @@ use crate::epoch::steps::Steps;
 use crate::epoch::transaction::Screening;
 use crate::epoch::{OwnRecord, Purpose, Running, RunningCall, ShardEpoch};
 use crate::interface::event::{EventKind, Routine};
-use crate::interface::{IncomingRequest, Output, Shell, Turn, TurnId, Work};
+use crate::interface::{IncomingRequest, Output, Shell, Turn, TurnCause, TurnId, Work};
 use crate::ownership::release::{OldestTurn, Release};
 use crate::rollback::RollbackCause;
 use crate::rows::{EntityGeneration, Rows, SEND_IDS, idempotency_rows};
@@ -416,7 +416,7 @@ impl<S: Shell> ShardEpoch<S> {
                 let attempt = request.attempt.as_ref().expect("`rows_for` has checked that");
                 transaction.add_step(attempt, (**step).clone())
             }
-            Action::Repair(row, repair) => transaction.repair(request.id, row, repair.clone()),
+            Action::Repair(row, repair) => transaction.repair(&request, row, repair),
             Action::SetPaused(is_paused) => Ok(transaction.set_paused(*is_paused)),
             Action::Call { .. } | Action::Exists | Action::Delete | Action::Edit(_) => {
                 unreachable!("this request needs the record")
@@ -590,6 +590,7 @@ impl<S: Shell> ShardEpoch<S> {
         };
         let id = request.id;
         let routine = Routine::Method(method);
+        let cause = cx.kind.keeps_history().then(|| Box::new(cause_of_request(&request)));
         let mut turn = match request.action {
             Action::Exists => {
                 let exists = self.activation(key).record().exists();
@@ -613,6 +614,7 @@ impl<S: Shell> ShardEpoch<S> {
             | Action::SetPaused(_) => unreachable!("this request needs no record"),
         };
         turn.context = Some(context);
+        turn.cause = cause;
         cx.outputs.push(Output::Run(turn));
     }
 
@@ -668,6 +670,8 @@ impl<S: Shell> ShardEpoch<S> {
             self.inboxes.pop(key, false, cx.inbox_bytes);
         } else if let Exchange::WriteReply(write) = &envelope.exchange {
             return self.deliver_write_reply(cx, key, (**write).clone());
+        } else if let Some(note) = envelope.note().filter(|_| entity.damage().is_none()) {
+            return self.deliver_note(cx, key, (row.clone(), message.clone()), &note.clone());
         } else if self.holds_calls_of(key) {
             self.inboxes.defer(key, cx.inbox_bytes);
         } else if let Some(reason) = entity.damage().cloned() {
@@ -817,7 +821,8 @@ impl<S: Shell> ShardEpoch<S> {
         // Mix in the epoch, because two runs of a node can share a seed but never an epoch.
         let seed = cx.random.draw() ^ hash64(&self.epoch().to_be_bytes());
         let epoch = self.epoch();
-        let is_paused = self.own.is_paused(key);
+        let cause =
+            cx.kind.keeps_history().then(|| self.cause_of(key, &work)).flatten().map(Box::new);
         let feeds = self.feeds.of(key);
         let activation = self.activation(key);
         Turn {
@@ -828,12 +833,42 @@ impl<S: Shell> ShardEpoch<S> {
             state: activation.record().state().cloned(),
             epoch,
             generation: activation.record().generation(),
-            is_paused,
+            cause,
             seed,
             feeds,
             context: None,
             deadline: cx.now + cx.kind.config().turn_timeout,
         }
+    }
+
+    /// Returns `None` for work that comes from a request.
+    fn cause_of(&self, key: &Key, work: &Work) -> Option<TurnCause> {
+        let envelope = match work {
+            Work::Call { .. } | Work::Edit(_) => return None,
+            Work::Start | Work::Stop => return Some(TurnCause::Hook),
+            Work::Timer(timer, _) => return Some(TurnCause::Timer(timer.name.clone())),
+            Work::Message(_) => self.inboxes.first(key).expect("its message stays").1.envelope(),
+        };
+        Some(match (envelope.sender.clone(), envelope.job.clone()) {
+            (None, _) => TurnCause::Caller { by: None, idempotency_key: None },
+            (Some(sender), Some(job)) if sender == self.name_of(key) => TurnCause::Job(job),
+            (Some(sender), _) if matches!(envelope.exchange, Exchange::Reply { .. }) => {
+                TurnCause::Reply(sender)
+            }
+            (Some(sender), job) => TurnCause::Sender(sender, job),
+        })
+    }
+}
+
+fn cause_of_request(request: &Request) -> TurnCause {
+    match &request.attempt {
+        Some(attempt) => {
+            TurnCause::Job(String::from_utf8_lossy(EntityGeneration::split(&attempt.job).1).into())
+        }
+        None => TurnCause::Caller {
+            by: request.by.as_deref().cloned(),
+            idempotency_key: request.action.message().and_then(|(_, key)| key.cloned()),
+        },
     }
 }
 

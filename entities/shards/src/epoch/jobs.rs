@@ -18,6 +18,7 @@ use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job::{JobAttempt, JobReport, JobRun, JobVerdict, NewJob};
 use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
 use crate::stored_calls::message::{Argument, Exchange, MessageHeader};
+use crate::stored_calls::note::{EndedJob, NotedEvent};
 use crate::stored_calls::queue::Queue;
 use crate::stored_calls::row::{CallRow, Stage};
 use crate::stored_calls::step::{NewStep, Step, StepState, StepWork, StepWrite, step_row};
@@ -182,10 +183,33 @@ impl<S: Shell> Transaction<'_, '_, S> {
         let job = call.job_mut();
         let (has_begun, step_bound) = (job.has_begun, job.steps.bound);
         let successor = job.successor.take();
+        let reply_to = job.reply_to.clone();
         let place = EntityGeneration::split(row);
-        match (job.reply_to.clone(), outcome) {
+        // A job without a result keeps its steps, for its reply method or for an operator.
+        let end = outcome.as_ref().err();
+        let leaves_steps = end.is_some_and(|end| reply_to.is_some() || *end != JobEnd::Cancelled);
+        if self.cx.kind.keeps_history() {
+            // A job that was kept after its failure ends again, and both notes share a queue.
+            let name = given_name(row, id);
+            let ended = EndedJob {
+                name: name.clone(),
+                id,
+                attempts: call.attempts,
+                last_error: call.last_error.clone(),
+                end: end.cloned(),
+                step_bound,
+                leaves_steps,
+            };
+            self.post_note(
+                (Some(place.0), Some(name.as_bytes())),
+                &call,
+                NotedEvent::JobEnded(ended),
+            );
+        } else if !leaves_steps {
+            self.remove_steps(id, step_bound);
+        }
+        match (reply_to, outcome) {
             (Some(reply_to), Ok(result)) => {
-                self.remove_steps(id, step_bound);
                 self.post_outcome(place, identity, reply_to, Argument::Encoded(result));
             }
             // The reply method gets the steps, so they are removed with this message.
@@ -193,7 +217,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 let unfinished = UnfinishedJob { id, has_begun, cause, step_bound };
                 self.post_outcome(place, identity, reply_to, Argument::Unfinished(unfinished));
             }
-            (None, Ok(_) | Err(JobEnd::Cancelled)) => self.remove_steps(id, step_bound),
+            (None, Ok(_) | Err(JobEnd::Cancelled)) => (),
             // Nobody else would learn of the failure. The job gets another name, so that it does
             // not keep tomorrow's job from starting.
             (None, Err(cause)) => {
@@ -215,10 +239,10 @@ impl<S: Shell> Transaction<'_, '_, S> {
         }
     }
 
-    /// Removes the steps that were kept for a message, if it is the outcome of a job.
-    pub(super) fn remove_steps_of_outcome(&mut self, message: &MessageHeader) {
-        if let Some(job) = message.job_with_steps() {
-            self.remove_steps(job.id, job.step_bound);
+    /// Removes the steps that were kept for a message, if it is the outcome or the note of a job.
+    pub(super) fn remove_steps_of_message(&mut self, message: &MessageHeader) {
+        if let Some(steps) = message.steps().filter(|steps| steps.is_last_use) {
+            self.remove_steps(steps.job, steps.bound);
         }
     }
 

@@ -11,6 +11,7 @@
 //! | `transaction` | the one path of all writes |
 //! | `row_work`, `jobs` | the transactions that need no turn; those of jobs |
 //! | `steps` | reads the steps of jobs |
+//! | `notes` | tells the history about ended jobs and repairs |
 //! | `deletions` | lets a deletion wait for earlier messages |
 //! | `maintenance` | cleanup, deadlines and lost attempts |
 //! | `reports` | what operators see |
@@ -21,6 +22,7 @@ mod dispatch;
 mod growth;
 mod jobs;
 mod maintenance;
+mod notes;
 mod order;
 mod reports;
 mod row_work;

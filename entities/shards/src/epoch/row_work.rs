@@ -22,10 +22,11 @@ use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job::{JobAttempt, JobVerdict};
 use crate::stored_calls::job_outcome::JobEnd;
 use crate::stored_calls::message::{Exchange, MessageHeader};
+use crate::stored_calls::note::{NotedEvent, NotedRepair};
 use crate::stored_calls::queue::Queue;
 use crate::stored_calls::row::{CallRow, RoleData, Stage};
 use crate::stored_calls::suspects::Crashes;
-use crate::stored_calls::view::CallRole;
+use crate::stored_calls::view::{CallRole, CallView};
 
 /// The ids of sends expire at multiples of this time, so that few sends change the due index.
 const EXPIRY_STEP_MS: u64 = 60_000;
@@ -135,7 +136,33 @@ impl<S: Shell> Transaction<'_, '_, S> {
         self.end_probation(row);
     }
 
+    /// Carries out a repair, and tells the history about it.
     pub(super) fn repair(
+        &mut self,
+        request: &Request,
+        row: &Blob,
+        repair: &Repair,
+    ) -> Result<Response, String> {
+        let before = self.get(row).ok().flatten().filter(|_| self.cx.kind.keeps_history());
+        let response = self.apply_repair(request.id, row, repair.clone())?;
+        if let Some(call) = before.filter(|_| response == Response::Exists(true)) {
+            let view = CallView::new(self.entity.clone(), row.clone(), &call);
+            let event = NotedEvent::Repaired {
+                by: request.by.as_ref().map(|by| by.name.clone()).unwrap_or_default(),
+                call: row.clone(),
+                peer: view.peer,
+                repair: match repair {
+                    Repair::Restart => NotedRepair::Restart,
+                    Repair::Correct(_) => NotedRepair::Correct,
+                    Repair::Discard => NotedRepair::Discard,
+                },
+            };
+            self.post_note((view.generation, None), &call, event);
+        }
+        Ok(response)
+    }
+
+    fn apply_repair(
         &mut self,
         request: EntityCallId,
         row: &Blob,
@@ -165,6 +192,9 @@ impl<S: Shell> Transaction<'_, '_, S> {
                         .into(),
                 ));
             }
+            (_, RoleData::Message(MessageHeader { exchange: Exchange::Note(_), .. })) => {
+                return Ok(invalid("this is a note for the history, which runs no code".into()));
+            }
             (Repair::Discard, _) => self.discard(request, row, call),
             (Repair::Correct(message), RoleData::Ask(_)) if call.stage == Stage::Paused => {
                 // The operator supplies the reply that the receiver will never send.
@@ -188,9 +218,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
                     "the job was cancelled or has timed out, so it cannot run again".into(),
                 ));
             }
-            (Repair::Correct(_), RoleData::Message(message))
-                if message.job_with_steps().is_some() =>
-            {
+            (Repair::Correct(_), RoleData::Message(message)) if message.steps().is_some() => {
                 return Ok(invalid(
                     "this outcome brings the steps of its job, which a correction would lose; fix \
                      the reply method and restart the message, or discard it"

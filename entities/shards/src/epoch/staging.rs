@@ -333,6 +333,9 @@ impl<S: Shell> ShardEpoch<S> {
         let record = self.activation(key).record_mut();
         let generation = record.generation();
         let has_changed = update_record(cx, record, running, finished, &plan);
+        let limit = cx.kind.config().history_entries;
+        let history = record.append_history(cx.wall, mem::take(&mut finished.history), limit);
+        let has_changed = has_changed || !history.is_empty();
         let must_run_once = has_changed
             || finished.change != StateChange::None
             || !finished.effects.is_empty()
@@ -362,9 +365,8 @@ impl<S: Shell> ShardEpoch<S> {
         let message = is_message.then(|| self.inboxes.pop(key, true, cx.inbox_bytes));
 
         let mut transaction = self.transaction(cx, key);
-        for (row, bytes) in mem::take(&mut finished.rows).writes {
-            transaction.write(row, bytes.map(Row::plain));
-        }
+        transaction.write_entries(mem::take(&mut finished.rows));
+        transaction.write_entries(history);
         if let Some((row, reply)) = large_reply {
             transaction.write(row, Some(Row::plain(reply)));
         }
@@ -534,7 +536,7 @@ impl<S: Shell> ShardEpoch<S> {
             transaction.remove_message(row, message.clone(), None);
         } else {
             transaction.write(row, None);
-            transaction.remove_steps_of_outcome(envelope);
+            transaction.remove_steps_of_message(envelope);
         }
         if !is_stale {
             transaction.pause_ask(&message);

@@ -83,8 +83,8 @@ impl<S: Shell> ShardEpoch<S> {
         row: &Blob,
         message: &CallRow,
     ) -> Option<Steps> {
-        match message.envelope().job_with_steps() {
-            Some(job) => self.load_steps(cx, key, row, job.id),
+        match message.envelope().steps() {
+            Some(steps) => self.load_steps(cx, key, row, steps.job),
             None => Some(Ok(Vec::new())),
         }
     }

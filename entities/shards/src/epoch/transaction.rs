@@ -224,6 +224,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
         envelope: MessageHeader,
     ) {
         let row = envelope.row(job, self.stamp(&to));
+        let job = job.map(|name| String::from_utf8_lossy(name).into());
+        let envelope = MessageHeader { job, ..envelope };
         let message = CallRow::new(self.cx.wall, identity, call, RoleData::Message(envelope));
         self.draft
             .changes
@@ -244,13 +246,13 @@ impl<S: Shell> Transaction<'_, '_, S> {
     /// Removes a message (rule 6), and answers its sender. `reply` is `None` if no turn has run.
     pub(super) fn remove_message(&mut self, row: Blob, message: CallRow, reply: Option<Blob>) {
         self.write(row, None);
-        self.remove_steps_of_outcome(message.envelope());
+        self.remove_steps_of_message(message.envelope());
         let RoleData::Message(MessageHeader { sender: Some(sender), exchange, .. }) = message.role
         else {
             return;
         };
         match exchange {
-            Exchange::OneWay | Exchange::WriteReply(_) => (),
+            Exchange::OneWay | Exchange::WriteReply(_) | Exchange::Note(_) => (),
             Exchange::Question { ask, reply_to } => {
                 let mut envelope = self.envelope(Some(EntityGeneration::split(&ask).0));
                 envelope.exchange = if reply.is_some() {

@@ -9,20 +9,22 @@ use alloc::vec::Vec;
 use core::num::NonZeroUsize;
 use core::time::Duration;
 
-use ordu_core::{Blob, CallFailure, Time, WallTime};
+use ordu_core::{Blob, CallFailure, Name, Time, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::bounds::Bounds;
-use crate::calls::protocol::{EntityCallId, Request, Response};
+use crate::calls::protocol::{EntityCallId, Principal, Request, Response};
 use crate::interface::event::Event;
 use crate::rollback::RollbackCause;
 use crate::rows::{EntityGeneration, RowChanges, Rows};
 use crate::store::{
     Attempt, CommitId, DEFAULT_CONCURRENCY, Failure, Key, OperationResult, RowId, Selection, Shard,
 };
+use crate::stored_calls::entity_name::EntityName;
 use crate::stored_calls::job::{AttemptId, JobRun, NewJob};
 use crate::stored_calls::message::{Delivery, Message};
-use crate::stored_calls::step::StepState;
+use crate::stored_calls::note::Note;
+use crate::stored_calls::step::{Step, StepState};
 use crate::stored_calls::timer::Timer;
 
 /// The shell's own types, which the machine stores but treats as opaque. Each caller, value and
@@ -46,6 +48,12 @@ pub trait Shell {
     /// the default, the timer ends.
     fn next_moment(_rule: &str, _after: WallTime) -> Option<WallTime> {
         None
+    }
+
+    /// Returns the entry of the [history](KindConfig::history_entries) for a note, given the steps
+    /// of its job. It must have a bounded size. By default, it is empty.
+    fn encode_note(_note: &Note, _steps: &[Step]) -> Blob {
+        Blob::default()
     }
 }
 
@@ -127,6 +135,9 @@ pub struct KindConfig {
     /// The minimum time for which an entity keeps an idempotency key. It must be greater than zero.
     /// Default: 24 hours.
     pub idempotency_retention: Duration,
+    /// How many entries each entity keeps in its [history](Finished::history). With 0, the default,
+    /// turns get no [cause](Turn::cause), and no [`Note`] is posted.
+    pub history_entries: u64,
 }
 
 impl KindConfig {
@@ -143,6 +154,7 @@ impl KindConfig {
             max_concurrent_timers: 1_024,
             max_concurrent_jobs: 1_024,
             idempotency_retention: Duration::from_secs(86_400),
+            history_entries: 0,
         }
     }
 }
@@ -398,8 +410,8 @@ pub struct Turn<S: Shell> {
     pub epoch: u64,
     /// The entity's current generation, from which the row keys of its collections are derived.
     pub generation: EntityGeneration,
-    /// Whether an operator has paused the stored calls of the entity, or those of its kind.
-    pub is_paused: bool,
+    /// Why the turn runs; `None` unless its kind keeps a history.
+    pub cause: Option<Box<TurnCause>>,
     /// A random number, from which the shell derives the ids of new collections.
     pub seed: u64,
     /// The id and the message of each open feed of the entity, for [`Finished::feeds`].
@@ -408,6 +420,28 @@ pub struct Turn<S: Shell> {
     pub context: Option<S::Context>,
     /// When the shell must drop the turn, and report [`TurnOutcome::TimedOut`].
     pub deadline: Time,
+}
+
+/// Why a [`Turn`] runs.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum TurnCause {
+    /// A call, an edit, or a message from outside the entities.
+    Caller {
+        /// See [`Request::by`].
+        by: Option<Principal>,
+        /// The idempotency key of a call.
+        idempotency_key: Option<Name>,
+    },
+    /// A message of this entity, or of its job with this name.
+    Sender(EntityName, Option<String>),
+    /// The reply of this entity to an `ask`.
+    Reply(EntityName),
+    /// A call, a message or the outcome of the entity's own job with this name.
+    Job(String),
+    /// The timer with this name.
+    Timer(String),
+    /// The entity wakes, or goes to sleep.
+    Hook,
 }
 
 /// What a [`Turn`] runs.
@@ -436,6 +470,7 @@ pub enum Work {
 }
 
 /// How a [`Turn`] has ended.
+#[allow(clippy::large_enum_variant, reason = "nearly every turn finishes")]
 pub enum TurnOutcome<S: Shell> {
     /// The code has returned.
     Finished(Finished<S>),
@@ -468,6 +503,9 @@ pub struct Finished<S: Shell> {
     pub rows: RowChanges,
     /// An update for each of [`Turn::feeds`], if the state changes. A feed without one closes.
     pub feeds: Vec<FeedUpdate>,
+    /// New entries for the history, which is kept only while the entity exists. They count towards
+    /// no limit, so that a history never fails a turn, and the shell must bound their size.
+    pub history: Vec<Blob>,
     /// What becomes of the stored calls, in this order.
     pub commands: Vec<CallCommand>,
     /// The reply to a call, an edit or an `ask`. For an `ask`, it must be [`Reply::Now`].
@@ -485,6 +523,7 @@ impl<S: Shell> Finished<S> {
             change: StateChange::None,
             rows: RowChanges::default(),
             feeds: Vec::new(),
+            history: Vec::new(),
             commands: Vec::new(),
             reply: Reply::Now(reply),
             effects: Vec::new(),

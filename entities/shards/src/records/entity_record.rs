@@ -1,6 +1,8 @@
 //! The entity record: the one row that every stored entity has.
 
 use alloc::string::String;
+use alloc::vec::Vec;
+use core::ops::Range;
 
 use ordu_core::internal::counted_bytes;
 use ordu_core::{Blob, WallTime};
@@ -8,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::calls::dedup::DedupTable;
 use crate::records::cleanup::RowCleanup;
+use crate::records::history::HistoryBounds;
 use crate::rows::{ASKS, EntityGeneration, EntityLife, RowChanges, TIMERS, decode_row, encode_row};
 use crate::store::{Due, Row};
 use crate::stored_calls::queue::Queue;
@@ -27,6 +30,7 @@ pub struct EntityRecord {
     cleanup: RowCleanup,
     changed_at: WallTime,
     revision: u32,
+    history: HistoryBounds,
 }
 
 /// The types of rows that this generation has ever written. Unused types need no reads or cleanup.
@@ -49,6 +53,7 @@ impl EntityRecord {
             cleanup: RowCleanup::default(),
             changed_at: WallTime::default(),
             revision: 0,
+            history: HistoryBounds::default(),
         }
     }
 
@@ -89,6 +94,29 @@ impl EntityRecord {
     /// Returns the current generation, under which the entity's collections are stored.
     pub fn generation(&self) -> EntityGeneration {
         self.generation
+    }
+
+    /// Returns the numbers of the entries in its [history](crate::HISTORY_COLLECTION).
+    pub fn history(&self) -> Range<u64> {
+        self.history.numbers()
+    }
+
+    /// Appends to the history, unless the entity does not exist. Returns the rows to write.
+    pub(crate) fn append_history(
+        &mut self,
+        wall: WallTime,
+        entries: Vec<Blob>,
+        limit: u64,
+    ) -> RowChanges {
+        if entries.is_empty() || !self.exists() {
+            return RowChanges::default();
+        }
+        let mut rows = self.history.append(self.generation, entries, limit);
+        self.used.entries = true;
+        for range in rows.garbage.drain(..) {
+            self.cleanup.add_garbage(wall, range);
+        }
+        rows
     }
 
     pub(crate) fn exists(&self) -> bool {
@@ -164,6 +192,7 @@ impl EntityRecord {
             self.cleanup.add_garbage(wall, self.generation.rows());
         }
         self.generation = self.generation.next();
+        self.history = HistoryBounds::default();
         self.state.take().is_some()
     }
 

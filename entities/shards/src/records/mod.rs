@@ -2,5 +2,6 @@
 
 pub(crate) mod cleanup;
 pub(crate) mod entity_record;
+pub(crate) mod history;
 pub(crate) mod largest;
 pub(crate) mod shard_record;

@@ -5,11 +5,11 @@ use core::fmt;
 
 use ordu_core::Name;
 use ordu_core::internal::hash128;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// Identifies a job, or [one of its steps](Self::step_key), in all attempts. It looks like a random
-/// UUID.
-#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+/// UUID, also in a stored state, so that people can search for it at an outside service.
+#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct JobId(u64, u64);
 
 impl JobId {
@@ -42,6 +42,28 @@ impl fmt::Display for JobId {
 impl fmt::Debug for JobId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
+    }
+}
+
+impl Serialize for JobId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match serializer.is_human_readable() {
+            true => serializer.collect_str(self),
+            false => (self.0, self.1).serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for JobId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if !deserializer.is_human_readable() {
+            return Deserialize::deserialize(deserializer).map(|(high, low)| Self(high, low));
+        }
+        let text = String::deserialize(deserializer)?;
+        let number = u128::from_str_radix(&text.replace('-', ""), 16).ok();
+        let id = number.map(|number| Self((number >> 64) as u64, number as u64));
+        id.filter(|id| id.to_string() == text)
+            .ok_or_else(|| de::Error::custom("the id of a job is a UUID in lower case"))
     }
 }
 

@@ -2,6 +2,7 @@
 //! commit inserts the row, and the handling turn's commit removes it.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -13,7 +14,8 @@ use crate::rows::{EntityGeneration, MESSAGES};
 use crate::store::RowRange;
 use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::entity_name::EntityName;
-use crate::stored_calls::job_outcome::UnfinishedJob;
+use crate::stored_calls::job_outcome::{JobId, UnfinishedJob};
+use crate::stored_calls::note::{Note, NotedEvent};
 use crate::stored_calls::step::{Step, StepWrite};
 
 /// The length of a [`MessageStamp`] at the end of the key of a row.
@@ -75,6 +77,8 @@ impl MessageStamp {
 pub(crate) struct MessageHeader {
     /// `None` stands for all code outside entities.
     pub(crate) sender: Option<EntityName>,
+    /// The name of the sender's job, if the message comes from one.
+    pub(crate) job: Option<String>,
     /// Set if the message is meant for one generation of its receiver, and is dropped by a
     /// deletion: a reply, the outcome of a job, or a message of an entity to itself.
     pub(crate) generation: Option<EntityGeneration>,
@@ -86,8 +90,8 @@ pub(crate) struct MessageHeader {
     pub(crate) key_expiry: Option<WallTime>,
 }
 
-/// The part that a message plays in an `ask` or in the write of a job. Each `ask` is the key of a
-/// row of the asking entity.
+/// The part that a message plays in an `ask`, in the write of a job, or in the history. Each `ask`
+/// is the key of a row of the asking entity.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Exchange {
     #[default]
@@ -106,6 +110,17 @@ pub(crate) enum Exchange {
     Write(Box<StepWrite>),
     /// This message runs no code, but finishes the step.
     WriteReply(Box<StepWrite>),
+    /// This message runs no code, but extends the history.
+    Note(Box<Note>),
+}
+
+/// The steps of a job that has ended.
+pub(crate) struct LeftSteps {
+    pub(crate) job: JobId,
+    /// All steps have lower numbers.
+    pub(crate) bound: u16,
+    /// Whether the steps are removed together with the message.
+    pub(crate) is_last_use: bool,
 }
 
 impl MessageHeader {
@@ -114,10 +129,22 @@ impl MessageHeader {
         matches!(self.exchange, Exchange::Question { .. } | Exchange::Write(_))
     }
 
-    /// Returns the job whose outcome this is, if that job has left steps behind.
-    pub(crate) fn job_with_steps(&self) -> Option<&UnfinishedJob> {
-        let Some(Argument::Unfinished(job)) = &self.argument else { return None };
-        (0 < job.step_bound).then_some(job)
+    /// Returns the steps that a job has left behind for this outcome or this note.
+    pub(crate) fn steps(&self) -> Option<LeftSteps> {
+        let steps = match (&self.argument, self.note().map(|note| &note.event)) {
+            (Some(Argument::Unfinished(job)), _) => {
+                LeftSteps { job: job.id, bound: job.step_bound, is_last_use: true }
+            }
+            (_, Some(NotedEvent::JobEnded(job))) => {
+                LeftSteps { job: job.id, bound: job.step_bound, is_last_use: !job.leaves_steps }
+            }
+            (_, _) => return None,
+        };
+        (0 < steps.bound).then_some(steps)
+    }
+
+    pub(crate) fn note(&self) -> Option<&Note> {
+        if let Exchange::Note(note) = &self.exchange { Some(note) } else { None }
     }
 
     /// Returns the key of the row of this message. The sender's job with the name `job` has a queue
@@ -127,6 +154,9 @@ impl MessageHeader {
         // The kind is hashed because a kind and a key together could exceed the row key limit.
         // Kinds are chosen by the program, never by outside input.
         let kind = self.sender.as_ref().map_or(0, |sender| hash64(sender.kind.as_bytes()));
+        // The note of a repair sorts before the messages of all entities, and so before the turn
+        // of a repaired one.
+        let kind = if self.note().is_some() && job.is_none() { 0 } else { kind };
         // Two jobs whose hashes collide only share a queue, since the stamp is unique.
         let kind = job.map_or(kind, |name| hash64(&[&kind.to_be_bytes(), name].concat()));
         let key = self.sender.as_ref().map_or(&[][..], |sender| sender.key.bytes());

@@ -6,7 +6,8 @@
 //! failover.
 //!
 //! `due_timers`, `inbox` and `inbox_scheduler` decide which call of an entity runs next. `suspects`
-//! finds a call that kills its process, and `view` and `stuck` show calls to operators.
+//! finds a call that kills its process, and `view` and `stuck` show calls to operators. A `note`
+//! tells the history what has happened to a call.
 
 pub(crate) mod call;
 pub(crate) mod due_timers;
@@ -16,6 +17,7 @@ pub(crate) mod inbox_scheduler;
 pub(crate) mod job;
 pub(crate) mod job_outcome;
 pub(crate) mod message;
+pub(crate) mod note;
 pub(crate) mod queue;
 pub(crate) mod row;
 pub(crate) mod scanner;

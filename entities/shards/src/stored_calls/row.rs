@@ -68,6 +68,7 @@ pub(crate) struct Run {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[allow(clippy::large_enum_variant, reason = "most stored calls are messages")]
 pub(crate) enum RoleData {
     Message(MessageHeader),
     Timer {

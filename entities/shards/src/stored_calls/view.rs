@@ -54,6 +54,8 @@ pub struct CallView {
     pub is_ending: bool,
     /// Whether a job has [steps](crate::Step::rows).
     pub has_steps: bool,
+    /// Whether it is only a [`Note`](crate::Note) on its way to the history.
+    pub is_note: bool,
 }
 
 /// The sorts of stored calls.
@@ -144,15 +146,20 @@ impl CallView {
         (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>().unwrap_or_default().into()
     }
 
+    /// Returns the name in the `id` of a timer or a job; `None` for any other id.
+    pub fn name_in(id: &[u8]) -> Option<String> {
+        let has_name = matches!(CallRole::of(id), Some(CallRole::Timer | CallRole::Job));
+        has_name.then(|| String::from_utf8_lossy(EntityGeneration::split(id).1).into())
+    }
+
     /// Returns what the due index tells about a call.
     pub(crate) fn unread(entity: EntityName, id: Blob, due: WallTime) -> Self {
         let role = CallRole::of(&id).expect("the row is a stored call");
-        let (generation, name) = EntityGeneration::split(&id);
-        let name = if matches!(role, CallRole::Timer | CallRole::Job) { name } else { &[] };
+        let (generation, _) = EntityGeneration::split(&id);
         Self {
             entity,
             role,
-            name: String::from_utf8_lossy(name).into(),
+            name: Self::name_in(&id).unwrap_or_default(),
             generation: (role != CallRole::Message).then_some(generation),
             id,
             peer: None,
@@ -167,6 +174,7 @@ impl CallView {
             job_id: None,
             is_ending: false,
             has_steps: false,
+            is_note: false,
         }
     }
 
@@ -188,6 +196,7 @@ impl CallView {
             RoleData::Message(envelope) => {
                 view.peer.clone_from(&envelope.sender);
                 view.generation = envelope.generation;
+                view.is_note = envelope.note().is_some();
                 view.argument.clone_from(&envelope.argument);
             }
             RoleData::Timer { due, repeat } => {

@@ -248,6 +248,7 @@ impl World {
                 attempt,
                 seen: CommitId::default(),
                 max_staleness_ms: 0,
+                by: None,
             },
             method: u16::MAX,
             at: self.now,

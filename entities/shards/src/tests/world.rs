@@ -461,6 +461,7 @@ impl World {
                 attempt: None,
                 seen: CommitId::default(),
                 max_staleness_ms: 0,
+                by: None,
             },
             method,
             deadline: self.now + ms(self.timeout),

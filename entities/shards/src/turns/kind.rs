@@ -44,6 +44,10 @@ impl KindState {
         &self.config
     }
 
+    pub(crate) fn keeps_history(&self) -> bool {
+        0 < self.config.history_entries
+    }
+
     pub(crate) fn method_name(&self, routine: Routine) -> Option<Arc<str>> {
         let Routine::Method(number) = routine else { return None };
         self.config.methods.get(usize::from(number)).cloned()

@@ -4,8 +4,7 @@ use ordu_core::NameError;
 use ordu_shards::EntityError;
 
 /// Why an [`EntityAdmin`](super::EntityAdmin) operation failed. After [`Call`](Self::Call) or
-/// [`Store`](Self::Store), it may still have taken effect. [`Unfinished`](Self::Unfinished) is a
-/// partial effect, and the other errors have none.
+/// [`Store`](Self::Store), it may still have taken effect. The other errors have none.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EntityAdminError {
@@ -21,13 +20,12 @@ pub enum EntityAdminError {
     /// The kind has no method of this name, or a private one.
     #[error("the kind has no public method {0:?}; operators can call only methods with `pub`")]
     NoPublicMethod(String),
+    /// The kind has no method or log of this name with `#[ordu(expose)]`.
+    #[error("the kind does not expose {0:?} in this way; that needs `#[ordu(expose)]`")]
+    NotExposed(String),
     /// The entity has changed since it was read, or another import has taken it.
     #[error("the entity has changed since you read it; reload it and try again")]
     Stale,
-    /// An overwrite has failed for this reason after it had dropped the old data. The entity
-    /// refuses its calls until another overwrite succeeds.
-    #[error("the overwrite stopped halfway, so the entity refuses calls until you retry it: {0}")]
-    Unfinished(String),
     /// A value of the operator does not fit.
     #[error("invalid {what}: {reason}")]
     Invalid {

@@ -1,4 +1,4 @@
-//! Creates or overwrites an entity with its rows, in as many turns as that takes.
+//! Creates an entity with its rows, in as many turns as that takes.
 
 use std::{fmt, mem};
 
@@ -7,22 +7,17 @@ use ordu_core::{Blob, Name};
 use ordu_shards::{EntityGeneration, STORED_BYTES_MAX, Timer};
 
 use crate::encoding::decode_own;
-use crate::encoding::parts::check;
 use crate::entity::admin::error::EntityAdminError;
 use crate::entity::admin::stored::StoredTimer;
 use crate::entity::admin::{EntityAdmin, Result};
 use crate::entity::collections::entry_number;
-use crate::entity::collections::relocation::Relocation;
 use crate::entity::collections::stored::{StoredCollection, collections_in};
 use crate::entity::execution::decoded::Decoded;
 use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Verdict, pack};
+use crate::entity::history::entry::Entry;
 
 /// A step leaves from this size on. With the largest entry beyond it, it fits into a message.
 const STEP_BYTES: usize = 256 << 10;
-
-/// An overwrite holds back this many steps, about 64 MiB, until it has checked all entries. Its
-/// first step drops the old data, which a truncated or invalid backup should not cost.
-const HELD_STEPS_MAX: usize = 256;
 
 /// What an entry costs beside its key and its value.
 const ENTRY_BYTES: usize = 64;
@@ -36,13 +31,11 @@ pub enum EntryKey {
     Raw(Blob),
 }
 
-/// The creation of one entity, from [`EntityAdmin::import`], or the replacement of its data, from
-/// [`EntityAdmin::overwrite`].
+/// The creation of one entity, from [`EntityAdmin::import`].
 ///
-/// No call ever sees a part of the new data, or a mix of old and new. Up to 256 KiB take a single
-/// turn. A larger entity takes several, and refuses its calls from the first to the last. If that
-/// is interrupted, the entity keeps refusing until you retry the operation, or delete the entity.
-/// An overwrite of up to 64 MiB writes nothing before [`finish`](Self::finish) has checked it all.
+/// No call ever sees a part of its data. Up to 256 KiB take a single turn. A larger entity takes
+/// several, and refuses its calls from the first to the last. If that is interrupted, the entity
+/// keeps refusing until you retry the import, or delete the entity.
 #[must_use = "the entity does not serve before `finish`"]
 pub struct EntityImport {
     admin: EntityAdmin,
@@ -54,8 +47,6 @@ pub struct EntityImport {
     collections: Vec<Filling>,
     step: ImportStep,
     step_bytes: usize,
-    /// The steps that are complete, but not sent yet.
-    held: Vec<ImportStep>,
     has_begun: bool,
     exists: bool,
 }
@@ -109,26 +100,9 @@ impl EntityImport {
             collections: collections.into_iter().map(filling).collect(),
             step,
             step_bytes: 0,
-            held: Vec::new(),
             has_begun: false,
             exists: false,
         })
-    }
-
-    pub(super) fn overwriting(
-        admin: &EntityAdmin,
-        key: Name,
-        version: Option<u32>,
-        state: &[u8],
-    ) -> Result<Self> {
-        check(state).map_err(|reason| EntityAdminError::invalid("state", reason))?;
-        let checked = Self::new(admin, key, version, state.into(), Vec::new())?;
-        // The owner checks this too, but only in the last step, when the old data is gone.
-        let lossless = checked.decoded.check_lossless(&*admin.code()?);
-        lossless.map_err(|reason| EntityAdminError::invalid("state", reason))?;
-        let state = Relocation::new(checked.step.token).apply(state);
-        let relocated = Self::new(admin, checked.key, version, state.into(), Vec::new())?;
-        Ok(Self { step: ImportStep { overwrites: true, ..checked.step }, ..relocated })
     }
 
     /// Returns whether the entity refuses its calls already, because it has a part of its rows.
@@ -137,27 +111,35 @@ impl EntityImport {
     }
 
     /// Adds an entry to the map or the log at [`path`](StoredCollection::path). The keys of each
-    /// must rise.
+    /// must rise. The entries of the [history](StoredCollection::HISTORY) are numbered anew.
     ///
     /// # Errors
     ///
     /// Fails if the entry does not fit its collection, or if a turn fails. That ends the import.
     pub async fn add(mut self, path: &str, key: EntryKey, value: Blob) -> Result<Self> {
         let invalid = |reason| EntityAdminError::invalid("entry", format!("{path}: {reason}"));
-        let filling = self.collections.iter_mut().find(|found| found.collection.path() == path);
-        let filling =
-            filling.ok_or_else(|| invalid("the state has no entries there".to_owned()))?;
-        let entry = filling.add(&self.decoded, key, value).map_err(invalid)?;
-        self.step_bytes += ENTRY_BYTES + entry.key.len() + entry.value.len();
-        self.step.entries.push(entry);
+        if path == StoredCollection::HISTORY {
+            decode_own::<Entry>(&value).map_err(|error| invalid(error.to_string()))?;
+            if STEP_BYTES < value.len() {
+                return Err(invalid("no entry of a history is that large".into()));
+            }
+            self.step_bytes += ENTRY_BYTES + value.len();
+            self.step.history.push(value);
+        } else {
+            let filling = self.collections.iter_mut().find(|found| found.collection.path() == path);
+            let filling =
+                filling.ok_or_else(|| invalid("the state has no entries there".to_owned()))?;
+            let entry = filling.add(&self.decoded, key, value).map_err(invalid)?;
+            self.step_bytes += ENTRY_BYTES + entry.key.len() + entry.value.len();
+            self.step.entries.push(entry);
+        }
         if STEP_BYTES <= self.step_bytes {
             self.end_step().await?;
         }
         Ok(self)
     }
 
-    /// Lets the entity serve. Returns `false` if it was to be created but exists already, in which
-    /// case it stays as it was.
+    /// Lets the entity serve. Returns `false` if it exists already, and so stays as it was.
     ///
     /// # Errors
     ///
@@ -192,26 +174,9 @@ impl EntityImport {
     }
 
     async fn end_step(&mut self) -> Result<()> {
-        let ImportStep { token, overwrites, end, .. } = self.step;
-        let next = ImportStep { token, overwrites, ..ImportStep::default() };
-        self.held.push(mem::replace(&mut self.step, next));
+        let next = ImportStep { token: self.step.token, ..ImportStep::default() };
+        let mut step = mem::replace(&mut self.step, next);
         self.step_bytes = 0;
-        if overwrites && end.is_none() && self.held.len() < HELD_STEPS_MAX {
-            return Ok(());
-        }
-        for step in mem::take(&mut self.held) {
-            match self.send(step).await {
-                // `Stale` means that someone else has taken the entity over.
-                Err(error) if overwrites && self.has_begun && error != EntityAdminError::Stale => {
-                    return Err(EntityAdminError::Unfinished(error.to_string()));
-                }
-                result => result?,
-            }
-        }
-        Ok(())
-    }
-
-    async fn send(&mut self, mut step: ImportStep) -> Result<()> {
         if self.exists {
             return Ok(());
         }

@@ -4,11 +4,13 @@
 //! This lets operators inspect an entity even if it is stuck or cannot be decoded. An edit is a
 //! turn that works on the encoded state and runs no hooks.
 
+mod calls;
 mod cluster;
 pub(crate) mod copy;
 mod deletion;
 mod error;
 mod import;
+mod list;
 mod reads;
 mod stored;
 mod versions;
@@ -17,13 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::{Blob, Name, NameError};
-use ordu_shards::{Action, CallRole, CallView, Control, Repair};
+use ordu_shards::{Action, CallRole, CallView, Control, Principal, Repair};
 
 use crate::encoding::{Data, encode};
 use crate::entity::admin::cluster::control_shards;
 pub use crate::entity::admin::deletion::KindDeletion;
 pub use crate::entity::admin::error::EntityAdminError;
 pub use crate::entity::admin::import::{EntityImport, EntryKey};
+pub use crate::entity::admin::list::{EntityFilter, EntityList};
 pub use crate::entity::admin::reads::{Backlog, BacklogQueue, EntrySelection};
 pub use crate::entity::admin::stored::{
     MethodCall, StoredCall, StoredEntity, StoredEntry, StoredState, StoredStep, StoredTimer,
@@ -31,11 +34,11 @@ pub use crate::entity::admin::stored::{
 pub use crate::entity::admin::versions::VersionReport;
 use crate::entity::admin::versions::VersionScanner;
 use crate::entity::call::origin::{self, CallOrigin, check_write};
-use crate::entity::call::route::{self, Query};
+use crate::entity::call::route::Query;
 use crate::entity::cluster::placement::has_kind;
 use crate::entity::cluster::stranded;
 use crate::entity::driver::ShardDriver;
-use crate::entity::execution::edit::{Edit, Splice, Verdict};
+use crate::entity::execution::edit::{Edit, Verdict};
 use crate::entity::execution::kind::EntityKind;
 pub use crate::entity::execution::kind::PublicMethod;
 use crate::entity::execution::version_scan::VersionScan;
@@ -44,6 +47,8 @@ use crate::entity::store::{Key, Shard, Store, StoreError};
 use crate::entity::store_calls;
 use crate::node::Node;
 use crate::node::operation::TIMEOUT;
+
+const NAME_CHARS_MAX: usize = 64;
 
 type Result<T> = std::result::Result<T, EntityAdminError>;
 
@@ -65,11 +70,33 @@ pub struct EntityAdmin {
     node: Node,
     kind: String,
     timeout: Duration,
+    by: Principal,
 }
 
 impl EntityAdmin {
     pub(crate) fn new(node: &Node, kind: &str) -> Self {
-        Self { node: node.clone(), kind: kind.to_owned(), timeout: TIMEOUT }
+        let by = Principal { name: String::new(), is_operator: true };
+        Self { node: node.clone(), kind: kind.to_owned(), timeout: TIMEOUT, by }
+    }
+
+    /// Names the operator, for the [history](Self::history) of each entity that this changes. Only
+    /// the first 64 characters are kept. By default, the name is empty.
+    #[must_use]
+    pub fn operator(self, name: &str) -> Self {
+        Self {
+            by: Principal { name: name.chars().take(NAME_CHARS_MAX).collect(), ..self.by },
+            ..self
+        }
+    }
+
+    /// Acts for the client `name` of your application, such as a web tier. [`call`](Self::call) and
+    /// [`methods`](Self::methods) then know only the methods with `#[ordu(expose)]`, and the
+    /// history records an ordinary caller. The other operations are not restricted, so don't offer
+    /// them.
+    #[must_use]
+    pub fn client(mut self, name: &str) -> Self {
+        self.by.is_operator = false;
+        self.operator(name)
     }
 
     /// Sets how long each request to the store or to an entity may take. Default: 5 s.
@@ -86,12 +113,6 @@ impl EntityAdmin {
     /// Returns whether a member has the kind. One that is down counts too.
     pub fn is_in_use(&self) -> bool {
         has_kind(&self.node, &self.kind)
-    }
-
-    /// Returns the methods with `pub` or `pub(..)` in the release of this node, without those that
-    /// take a reply or return a log.
-    pub fn methods(&self) -> Result<Vec<PublicMethod>> {
-        Ok(self.code()?.public_methods().to_vec())
     }
 
     /// Counts how many stored entities have each version, while the cluster keeps serving. Use it
@@ -140,32 +161,6 @@ impl EntityAdmin {
         self.ask(Name::new(key)?, Query::Locate).await
     }
 
-    /// Calls one of the [methods](Self::methods), and returns its reply. See
-    /// [`EntityCall::idempotency_key`](crate::EntityCall::idempotency_key) for that parameter.
-    pub async fn call(
-        &self,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-        call: &MethodCall,
-        idempotency_key: Option<Name>,
-    ) -> Result<Blob> {
-        let key = Name::new(key)?;
-        let method = self.methods()?.into_iter().find(|method| method.name() == call.method);
-        let method = method.ok_or_else(|| EntityAdminError::NoPublicMethod(call.method.clone()))?;
-        let checked = method.check_arguments(&self.node, &call.arguments);
-        checked.map_err(|reason| EntityAdminError::invalid("arguments", reason))?;
-        if !method.only_reads() {
-            check_write(
-                &CallOrigin::Outside,
-                &self.kind,
-                method.name(),
-                idempotency_key.is_some(),
-            )?;
-        }
-        let query =
-            Query::Entity(Action::Call { message: call.encode(&self.kind), idempotency_key });
-        Ok(route::perform(&self.node, self.kind.clone(), key, query, self.timeout).await?)
-    }
-
     /// Replaces the state that has this [`tag`](StoredState::tag) by `value`, of the same version.
     ///
     /// The edit is a turn, so it waits for the earlier calls. The entity goes to sleep without its
@@ -177,10 +172,8 @@ impl EntityAdmin {
         tag: u64,
         value: &[u8],
     ) -> Result<()> {
-        let StoredEntity { key, state, .. } = self.read(key).await?;
-        let old = state.filter(|old| old.tag() == tag).ok_or(EntityAdminError::Stale)?;
-        let splice = Splice::between(old.value(), value);
-        self.edit(key, &Edit::Replace { tag, splice }).await.map(drop)
+        let edit = Edit::Replace { tag, state: value.into() };
+        self.edit(Name::new(key)?, &edit).await.map(drop)
     }
 
     /// Deletes the state, the rows and the timers, as
@@ -298,24 +291,6 @@ impl EntityAdmin {
         EntityImport::new(self, Name::new(key)?, version, state, timers)
     }
 
-    /// Prepares to replace the state, the maps and the logs of an existing entity, for example with
-    /// those from a backup. Nothing is written yet. The entity or its kind must be
-    /// [paused](Self::pause), so that no stored call acts on the data that is being replaced.
-    ///
-    /// **Every change since the backup is lost**, including those of direct calls, which a pause
-    /// does not stop. The entity keeps its current timers, messages, jobs and idempotency keys, so
-    /// Ordu runs nothing a second time. The [positions](crate::Position) of restored log entries
-    /// stay valid, and those of later entries become
-    /// [unknown](crate::collections::PositionError::Unknown).
-    pub fn overwrite(
-        &self,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-        version: Option<u32>,
-        state: &[u8],
-    ) -> Result<EntityImport> {
-        EntityImport::overwriting(self, Name::new(key)?, version, state)
-    }
-
     /// Prepares the deletion of all entities of a kind that no member has. Nothing is written yet.
     pub fn delete_kind(&self) -> Result<KindDeletion> {
         KindDeletion::new(self)
@@ -328,19 +303,22 @@ impl EntityAdmin {
     }
 
     async fn repair(&self, key: Name, id: &str, repair: Repair) -> Result<bool> {
-        self.ask(key, Query::Entity(Action::Repair(CallView::parse_id(id), repair))).await
+        self.ask(key, self.query(Action::Repair(CallView::parse_id(id), repair))).await
     }
 
     /// Turns a refusal into an error.
     async fn edit(&self, key: Name, edit: &Edit) -> Result<Verdict> {
         check_write(&CallOrigin::Outside, &self.kind, "edit", false)?;
         let edit = encode(edit).expect("an edit has only plain fields");
-        match self.ask(key, Query::Entity(Action::Edit(edit.into()))).await? {
+        match self.ask(key, self.query(Action::Edit(edit.into()))).await? {
             Verdict::Stale => Err(EntityAdminError::Stale),
-            Verdict::Refused(reason) => Err(EntityAdminError::invalid("entity", reason)),
             Verdict::Invalid(reason) => Err(EntityAdminError::invalid("state", reason)),
             verdict @ (Verdict::Done | Verdict::Needless | Verdict::Cleared) => Ok(verdict),
         }
+    }
+
+    fn query(&self, action: Action) -> Query {
+        Query::OnBehalf(action, self.by.clone())
     }
 
     async fn ask<T: Data>(&self, key: Name, query: Query) -> Result<T> {

@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 
 use ordu_core::internal::{Map, Sort as _};
-use ordu_core::{Blob, Name, NameError, WallTime};
+use ordu_core::{Blob, Name, NameError};
 use ordu_shards::{CallRole, CallView, EntityName, JobId, Queue, Rows, Step};
 
-use crate::encoding::encode;
+use crate::encoding::{decode_own, encode};
+use crate::entity::admin::error::EntityAdminError;
 use crate::entity::admin::stored::{
     StoredCall, StoredEntity, StoredEntry, StoredState, StoredStep,
 };
@@ -14,13 +15,14 @@ use crate::entity::admin::{EntityAdmin, Result};
 use crate::entity::collections::entry_number;
 use crate::entity::collections::stored::StoredCollection;
 use crate::entity::execution::decoded::Decoded;
+use crate::entity::history::entry::Entry;
 use crate::entity::store::{Key, ROW_KEY_BYTES_MAX, Read, RowRange, Selection};
 
-const PAGE_MAX: usize = 1_000;
+pub(super) const PAGE_MAX: usize = 1_000;
 const CALLS_SHOWN: usize = 100;
 
 /// How many records one store operation reads. It is low because each can be megabytes in size.
-const RECORDS_AT_ONCE: usize = 32;
+pub(super) const RECORDS_AT_ONCE: usize = 32;
 
 /// The maximum number of rows that a backlog query counts, across all shards.
 const BACKLOG_MAX: usize = 16_384;
@@ -67,25 +69,38 @@ impl EntityAdmin {
         Ok(keys.iter().flat_map(|key| Name::new(key.bytes().clone())).collect())
     }
 
-    /// Returns those of `keys` whose entities have [changed](StoredEntity::changed_at) at `since`
-    /// or later. An entity with a damaged record is included, because it may have changed.
+    /// Returns the latest entries of the entity's [history](crate::admin::history) whose numbers
+    /// are below `before`, oldest first: up to `limit`, 1,000 and about 256 KiB. To go further
+    /// back, pass the number of the first entry. An empty page is the end.
     ///
-    /// There is no index by time, which every turn would have to update. So this reads the record
-    /// of each entity, 32 in one round trip.
-    pub async fn changed_since(&self, keys: &[Name], since: WallTime) -> Result<Vec<Name>> {
-        let store = self.store()?;
-        let mut changed = Vec::new();
-        for keys in keys.chunks(RECORDS_AT_ONCE) {
-            let record_of = |key| self.read_of(key, Selection::One(Blob::default()));
-            let reads = Vec::from_iter(keys.iter().map(record_of));
-            for (key, page) in keys.iter().zip(self.limited(store.read(&reads)).await?) {
-                let entity = StoredEntity::new(key.clone(), page.into_bytes());
-                if entity.changed_at.map_or(entity.defect.is_some(), |at| since <= at) {
-                    changed.push(entity.key);
-                }
-            }
+    /// The history is empty if the entity does not exist, or if its kind has never kept one.
+    pub async fn history(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        before: Option<u64>,
+        limit: usize,
+    ) -> Result<Vec<Entry>> {
+        let key = Name::new(key)?;
+        let record = [self.read_of(&key, Selection::One(Blob::default()))];
+        let page = self.limited(self.store()?.read(&record)).await?.pop();
+        let entity = StoredEntity::new(key, page.and_then(|page| page.into_bytes()));
+        if let Some(defect) = entity.defect {
+            return Err(EntityAdminError::invalid("entity", defect));
         }
-        Ok(changed)
+        let Some(state) = entity.state else { return Ok(Vec::new()) };
+        let mut numbers = state.history().numbers().expect("a history is a log");
+        numbers.end = numbers.end.min(before.unwrap_or(u64::MAX)).max(numbers.start);
+        let history = StoredCollection::history(&numbers);
+        let rows = self.entries(&entity.key, &state, &history, EntrySelection::Last, limit).await?;
+        let decode = |row: StoredEntry| {
+            let number = entry_number(&row.raw_key).unwrap_or_default();
+            let entry = decode_own(&row.value).map_err(|error| {
+                let reason = format!("this release cannot read its entry {number}: {error}");
+                EntityAdminError::invalid("history", reason)
+            });
+            Ok(Entry { number, ..entry? })
+        };
+        rows.into_iter().map(decode).collect()
     }
 
     /// Reads the state and the first stored calls of an entity.
@@ -273,7 +288,7 @@ impl EntityAdmin {
         Decoded::new(&self.node, &kind, state.generation(), Some(state.packed()))
     }
 
-    fn read_of(&self, name: &Name, rows: Selection) -> Read {
+    pub(super) fn read_of(&self, name: &Name, rows: Selection) -> Read {
         let key = Key::new(name.as_bytes());
         Read { shard: self.shard_of(&key), key, rows }
     }

@@ -1,5 +1,6 @@
 //! What the store has about an entity. All values of users are MessagePack.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use ordu_core::wire::PackedState;
@@ -8,9 +9,11 @@ use ordu_shards::{
     Argument, CallRole, CallState, CallView, EntityGeneration, EntityRecord, JobId, Repeat, Step,
     StepState, Timer,
 };
+use serde::Serialize;
 
 use crate::encoding::message::parts_of;
 use crate::encoding::parts::NIL;
+use crate::encoding::{EncodingError, encode};
 use crate::entity::collections::stored::{StoredCollection, collections_in};
 use crate::entity::execution::edit::tag_of;
 use crate::entity::execution::turn::with_argument;
@@ -50,6 +53,7 @@ pub struct StoredState {
     value: Blob,
     generation: EntityGeneration,
     revision: u32,
+    history: Range<u64>,
     packed: Blob,
 }
 
@@ -161,10 +165,11 @@ impl StoredEntity {
     /// Returns whether `call` can still run. A deletion leaves the others to the cleanup.
     pub(super) fn has_live(&self, call: &CallView) -> bool {
         let generation = self.state.as_ref().map(StoredState::generation);
-        call.role == CallRole::Job
+        let is_live = call.role == CallRole::Job
             || self.defect.is_some()
             || call.generation.is_none()
-            || call.generation == generation
+            || call.generation == generation;
+        is_live && !call.is_note
     }
 
     fn read_record(&mut self, bytes: &[u8]) -> Result<(), String> {
@@ -182,6 +187,7 @@ impl StoredEntity {
             value,
             generation: record.generation(),
             revision: record.revision(),
+            history: record.history(),
             packed,
         });
         Ok(())
@@ -210,6 +216,12 @@ impl StoredState {
         collections_in(&self.value)
     }
 
+    /// Returns its history as a log, whose [entries](super::EntityAdmin::entries) an export copies
+    /// and an [import](super::EntityImport::add) takes.
+    pub fn history(&self) -> StoredCollection {
+        StoredCollection::history(&self.history)
+    }
+
     pub(super) fn generation(&self) -> EntityGeneration {
         self.generation
     }
@@ -220,6 +232,12 @@ impl StoredState {
 }
 
 impl MethodCall {
+    /// Returns a call with the fields of `arguments`, such as a struct or a JSON object, as the
+    /// values of its parameters.
+    pub fn new(method: &str, arguments: &impl Serialize) -> Result<Self, EncodingError> {
+        Ok(Self { method: method.to_owned(), arguments: encode(arguments)?.into() })
+    }
+
     pub(super) fn encode(&self, kind: &str) -> Blob {
         [&wire::encode(&(kind, &*self.method))[..], &self.arguments].concat().into()
     }

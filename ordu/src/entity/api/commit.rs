@@ -54,13 +54,6 @@ pub(crate) fn read<E: Entity>(packed: &[u8], rows: &TurnRows) -> Result<E, Rollb
     }
 }
 
-/// Fails if the type cannot read `packed`, or would lose a part of it.
-pub(crate) fn check_lossless<E: Entity>(packed: &[u8], rows: &TurnRows) -> Result<(), String> {
-    let unpacked = rows.with(Purpose::State, || codec::<E>().unpack(rows.node(), packed));
-    let (_, preserved) = unpacked.map_err(|error| error.to_string())?;
-    preserved.losses().next().map_or(Ok(()), |loss| Err(format!("its type {loss}")))
-}
-
 fn codec<E: Entity>() -> State<E> {
     E::STATE.expect("an entity has a state")
 }

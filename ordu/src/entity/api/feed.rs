@@ -13,6 +13,10 @@ pub trait LogMethod<E: Entity>: Data {
     /// The name in messages, which must differ from those of the other methods.
     const NAME: &'static str;
 
+    /// The name and the type of each parameter, if [clients](crate::admin::EntityAdmin::client) may
+    /// subscribe to the log. Default: it is not exposed.
+    const EXPOSED_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = None;
+
     /// What the log contains.
     type Entry: Data;
 
@@ -24,7 +28,7 @@ pub trait LogMethod<E: Entity>: Data {
 impl<E: Entity> Handler<E> {
     /// Returns the entry for the method `M`.
     pub const fn of_log<M: LogMethod<E>>() -> Self {
-        Self::of::<Follow<M>>()
+        Self { is_log: true, ..Self::of::<Follow<M>>() }
     }
 }
 
@@ -35,6 +39,9 @@ struct Follow<M>(M, Cursor);
 impl<E: Entity, M: LogMethod<E>> Method<E> for Follow<M> {
     const NAME: &'static str = M::NAME;
     const ONLY_READS: bool = true;
+    const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> =
+        M::EXPOSED_PARAMETERS;
+    const IS_EXPOSED: bool = true;
     type Reply = LogHeader;
 
     async fn run(self, entity: &mut E, _: &mut E::Context) -> Later<LogHeader> {

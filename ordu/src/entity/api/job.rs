@@ -274,6 +274,9 @@ pub trait JobMethod<E: Entity>: Data {
     /// The name in the store, which must differ from those of the other jobs.
     const NAME: &'static str;
 
+    /// Like [`Method::REDACTED`](crate::manual::Method::REDACTED).
+    const REDACTED: &'static [&'static str] = &[];
+
     /// What an attempt returns.
     type Output: JobOutput;
 
@@ -302,6 +305,7 @@ type Begin<E> = for<'a> fn(Value, &'a Job<E>) -> Result<JobFuture<'a>, EncodingE
 /// An entry of [`Entity::JOBS`].
 pub struct JobHandler<E> {
     pub(crate) name: &'static str,
+    pub(crate) redacted: &'static [&'static str],
     pub(crate) begin: Begin<E>,
     pub(crate) arguments: Codec,
 }
@@ -317,7 +321,7 @@ impl<E: Entity> JobHandler<E> {
                 outcome.map(erase).map_err(|error| error.map_final(erase))
             }))
         };
-        Self { name: M::NAME, begin, arguments: Codec::of::<M>() }
+        Self { name: M::NAME, redacted: M::REDACTED, begin, arguments: Codec::of::<M>() }
     }
 }
 

@@ -42,6 +42,13 @@ pub trait Entity:
     /// The jobs that its turns can start. Default: none.
     const JOBS: &'static [JobHandler<Self>] = &[];
 
+    /// How many entries the [history](crate::admin::history) of each entity keeps. Default: 0,
+    /// which records nothing.
+    const HISTORY: u64 = 0;
+
+    /// The top-level fields whose values the history leaves out. Default: none.
+    const REDACTED: &'static [&'static str] = &[];
+
     /// Runs each time that the entity wakes, before its first method. This is the place to fill
     /// caches.
     ///

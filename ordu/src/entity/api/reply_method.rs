@@ -11,6 +11,9 @@ pub trait ReplyMethod<E: Entity>: Data {
     /// The name in messages, which must differ from those of the other methods.
     const NAME: &'static str;
 
+    /// Like [`Method::REDACTED`]. `#reply` stands for the reply or the outcome.
+    const REDACTED: &'static [&'static str] = &[];
+
     /// The reply or the outcome.
     type Value: Data;
 
@@ -32,6 +35,7 @@ impl<E: Entity> Handler<E> {
 
 impl<E: Entity, M: ReplyMethod<E>> Method<E> for Replied<M, M::Value> {
     const NAME: &'static str = M::NAME;
+    const REDACTED: &'static [&'static str] = M::REDACTED;
     type Reply = Result<(), String>;
 
     async fn run(self, entity: &mut E, cx: &mut E::Context) -> Later<Self::Reply> {

@@ -9,7 +9,7 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, Name, RequestError, wire};
 use ordu_shards::{
     Action, Correction, EncodedCall, EntityCallId, EntityError, JobAttempt, JobReport, JobVerdict,
-    Next, NotRunCause, Request, Retries, UnknownCause,
+    Next, NotRunCause, Principal, Request, Retries, UnknownCause,
 };
 use tokio::select;
 
@@ -34,6 +34,8 @@ pub(crate) enum Query {
     Entity(Action),
     /// What a job wants from its own entity.
     Fenced(Action, Arc<JobFence>),
+    /// What an operator or a client of the console wants.
+    OnBehalf(Action, Principal),
     /// A read whose reply may be outdated by this many milliseconds.
     Stale(Action, u32),
     /// A call or a poll for the subscribers of a log. It has no id of its own.
@@ -51,12 +53,21 @@ impl Query {
         }
     }
 
+    /// Returns what an ordinary request asks of its entity.
+    fn action(&self) -> Option<&Action> {
+        match self {
+            Self::Entity(action)
+            | Self::Fenced(action, _)
+            | Self::OnBehalf(action, _)
+            | Self::Stale(action, _) => Some(action),
+            Self::Feed(_) | Self::Keys(_) | Self::Locate => None,
+        }
+    }
+
     /// Returns whether this is new load. Subscribers wait on purpose, reports end work that has
     /// already run, and operators must get through especially during an overload.
     fn needs_admission(&self) -> bool {
-        let (Self::Entity(action) | Self::Fenced(action, _) | Self::Stale(action, _)) = self else {
-            return false;
-        };
+        let Some(action) = self.action() else { return false };
         matches!(
             action,
             Action::Call { .. } | Action::Send { .. } | Action::Exists | Action::Delete
@@ -64,9 +75,7 @@ impl Query {
     }
 
     fn message_bytes(&self) -> usize {
-        let (Self::Entity(action) | Self::Fenced(action, _) | Self::Stale(action, _)) = self else {
-            return 0;
-        };
+        let Some(action) = self.action() else { return 0 };
         match action {
             Action::Call { message, .. } => message.len(),
             Action::Send { call, .. } => call.message.len(),
@@ -83,14 +92,12 @@ impl Query {
 
     /// Returns whether the reply tells queueing apart from the wait for a slow entity.
     fn shows_delay(&self) -> bool {
-        let (Self::Entity(action) | Self::Fenced(action, _) | Self::Stale(action, _)) = self else {
-            return false;
-        };
+        let Some(action) = self.action() else { return false };
         matches!(action, Action::Call { .. } | Action::Send { .. })
     }
 
     fn set_message(&mut self, bytes: Blob) {
-        if let Self::Entity(action) | Self::Fenced(action, _) = self
+        if let Self::Entity(action) | Self::Fenced(action, _) | Self::OnBehalf(action, _) = self
             && let Action::Call { message, .. }
             | Action::Send { call: EncodedCall { message, .. }, .. } = action
         {
@@ -107,9 +114,12 @@ impl Query {
     ) -> ShardRequest {
         let store_id = node.entity_store().id();
         let max_staleness_ms = if let Self::Stale(_, millis) = self { millis } else { 0 };
-        let (action, attempt) = match self {
-            Self::Entity(action) | Self::Stale(action, _) | Self::Feed(action) => (action, None),
-            Self::Fenced(action, fence) => (action, Some(fence.attempt())),
+        let (action, attempt, by) = match self {
+            Self::Entity(action) | Self::Stale(action, _) | Self::Feed(action) => {
+                (action, None, None)
+            }
+            Self::Fenced(action, fence) => (action, Some(fence.attempt()), None),
+            Self::OnBehalf(action, by) => (action, None, Some(by.into())),
             Self::Keys(query) => return ShardRequest::Keys { store_id, query },
             Self::Locate => return ShardRequest::Locate(key.clone()),
         };
@@ -122,6 +132,7 @@ impl Query {
             attempt,
             seen,
             max_staleness_ms,
+            by,
         })
     }
 }

@@ -90,6 +90,23 @@ impl<T> LogSubscriber<T> {
     }
 }
 
+impl LogSubscriber<Blob> {
+    /// Like [`next`](Self::next), but returns the entry as the store has it.
+    pub(crate) async fn next_encoded(
+        &mut self,
+    ) -> Option<Result<(Position, Blob), SubscribeError>> {
+        let poll = |context: &mut Context<'_>| {
+            let next = ready!(self.state.poll_entry(context));
+            Poll::Ready(next.map(|entry| entry.map(|(_, position, bytes)| (position, bytes))))
+        };
+        let next = std::future::poll_fn(poll).await;
+        if next.as_ref().is_some_and(|next| next.as_ref().is_err_and(SubscribeError::is_final)) {
+            self.state = State::Ended(None);
+        }
+        next
+    }
+}
+
 impl<T: Data> LogSubscriber<T> {
     /// Waits for the next entry. Returns `None` after an error that ends the stream. This method is
     /// cancel safe: dropping its future loses no entry.

@@ -87,6 +87,7 @@ pub(crate) async fn discard(
         attempt: None,
         seen: node.entity_store().shard_table().seen(&shard),
         max_staleness_ms: 0,
+        by: None,
     };
     let id = ShardId(0);
     let attempt = || {

@@ -77,7 +77,6 @@ pub struct Log<T> {
     truncated: u64,
     last: u64,
     writers: Vec<Writer>,
-    origin: Option<CollectionId>,
     entry: PhantomData<fn() -> T>,
 }
 
@@ -91,10 +90,6 @@ pub(crate) struct LogHeader {
     last: u64,
     #[serde(default)]
     writers: Vec<Writer>,
-    /// The id in the log's positions, if that is not `id`. Restoring an entity from an export moves
-    /// its log to new rows, but the positions of the restored entries must stay valid.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    origin: Option<CollectionId>,
 }
 
 /// The number of the first entry that one owner of the shard has appended, and a hash of its epoch.
@@ -120,7 +115,6 @@ impl<T> Log<T> {
             truncated: 0,
             last: 0,
             writers: Vec::new(),
-            origin: None,
             entry: PhantomData,
         }
     }
@@ -195,9 +189,7 @@ impl<T> Log<T> {
 
     fn note_writer(&mut self) {
         let Some(rows) = TurnRows::current() else { return };
-        // A restored log can reuse entry numbers within one epoch, but never within the same rows.
-        let restore = self.origin.map_or(0, |_| self.table.id().get());
-        let writer = (hash64(&(rows.epoch() ^ restore).to_be_bytes()) as u32).max(1);
+        let writer = (hash64(&rows.epoch().to_be_bytes()) as u32).max(1);
         if self.writers.last().is_none_or(|(_, last)| *last != writer) {
             self.writers.push((self.last, writer));
         }
@@ -223,7 +215,6 @@ impl<T> Log<T> {
             truncated: self.truncated,
             last: self.last,
             writers: self.writers.clone(),
-            origin: self.origin,
         }
     }
 }
@@ -322,11 +313,6 @@ impl LogHeader {
         Some(FeedUpdate { feed, after: self.at(after).to_bytes(), entries })
     }
 
-    /// Returns the same log with its entries in the rows of `id`.
-    pub(super) fn moved_to(self, id: CollectionId) -> Self {
-        Self { id, origin: self.origin.or(Some(self.id)), ..self }
-    }
-
     pub(crate) fn end(&self) -> Position {
         self.at(self.last)
     }
@@ -334,11 +320,7 @@ impl LogHeader {
     /// Returns the position of the entry `number`.
     pub(crate) fn at(&self, number: u64) -> Position {
         let writer = self.writers.iter().rfind(|(first, _)| *first <= number);
-        Position::new(
-            self.origin.unwrap_or(self.id),
-            number,
-            writer.map_or(0, |(_, writer)| *writer),
-        )
+        Position::new(self.id, number, writer.map_or(0, |(_, writer)| *writer))
     }
 
     /// Returns `after` as a position of this log, if the log can continue from it.
@@ -407,13 +389,12 @@ impl<T: Data> Serialize for Log<T> {
 
 impl<'de, T> Deserialize<'de> for Log<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let LogHeader { id, truncated, last, writers, origin } =
-            LogHeader::deserialize(deserializer)?;
+        let LogHeader { id, truncated, last, writers } = LogHeader::deserialize(deserializer)?;
         if last < truncated || last == u64::MAX {
             return Err(serde::de::Error::custom("the numbers of the log are invalid"));
         }
         let table = EntryTable::stored(id, truncated < last)?;
-        Ok(Self { table, truncated, last, writers, origin, entry: PhantomData })
+        Ok(Self { table, truncated, last, writers, entry: PhantomData })
     }
 }
 

@@ -30,7 +30,6 @@ pub(crate) mod listing;
 mod log;
 mod map;
 mod position;
-pub(crate) mod relocation;
 pub(crate) mod stored;
 mod table;
 pub(crate) mod turn_rows;

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use ordu_core::internal::{Map, Sort as _};
-use ordu_shards::EntityGeneration;
 use ordu_shards::store::RowRange;
+use ordu_shards::{EntityGeneration, HISTORY_COLLECTION};
 use serde::Deserialize;
 
 use crate::encoding::decode_own;
@@ -33,17 +33,32 @@ pub(crate) struct Header {
 
 impl Header {
     /// Returns `None` if `value` is neither a map nor a log.
-    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+    fn decode(value: &[u8]) -> Option<Self> {
         let header = decode_own::<Self>(value).ok()?;
         header.len.or(header.truncated.and(header.last)).map(|_| header)
     }
+}
 
-    pub(super) fn has_id(&self) -> bool {
-        self.id != CollectionId::NONE
-    }
+pub(crate) fn is_header(value: &[u8]) -> bool {
+    value.get(1..).is_some_and(|fields| fields.starts_with(b"\xa5$rows"))
 }
 
 impl StoredCollection {
+    /// The [path](Self::path) of the history, which is no part of the state.
+    pub const HISTORY: &str = "$history";
+
+    /// Returns the history, which has the entries with these `numbers`.
+    pub(crate) fn history(numbers: &Range<u64>) -> Self {
+        let header = Header {
+            id: CollectionId::new(HISTORY_COLLECTION),
+            len: None,
+            keys: Shape::default(),
+            truncated: Some(numbers.start.saturating_sub(1)),
+            last: Some(numbers.end.saturating_sub(1)),
+        };
+        Self { path: Self::HISTORY.into(), header }
+    }
+
     /// Returns its place in the state: each field, key or index follows a slash, as in `/items`.
     pub fn path(&self) -> &str {
         &self.path

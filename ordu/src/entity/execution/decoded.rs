@@ -44,12 +44,6 @@ impl Decoded {
         Ok(decoded)
     }
 
-    /// Fails unless this release reads all of the state.
-    pub(crate) fn check_lossless(&self, kind: &EntityKind) -> Result<(), String> {
-        let Some(packed) = self.turn.stored_state() else { return Ok(()) };
-        self.run(|| kind.check_lossless(packed, &self.turn))
-    }
-
     pub(crate) fn listings(&self) -> &[Listing] {
         &self.listings
     }

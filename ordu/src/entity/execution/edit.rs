@@ -2,8 +2,7 @@
 
 use ordu_core::internal::hash64;
 use ordu_core::wire::{PACKED_BYTES_MAX, PackedState};
-use ordu_core::{Blob, CallFailure, wire};
-use ordu_shards::store::RowRange;
+use ordu_core::{Blob, CallFailure, WallTime, wire};
 use ordu_shards::{
     CallCommand, ENTRY_KEY_BYTES_MAX, EntityGeneration, Finished, RowChanges, Shell, StateChange,
     Timer, Turn, TurnOutcome,
@@ -13,27 +12,15 @@ use serde::{Deserialize, Serialize};
 use crate::encoding::loss::Loss;
 use crate::encoding::preserved::field_paths;
 use crate::encoding::{EncodingError, decode_own, encode};
-use crate::entity::collections::relocation::{Relocation, rows_in};
 use crate::entity::collections::stored::{headers_in, keeps_collections};
+use crate::entity::history::entry::Event;
+use crate::entity::history::recorder::{Recorder, Redacted};
 use crate::process::state::{UNFINISHED_IMPORT, fields_of};
-
-/// The versions of a placeholder, which tell what sort of import has written it.
-const CREATING: u32 = 0;
-const OVERWRITING: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Edit {
-    Replace { tag: u64, splice: Splice },
+    Replace { tag: u64, state: Blob },
     Import(ImportStep),
-}
-
-/// The difference between two states. A whole state can exceed a message.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Splice {
-    /// This many bytes stay at the start and at the end.
-    start: usize,
-    end: usize,
-    middle: Blob,
 }
 
 /// One turn of the import of an entity. Between two steps, the entity has a **placeholder** as its
@@ -43,9 +30,9 @@ pub(crate) struct ImportStep {
     /// The same in each step, and different in each import.
     pub(crate) token: [u8; 8],
     pub(crate) is_first: bool,
-    /// Whether the import replaces the data of an existing entity, instead of creating one.
-    pub(crate) overwrites: bool,
     pub(crate) entries: Vec<ImportedEntry>,
+    /// Entries of the history, which follow those of the earlier steps.
+    pub(crate) history: Vec<Blob>,
     pub(crate) state_part: Blob,
     pub(crate) timers: Vec<Timer>,
     /// The last step has the version of the state.
@@ -69,8 +56,6 @@ pub(crate) enum Verdict {
     Cleared,
     Stale,
     Invalid(String),
-    /// The entity is in no condition for this import. Nothing has changed.
-    Refused(String),
 }
 
 /// A state after this release has decoded and encoded it.
@@ -82,20 +67,6 @@ pub(crate) struct Rewritten {
 }
 
 type Rewrite<'a> = &'a dyn Fn(&[u8]) -> Result<Rewritten, EncodingError>;
-
-impl Splice {
-    pub(crate) fn between(old: &[u8], new: &[u8]) -> Self {
-        let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
-        let ends = old[start..].iter().rev().zip(new[start..].iter().rev());
-        let end = ends.take_while(|(old, new)| old == new).count();
-        Self { start, end, middle: new[start..new.len() - end].into() }
-    }
-
-    fn apply(&self, old: &[u8]) -> Option<Vec<u8>> {
-        let end = old.len().checked_sub(self.end)?;
-        Some([old.get(..self.start)?, &self.middle, &old[end..]].concat())
-    }
-}
 
 /// Returns a number that changes with the state, and with a deletion.
 pub(crate) fn tag_of(generation: EntityGeneration, packed: &[u8]) -> u64 {
@@ -111,10 +82,12 @@ fn decode_edit(message: &[u8]) -> Result<Edit, EncodingError> {
     decode_own(message)
 }
 
+/// The history gets the time `now`, and leaves out the `redacted` fields.
 pub(crate) fn run<S: Shell>(
     turn: &Turn<S>,
     message: &[u8],
     rewrite: Rewrite<'_>,
+    (now, redacted): (WallTime, Redacted),
 ) -> TurnOutcome<S> {
     let edit = match decode_edit(message) {
         Ok(edit) => edit,
@@ -122,7 +95,15 @@ pub(crate) fn run<S: Shell>(
             return TurnOutcome::Refused(CallFailure::Malformed { reason: error.to_string() });
         }
     };
-    let mut editor = Editor { turn, rewrite, rows: RowChanges::default(), commands: Vec::new() };
+    let mut editor = Editor {
+        turn,
+        rewrite,
+        now,
+        redacted,
+        rows: RowChanges::default(),
+        commands: Vec::new(),
+        history: Vec::new(),
+    };
     let (change, verdict) = match editor.apply(edit) {
         Ok(StateChange::Delete) => (StateChange::Delete, Verdict::Cleared),
         Ok(change) => (change, Verdict::Done),
@@ -132,6 +113,7 @@ pub(crate) fn run<S: Shell>(
         change,
         rows: editor.rows,
         commands: editor.commands,
+        history: editor.history,
         ..Finished::replying(encode(&verdict).expect("it has only plain fields").into())
     })
 }
@@ -140,26 +122,28 @@ pub(crate) fn run<S: Shell>(
 struct Editor<'a, S: Shell> {
     turn: &'a Turn<S>,
     rewrite: Rewrite<'a>,
+    now: WallTime,
+    redacted: Redacted,
     rows: RowChanges,
     commands: Vec<CallCommand>,
+    history: Vec<Blob>,
 }
 
 impl<S: Shell> Editor<'_, S> {
     fn apply(&mut self, edit: Edit) -> Result<StateChange, Verdict> {
         match edit {
-            Edit::Replace { tag, splice } => self.replace(tag, &splice).map(StateChange::State),
+            Edit::Replace { tag, state } => self.replace(tag, &state).map(StateChange::State),
             Edit::Import(step) => self.import(step),
         }
     }
 
-    fn replace(&self, tag: u64, splice: &Splice) -> Result<Blob, Verdict> {
+    fn replace(&mut self, tag: u64, new: &[u8]) -> Result<Blob, Verdict> {
         let is_shown = |packed: &&Blob| tag_of(self.turn.generation, packed) == tag;
         let packed = self.turn.state.as_ref().filter(is_shown).ok_or(Verdict::Stale)?;
         let packed = PackedState::decode(packed).map_err(Verdict::Invalid)?;
         let (version, old) = packed.own();
-        let new = splice.apply(old).ok_or(Verdict::Stale)?;
-        let rewritten = self.check(*version, &new)?;
-        if !keeps_collections(old, &new) {
+        let rewritten = self.check(*version, new)?;
+        if !keeps_collections(old, new) {
             let reason = "it changes a map or a log; leave each object with `$rows` as it is";
             return Err(Verdict::Invalid(reason.into()));
         }
@@ -169,7 +153,8 @@ impl<S: Shell> Editor<'_, S> {
         if let Some(field) = rewritten.unknown_fields.iter().find(is_new) {
             return Err(no_field(field));
         }
-        let old_losses = self.check(*version, old).map(|old| old.losses).unwrap_or_default();
+        let before = self.check(*version, old).ok();
+        let old_losses = before.as_ref().map_or(&[][..], |before| &before.losses);
         // What an encrypted field is read as differs each time, so only the stored side counts.
         let stored = |loss: &Loss| Some((loss.field.clone(), loss.change.clone()?.0));
         let is_old = |loss: &Loss| old_losses.iter().any(|old| stored(old) == stored(loss));
@@ -179,30 +164,44 @@ impl<S: Shell> Editor<'_, S> {
         }
         // An upgrade would silently drop such a field.
         if rewritten.version != *version
-            && self.check(*version, old).is_ok()
-            && let Some(field) = field_paths(&new).iter().find(is_new)
+            && before.is_some()
+            && let Some(field) = field_paths(new).iter().find(is_new)
         {
             let advice = "save it without that first, which upgrades it";
             return Err(Verdict::Invalid(format!("an old version cannot get `{field}`; {advice}")));
         }
-        Ok(rewritten.packed)
+        self.record_edit(old, before.as_ref(), &rewritten);
+        Ok(packed_for_store(self.kind(), (*version, new), rewritten))
+    }
+
+    /// `before` is missing if this release cannot read the `old` state.
+    fn record_edit(&mut self, old: &Blob, before: Option<&Rewritten>, after: &Rewritten) {
+        let Some(mut recorder) = self.recorder(Event::Edited) else { return };
+        // This release's encoding has the names that `redact` knows. A state that it cannot read
+        // may have a redacted value under any name, and an unknown field may be a redacted one.
+        let readable = before.and_then(|before| fields_of(&before.packed));
+        let old = readable.or_else(|| self.redacted.is_empty().then(|| old.clone()));
+        let unknown = before.into_iter().chain([after]).flat_map(|state| &state.unknown_fields);
+        let redacted = self.redacted.iter().copied().chain(unknown.map(String::as_str));
+        if let Some((old, new)) = old.zip(fields_of(&after.packed)) {
+            let rows = (self.turn.generation, &self.rows);
+            recorder.add_changes((&old, &new), &Vec::from_iter(redacted), rows);
+        }
+        self.history.extend(recorder.finish(true));
+    }
+
+    fn kind(&self) -> &str {
+        self.turn.entity.shard.kind()
+    }
+
+    fn recorder(&self, event: Event) -> Option<Recorder> {
+        self.turn.cause.as_deref().map(|cause| Recorder::new(self.now, cause, event))
     }
 
     fn import(&mut self, step: ImportStep) -> Result<StateChange, Verdict> {
         let stored = self.turn.state.as_ref().and_then(|packed| PackedState::decode(packed).ok());
         let placeholder = stored.filter(|stored| stored.kind() == UNFINISHED_IMPORT);
-        let mut garbage = Vec::new();
         let earlier = match (step.is_first, &placeholder) {
-            (true, _) if step.overwrites => {
-                garbage = self.overwritten_rows(placeholder.as_ref())?;
-                &[]
-            }
-            // Clearing this placeholder would also delete the timers of the entity.
-            (true, Some(stored)) if stored.own().0 == OVERWRITING => {
-                return Err(Verdict::Refused(
-                    "an overwrite of it was interrupted; retry that".into(),
-                ));
-            }
             (true, Some(_)) => return Ok(StateChange::Delete),
             (true, None) if self.turn.state.is_some() => return Err(Verdict::Needless),
             (true, None) => &[],
@@ -219,15 +218,18 @@ impl<S: Shell> Editor<'_, S> {
         let state = [earlier, &step.state_part].concat();
         let packed = match &step.end {
             Some(version) => {
-                let Rewritten { packed, losses, .. } = self.check(*version, &state)?;
-                losses.first().map_or(Ok(packed), |loss| Err(misread(loss)))?
+                let rewritten = self.check(*version, &state)?;
+                if let Some(loss) = rewritten.losses.first() {
+                    return Err(misread(loss));
+                }
+                packed_for_store(self.kind(), (*version, &state), rewritten)
             }
-            None => {
-                let version = if step.overwrites { OVERWRITING } else { CREATING };
-                pack(UNFINISHED_IMPORT, version, [&step.token[..], &state].concat().into())
-            }
+            None => pack(UNFINISHED_IMPORT, 0, [&step.token[..], &state].concat().into()),
         };
-        self.rows.garbage = garbage;
+        self.history = step.history;
+        if let Some(recorder) = self.recorder(Event::Imported).filter(|_| step.end.is_some()) {
+            self.history.extend(recorder.finish(true));
+        }
         self.commands.extend(step.timers.into_iter().map(CallCommand::SetTimer));
         for ImportedEntry { collection, key, value } in step.entries {
             let row = self.turn.generation.collection(collection).row(&key);
@@ -236,42 +238,19 @@ impl<S: Shell> Editor<'_, S> {
         Ok(StateChange::State(packed))
     }
 
-    /// Checks that an overwrite may begin, and returns the rows that it replaces.
-    ///
-    /// Only the first step needs the pause. If someone resumes the entity after that, its stored
-    /// calls fail on the placeholder and back off, so finishing is the best that can happen.
-    fn overwritten_rows(
-        &self,
-        placeholder: Option<&PackedState>,
-    ) -> Result<Vec<RowRange>, Verdict> {
-        let generation = self.turn.generation;
-        let rows = match (&self.turn.state, placeholder.map(PackedState::own)) {
-            (Some(state), None) => rows_in(state, generation),
-            (_, Some((OVERWRITING, earlier))) => {
-                let token = earlier.first_chunk().ok_or(Verdict::Stale)?;
-                vec![Relocation::new(*token).rows(generation)]
-            }
-            _ => {
-                let reason = "it does not exist; an import without overwrite creates it again";
-                return Err(Verdict::Refused(reason.into()));
-            }
-        };
-        if !self.turn.is_paused {
-            return Err(Verdict::Refused("it is not paused; pause it or its kind first".into()));
-        }
-        Ok(rows)
-    }
-
     /// Fails unless this release reads `state`.
     fn check(&self, version: u32, state: &[u8]) -> Result<Rewritten, Verdict> {
-        let given = pack(self.turn.entity.shard.kind(), version, state.into());
-        let rewritten = (self.rewrite)(&given);
-        let mut rewritten = rewritten.map_err(|error| Verdict::Invalid(error.to_string()))?;
-        // An upgrade can fill or drop a collection, and only an ordinary turn commits those rows.
-        if headers_in(&fields_of(&rewritten.packed).unwrap_or_default()) != headers_in(state) {
-            rewritten.packed = given;
-        }
-        Ok(rewritten)
+        let rewritten = (self.rewrite)(&pack(self.kind(), version, state.into()));
+        rewritten.map_err(|error| Verdict::Invalid(error.to_string()))
+    }
+}
+
+/// Returns the `rewritten` form of a state, unless its upgrade fills or drops a collection. Only an
+/// ordinary turn commits those rows.
+fn packed_for_store(kind: &str, (version, state): (u32, &[u8]), rewritten: Rewritten) -> Blob {
+    match headers_in(&fields_of(&rewritten.packed).unwrap_or_default()) == headers_in(state) {
+        true => rewritten.packed,
+        false => pack(kind, version, state.into()),
     }
 }
 

@@ -7,17 +7,19 @@ use ordu_core::Blob;
 use ordu_core::internal::hash64_seeded;
 use ordu_shards::{Action, KindConfig, Repeat, RollbackCause, Timer};
 
-use crate::encoding::EncodingError;
 use crate::encoding::arguments::fingerprint_of_arguments;
 use crate::encoding::codec::Codec;
 use crate::encoding::message::Message;
-use crate::encoding::parts::{Parts, name_of, split};
+use crate::encoding::parts::{Parts, join_list, name_of, split};
+use crate::encoding::{EncodingError, encode};
 use crate::entity::api::config::EntityConfig;
 use crate::entity::api::{Entity, commit};
+use crate::entity::collections::Cursor;
 use crate::entity::collections::listing::Listing;
 use crate::entity::collections::turn_rows::TurnRows;
 use crate::entity::execution::job::{self, JobFn};
 use crate::entity::execution::turn::{self, TurnFn};
+use crate::entity::history::redaction;
 use crate::entity::telemetry::kind_meter::KindMeter;
 use crate::instance::kind::Kind;
 use crate::node::Node;
@@ -28,19 +30,22 @@ use crate::util::panics::catch;
 
 type ListFn = fn(&[u8], &TurnRows) -> Result<Vec<Listing>, RollbackCause>;
 
-/// A method that [operators](crate::admin::EntityAdmin::call) can call.
+/// A method that [operators](crate::admin::EntityAdmin::call) can call, or an exposed log.
 #[derive(Clone, Copy, Debug)]
 pub struct PublicMethod {
     name: &'static str,
     parameters: &'static [(&'static str, &'static str)],
     only_reads: bool,
+    is_exposed: bool,
+    is_log: bool,
     arguments: Codec,
 }
 
 impl PublicMethod {
     fn new<E: Entity>(handler: &Handler<E>) -> Option<Self> {
-        let Handler { name, only_reads, arguments, .. } = *handler;
-        Some(Self { name, parameters: handler.public_parameters?, only_reads, arguments })
+        let Handler { name, only_reads, is_exposed, is_log, arguments, .. } = *handler;
+        let parameters = handler.public_parameters?;
+        Some(Self { name, parameters, only_reads, is_exposed, is_log, arguments })
     }
 
     /// Returns its name in messages.
@@ -58,6 +63,16 @@ impl PublicMethod {
         self.only_reads
     }
 
+    /// Returns whether it has `#[ordu(expose)]`, so that clients may use it too.
+    pub fn is_exposed(&self) -> bool {
+        self.is_exposed
+    }
+
+    /// Returns whether it returns a log, to which one subscribes.
+    pub fn is_log(&self) -> bool {
+        self.is_log
+    }
+
     /// A call ignores an unknown argument, for the sake of other releases. This check does not.
     pub(crate) fn check_arguments(&self, node: &Node, arguments: &[u8]) -> Result<(), String> {
         let Parts::Map(given) = split(arguments) else {
@@ -67,6 +82,13 @@ impl PublicMethod {
             if !self.parameters.iter().any(|(known, _)| [name, ".."].contains(known)) {
                 return Err(format!("the method has no parameter `{name}`"));
             }
+        }
+        let with_cursor;
+        let mut arguments = arguments;
+        if self.is_log {
+            let cursor = encode(&Cursor::Open).expect("a cursor has only plain fields");
+            with_cursor = join_list(&[arguments, &cursor]);
+            arguments = &with_cursor;
         }
         catch(|| on_node(node, || self.arguments.check_decodes(arguments)))?
             .map_err(|error| error.to_string())
@@ -88,7 +110,6 @@ pub(crate) struct EntityKind {
     has_start_hook: bool,
     run_job: JobFn,
     list_collections: ListFn,
-    check_lossless: fn(&[u8], &TurnRows) -> Result<(), String>,
     /// The encoding of the default value.
     default: Vec<u8>,
     machine_config: fn(&Self, &Node) -> KindConfig,
@@ -97,6 +118,12 @@ pub(crate) struct EntityKind {
 impl EntityKind {
     pub(crate) fn new<E: Entity>(env: E::Env, config: EntityConfig) -> Result<Self, EncodingError> {
         let advice = || EncodingError::of::<E>("an entity needs a state; set `Actor::STATE`");
+        let state = E::STATE.ok_or_else(advice)?;
+        let default = state.encode(&E::default())?;
+        if !E::REDACTED.is_empty() {
+            redaction::check(E::REDACTED, state.codec(), &default)
+                .map_err(EncodingError::of::<E>)?;
+        }
         Ok(Self {
             name: E::KIND,
             version: E::VERSION,
@@ -113,8 +140,7 @@ impl EntityKind {
                 let value = commit::read::<E>(state, rows)?;
                 rows.list(|| commit::visit(&value))
             },
-            check_lossless: commit::check_lossless::<E>,
-            default: E::STATE.ok_or_else(advice)?.encode(&E::default())?,
+            default,
             machine_config: Self::machine_config_of::<E>,
         })
     }
@@ -129,11 +155,6 @@ impl EntityKind {
 
     pub(crate) fn public_methods(&self) -> &[PublicMethod] {
         &self.public_methods
-    }
-
-    /// Fails unless this release reads all of the `packed` state.
-    pub(crate) fn check_lossless(&self, packed: &[u8], rows: &TurnRows) -> Result<(), String> {
-        (self.check_lossless)(packed, rows)
     }
 
     /// Fails unless this release can run the timer.
@@ -195,6 +216,10 @@ impl EntityKind {
         self.config.turn_timeout
     }
 
+    pub(crate) fn idempotency_retention(&self) -> Duration {
+        self.config.idempotency_retention
+    }
+
     /// Returns the number of the method that `action` calls; `None` if the kind has no such method.
     pub(crate) fn method_of(&self, action: &Action) -> Option<u16> {
         let Action::Call { message, .. } = action else { return None };
@@ -231,6 +256,7 @@ impl EntityKind {
         config.max_concurrent_timers = self.config.max_concurrent_timers;
         config.max_concurrent_jobs = self.config.max_concurrent_jobs;
         config.idempotency_retention = self.config.idempotency_retention;
+        config.history_entries = E::HISTORY;
         config
     }
 }

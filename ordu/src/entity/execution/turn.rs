@@ -7,10 +7,11 @@ use futures_util::FutureExt;
 use futures_util::future::{self, Either};
 use ordu_core::internal::hash64;
 use ordu_core::transport::BoxFuture;
+use ordu_core::wire::PackedState;
 use ordu_core::{Blob, CallFailure, Name, WallTime};
 use ordu_shards::{
-    self as machine, Argument, CallCommand, Delivery, Feed, FeedUpdate, Finished, Receiver, Repeat,
-    Reply, RollbackCause, RowChanges, Shell, StateChange, Step, Timer, TurnOutcome, Work,
+    self as machine, Argument, CallCommand, Delivery, Feed, FeedUpdate, Finished, Note, Receiver,
+    Repeat, Reply, RollbackCause, RowChanges, Shell, StateChange, Step, Timer, TurnOutcome, Work,
 };
 
 use crate::encoding::message::{AnyData, Message};
@@ -25,13 +26,16 @@ use crate::entity::collections::LogHeader;
 use crate::entity::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
 use crate::entity::execution::edit::{self, Rewritten};
 use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
+use crate::entity::history::entry::Event;
+use crate::entity::history::notes;
+use crate::entity::history::recorder::{Recorder, Redacted};
 use crate::entity::protocol::ShardCaller;
 use crate::instance::current::{Caller, Waiting, run_as};
 use crate::instance::gate::{Effect, Gate};
 use crate::instance::kind::Kind;
 use crate::node::decoder::on_node;
 use crate::node::local::LocalProcess;
-use crate::process::state::StateOwner;
+use crate::process::state::{StateOwner, fields_of};
 use crate::telemetry::observer::{self, Activity, Fact, TurnSeed, Watch};
 use crate::util::panics::{Contained, catch, discard};
 use crate::util::text::shortened;
@@ -53,6 +57,10 @@ impl Shell for NodeShell {
     fn next_moment(rule: &str, after: WallTime) -> Option<WallTime> {
         follow_schedule(rule.to_owned(), after, after).ok().map(|(next, _)| next)
     }
+
+    fn encode_note(note: &Note, steps: &[Step]) -> Blob {
+        notes::encode(note, steps)
+    }
 }
 
 /// An entity in memory.
@@ -61,6 +69,15 @@ struct Awake<E> {
     cx: Turn<E>,
     /// Whether a method has run. An entity that only a [`VersionScan`] has woken sleeps again.
     is_used: bool,
+    /// Whether the stored state is the encoding of this very value.
+    is_stored: bool,
+}
+
+/// The entry of the history for a turn that is still running.
+struct Recording {
+    recorder: Recorder,
+    /// The packed state before the turn.
+    before: Blob,
 }
 
 /// One turn, without the type of its entity.
@@ -71,6 +88,7 @@ pub(crate) struct TurnRun<'a> {
     kind: &'a Arc<Kind>,
     gate: Arc<Gate>,
     rows: Arc<TurnRows>,
+    recording: Option<Box<Recording>>,
     later: Option<LaterReply>,
     watch: Watch,
 }
@@ -119,7 +137,7 @@ impl<E: Entity> Awake<E> {
                 RollbackCause::Undecodable { reason: shortened(&error.to_string()) }
             })?,
         };
-        Ok(Box::new(Self { value: Contained::new(value), cx, is_used: false }))
+        Ok(Box::new(Self { value: Contained::new(value), cx, is_used: false, is_stored: false }))
     }
 
     async fn run_hook(&mut self, run: &mut TurnRun<'_>) -> TurnResult {
@@ -131,6 +149,9 @@ impl<E: Entity> Awake<E> {
         };
         let before = encode(self, run)?;
         let caller = self.begin(run, 0);
+        if has_hook {
+            self.begin_recording(run, if is_start { "#start" } else { "#stop" })?;
+        }
         let Self { value, cx, .. } = self;
         let hook = Box::pin(async move {
             if is_start {
@@ -175,6 +196,12 @@ impl<E: Entity> Awake<E> {
         } else {
             on_node(run.shard.node(), || handler.arguments.check_read(&message.bytes()[offset..]))
         };
+        if !handler.only_reads
+            && let Some(recorder) = self.begin_recording(run, handler.name)?
+        {
+            let known = has_caller.then(|| handler.arguments.field_names()).flatten();
+            recorder.add_arguments(&message.bytes()[offset..], handler.redacted, known);
+        }
         let arguments = message.into_arguments(offset);
         let reply = match checked
             .and_then(|()| (handler.begin)(arguments, &mut self.value, &mut self.cx))
@@ -234,6 +261,7 @@ impl<E: Entity> Awake<E> {
         let mut has_changed = false;
         if let Some(mut state) = run.turn.state.clone().filter(|_| scan.from.is_none()) {
             if scan.rewrites {
+                self.begin_recording(run, "#upgrade")?;
                 let rewritten =
                     run.rows.with(Purpose::State, || commit::pack(&mut self.cx, &self.value))?;
                 has_changed = rewritten != state;
@@ -253,6 +281,36 @@ impl<E: Entity> Awake<E> {
         self.cx.begin(missed_periods);
         run.watch = run.shard.node().watch(|| run.activity(E::KIND, self.cx.key(), missed_periods));
         self.caller(run)
+    }
+
+    /// Begins the entry of the turn, if the kind keeps a history.
+    fn begin_recording<'r>(
+        &mut self,
+        run: &'r mut TurnRun<'_>,
+        method: &str,
+    ) -> Result<Option<&'r mut Recorder>, RollbackCause> {
+        let Some(cause) = run.turn.cause.as_deref().filter(|_| 0 < E::HISTORY) else {
+            return Ok(None);
+        };
+        // Bytes from the store can differ from the value's own encoding, although no turn has
+        // changed it: in the order of a hash set, or in the name of a field that is now redacted.
+        // But an upgrade is a change, and a faulty one needs its old values. They are left out only
+        // if a redacted field could be among them, under its former name.
+        let shows_upgrade = |state: &Blob| {
+            E::REDACTED.is_empty()
+                && PackedState::decode(state).is_ok_and(|packed| packed.own().0 != E::VERSION)
+        };
+        let before = match run.turn.state.clone().filter(|old| self.is_stored || shows_upgrade(old))
+        {
+            Some(state) => state,
+            None => {
+                let pack = || self.cx.pack(&self.value, false);
+                let packed = run.rows.with(Purpose::State, pack).map_err(unencodable)?;
+                packed.expect("an entity has a state")
+            }
+        };
+        let recorder = Recorder::new(self.cx.wall_time(), cause, Event::Turn(method.into()));
+        Ok(Some(&mut run.recording.insert(Box::new(Recording { recorder, before })).recorder))
     }
 
     fn caller(&self, run: &TurnRun<'_>) -> Caller {
@@ -310,14 +368,20 @@ impl<E: Entity> Awake<E> {
                 let state;
                 (state, rows) = commit::finish(&mut self.cx, &self.value, &run.rows)?;
                 run.turn.state = Some(state.clone());
+                self.is_stored = true;
                 feeds = run.feed_updates(&mut |message| self.call_at_once(run, message));
                 StateChange::State(state)
             }
         };
+        let redacted_of = |name: &str| {
+            E::JOBS.iter().find(|job| job.name == name).map_or(&[][..], |job| job.redacted)
+        };
+        let entry = run.finish_recording(&change, &rows, &commands, (E::REDACTED, &redacted_of));
         Ok(TurnOutcome::Finished(Finished {
             change,
             rows,
             feeds,
+            history: entry.into_iter().collect(),
             commands,
             reply,
             effects: run.gate.take(),
@@ -350,7 +414,16 @@ impl<'a> TurnRun<'a> {
         if !turn.feeds.is_empty() {
             rows.keep_appends();
         }
-        Self { turn, shard, kind, gate, rows, later: None, watch: Watch::default() }
+        Self {
+            turn,
+            shard,
+            kind,
+            gate,
+            rows,
+            recording: None,
+            later: None,
+            watch: Watch::default(),
+        }
     }
 
     /// Returns the future of a later reply, and the turn as a simulation sees it.
@@ -371,7 +444,33 @@ impl<'a> TurnRun<'a> {
             let packed = cx.pack(&value, true)?.expect("an entity has a state");
             Ok(Rewritten { packed, version: E::VERSION, unknown_fields, losses })
         };
-        Ok(self.rows.with(Purpose::State, || edit::run(self.turn, message, &rewrite)))
+        let history = (self.shard.node().cluster_time(), E::REDACTED);
+        Ok(self.rows.with(Purpose::State, || edit::run(self.turn, message, &rewrite, history)))
+    }
+
+    /// Returns the entry for the history, given the redacted fields and those of each job.
+    fn finish_recording(
+        &mut self,
+        change: &StateChange,
+        rows: &RowChanges,
+        commands: &[CallCommand],
+        (fields, of_job): (Redacted, &dyn Fn(&str) -> Redacted),
+    ) -> Option<Blob> {
+        let Recording { mut recorder, before } = *self.recording.take()?;
+        match change {
+            StateChange::Delete => return None,
+            StateChange::State(after) => {
+                let states = (fields_of(&before)?, fields_of(after)?);
+                recorder.add_changes((&states.0, &states.1), fields, (self.turn.generation, rows));
+            }
+            StateChange::None => (),
+        }
+        recorder.add_actions(commands, of_job);
+        recorder.finish(match &self.turn.work {
+            Work::Message(_) => true,
+            Work::Timer(timer, _) => timer.repeat == Repeat::Never,
+            Work::Start | Work::Stop | Work::Call { .. } | Work::Edit(_) => false,
+        })
     }
 
     /// Returns what the turn has appended for each feed. The method of a feed runs again, because

@@ -6,7 +6,6 @@ mod life_cycle;
 mod messages;
 mod operators;
 mod order;
-mod overwrites;
 mod refusals;
 mod restores;
 mod rollbacks;

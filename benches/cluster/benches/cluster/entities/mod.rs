@@ -21,9 +21,10 @@ use tokio::runtime::Builder;
 use self::service::{Backend, Workload};
 use crate::table::{self, Scale};
 
-pub(crate) const PARTS: [&str; 20] = [
+pub(crate) const PARTS: [&str; 21] = [
     "threads",
     "orders",
+    "history",
     "stale",
     "append",
     "idempotency",
@@ -99,6 +100,7 @@ async fn run_part(part: &str, store: &str, scale: Scale) {
     let Some(backend) = backend else { return table::print_skipped(part, "PostgreSQL") };
     match part {
         "orders" => orders::against_sql(&backend, scale).await,
+        "history" => orders::with_history(&backend, scale).await,
         "stale" => counters::stale_reads(&backend, scale).await,
         "append" => rooms::append(&backend, scale).await,
         "idempotency" => counters::idempotency(&backend, scale).await,

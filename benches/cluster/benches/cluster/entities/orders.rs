@@ -11,9 +11,9 @@ use crate::table::{Aim, Scale, Unit, print_row, take_turns};
 
 const ORDERS: usize = 5_000;
 
-fn change(order: usize) -> String {
+fn change(path: &str, order: usize) -> String {
     let key = format!("idempotency-key: {:032x}\r\n", fastrand::u128(..));
-    request(&format!("POST /orders/{order}"), &key)
+    request(&format!("POST /{path}/{order}"), &key)
 }
 
 async fn delivered(service: &Service) -> usize {
@@ -28,11 +28,13 @@ async fn delivered(service: &Service) -> usize {
 /// Changes the orders that `next` names. Returns the calls a second, until the last delivery.
 async fn rate(
     service: &Service,
+    path: &'static str,
     next: impl Fn(usize, Duration) -> Option<usize> + Copy + Send + 'static,
 ) -> f64 {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
     let next = move |number, time| {
-        next(number, time).inspect(|_| _ = CALLS.fetch_add(1, Ordering::Relaxed)).map(change)
+        let order = next(number, time).inspect(|_| _ = CALLS.fetch_add(1, Ordering::Relaxed));
+        order.map(|order| change(path, order))
     };
     let before = delivered(service).await;
     let rate_of_calls = call_at_once(&service.addresses(), next).await;
@@ -48,19 +50,38 @@ pub(crate) async fn against_sql(backend: &Backend, scale: Scale) {
     let sides = [Service::ordu(backend), Service::sql(backend)];
     let orders = scale.count(ORDERS);
     for side in &sides {
-        rate(side, move |order, _| (order < orders).then_some(order)).await;
+        rate(side, "orders", move |order, _| (order < orders).then_some(order)).await;
     }
     let turn = 2 * scale.turn();
     for (keys, what) in [(orders, "random orders"), (1, "one order")] {
         let next = move |_, time| (time < turn).then(|| fastrand::usize(..keys));
-        let rates = take_turns(&sides, async |side| rate(side, next).await).await;
+        let rates = take_turns(&sides, async |side| rate(side, "orders", next).await).await;
         let row = format!("{backend}: turns of {what}, {CONNECTIONS} connections, against SQL");
         print_row(&row, Unit::PerSecond, rates.each_ref(), Aim::None);
     }
     let times = take_turns(&sides, async |side| {
         let mut caller = LoneCaller::new(&side.addresses()).await;
-        caller.time(scale.turn(), || change(fastrand::usize(..orders))).await
+        caller.time(scale.turn(), || change("orders", fastrand::usize(..orders))).await
     });
     let row = format!("{backend}: lone turn until its reply, against the same");
     print_row(&row, Unit::Seconds, times.await.each_ref(), Aim::None);
+}
+
+/// With few orders, each history is full, so a turn also deletes the oldest entry.
+pub(crate) async fn with_history(backend: &Backend, scale: Scale) {
+    const FEW: usize = 50;
+    let service = Service::ordu(backend);
+    let paths = ["recorded-orders", "orders"];
+    let orders = scale.count(ORDERS);
+    for path in paths {
+        rate(&service, path, move |order, _| (order < orders).then_some(order)).await;
+        rate(&service, path, |number, _| (number < 100 * FEW).then_some(number % FEW)).await;
+    }
+    let turn = 2 * scale.turn();
+    for keys in [orders, FEW] {
+        let next = move |_, time| (time < turn).then(|| fastrand::usize(..keys));
+        let rates = take_turns(&paths, async |path| rate(&service, path, next).await).await;
+        let row = format!("{backend}: turns of {keys} orders with a history, against none");
+        print_row(&row, Unit::PerSecond, rates.each_ref(), Aim::RatioAtLeast(0.75));
+    }
 }

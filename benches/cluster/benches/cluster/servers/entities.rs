@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bank::{Account, Bank, Branch};
 use super::load::{self, Worker};
-use super::orders::{self, Order, Product};
+use super::orders::{self, Order, Product, RecordedOrder};
 use super::{Answer, STATE_BYTES, TIMEOUT, failure, node_builder, serve, text};
 use crate::entities::service::{NODES, Request, SHARDS};
 use crate::protocol::{Location, NodeSetup, Options};
@@ -80,6 +80,7 @@ pub(super) async fn run(setup: NodeSetup) {
         .shards(SHARDS)
         .entity_with::<Counter>((), counters)
         .entity::<Order>(())
+        .entity::<RecordedOrder>(())
         .entity::<Product>(())
         .child::<Worker>(())
         .entity_with::<Room>((), EntityConfig::new().sleep_after(ROOM_SLEEPS_AFTER))

@@ -1,6 +1,7 @@
 //! A realistic turn, with Ordu and by hand. `POST /orders/{key}` changes one line of an order of
 //! about 4 kB, once for its idempotency key. It also moves the order's reminder, and sends a
 //! message that counts the product's sales. `GET /delivered` returns how many have arrived here.
+//! `POST /recorded-orders/{key}` does the same with a history.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use super::{Answer, TIMEOUT, failure, text};
 
 const LINES: usize = 30;
 const PRODUCTS: i64 = 1_000;
+const REMINDER: Duration = Duration::from_secs(3_600);
 
 static DELIVERED: AtomicU64 = AtomicU64::new(0);
 
@@ -58,21 +60,44 @@ pub(super) struct Order {
 #[ordu::entity(kind = "order")]
 impl Order {
     fn change(&mut self, line: Line, cx: &mut Turn<Self>) -> u64 {
+        cx.send(cx.entity::<Product>(line.product.to_string()).sell());
+        cx.set_timer("remind", REMINDER, cx.handle().remind());
+        self.replace_line(line)
+    }
+
+    fn remind(&mut self) {
+        self.reminders += 1;
+    }
+}
+
+impl Order {
+    fn replace_line(&mut self, line: Line) -> u64 {
         if self.lines.is_empty() {
             self.address = text(200);
             self.lines = Vec::from_iter((0..LINES).map(|_| Line::random()));
             self.attributes = attributes();
         }
-        cx.send(cx.entity::<Product>(line.product.to_string()).sell());
-        cx.set_timer("remind", Duration::from_secs(3_600), cx.handle().remind());
         self.revision += 1;
         self.total_cents += line.price_cents;
         self.lines[self.revision as usize % LINES] = line;
         self.revision
     }
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(transparent)]
+pub(super) struct RecordedOrder(Order);
+
+#[ordu::entity(kind = "recorded-order", history)]
+impl RecordedOrder {
+    fn change(&mut self, line: Line, cx: &mut Turn<Self>) -> u64 {
+        cx.send(cx.entity::<Product>(line.product.to_string()).sell());
+        cx.set_timer("remind", REMINDER, cx.handle().remind());
+        self.0.replace_line(line)
+    }
 
     fn remind(&mut self) {
-        self.reminders += 1;
+        self.0.reminders += 1;
     }
 }
 
@@ -107,7 +132,13 @@ pub(super) fn with_ordu(node: &Node) -> Router {
         let call = call.idempotency_key(idempotency_key(&all)).timeout(TIMEOUT);
         Ok(call.await.map_err(failure)?.to_string())
     }
+    async fn record(State(node): State<Node>, Path(key): Path<String>, all: HeaderMap) -> Answer {
+        let call = node.entity::<RecordedOrder>(key).change(Line::random());
+        let call = call.idempotency_key(idempotency_key(&all)).timeout(TIMEOUT);
+        Ok(call.await.map_err(failure)?.to_string())
+    }
     let router = Router::new().route("/orders/{key}", post(change));
+    let router = router.route("/recorded-orders/{key}", post(record));
     router.route("/delivered", get(delivered)).with_state(node.clone())
 }
 
