@@ -4,8 +4,8 @@
 //!
 //! 1. Add a variant to `Event`, and run `ORDU_BLESS=1 .ci/long api`.
 //! 2. Emit it where the core observes it: by `Effect::event` in a part, `report` in `Membership`,
-//!    or `Output::Event` in `node/effects.rs`. If only the shell observes it, add a method to the
-//!    shell's `Reporter`. Subscribers then receive it without further code.
+//!    or `Output::Event` in `Node`. If only the shell observes it, add a method to the shell's
+//!    `Reporter`. Subscribers then receive it without further code.
 //! 3. Give it a level and a text in `ordu/src/telemetry/log.rs`. If it can repeat for each child or
 //!    message, use `counted!`.
 //! 4. Give it a sentence in `console/src/timeline/describe.rs`. Without steps 3 and 4, the log and

@@ -21,7 +21,7 @@
 //! # The start of a child
 //!
 //! 1. The caller's node checks the request (`node/admission.rs`), creates a generation
-//!    (`node/creator.rs`), and writes the specification (`node/inputs.rs`).
+//!    (`node/creator.rs`), and writes the specification (`node/commands.rs`).
 //! 2. Each member records the specification (`children.rs`), and computes the same ring owner from
 //!    the same data (`placer/`). The owner writes a claim. It gets a lease and fetches a state if
 //!    it must, and returns `Output::Start` (`runs/`).

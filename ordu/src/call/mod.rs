@@ -16,8 +16,8 @@
 //!    sends it. One-way messages share a frame.
 //! 7. On the other node, `driver/transport_events.rs` receives the frame, and `node/dispatch.rs`
 //!    finds the mailbox.
-//! 8. `instance/mod.rs` puts the message into the mailbox, or refuses it. `instance/shedding.rs`
-//!    refuses a call that waits there for too long.
+//! 8. `instance/mailbox.rs` puts the message into the mailbox, or refuses it.
+//!    `instance/shedding.rs` refuses a call that waits there for too long.
 //! 9. `process/runner.rs` runs the method.
 //! 10. `instance/delivery.rs` wakes a local caller, or replies by steps 6 and 7.
 //!

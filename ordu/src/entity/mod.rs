@@ -37,9 +37,9 @@
 //!    owner, and sends the request there if that is another node.
 //! 2. `ownership/requests.rs` passes the request to the machine, still in the task of the caller or
 //!    of the connection.
-//! 3. Machine: `epoch/dispatch.rs` queues the request, and loads and wakes the entity if it sleeps.
-//!    It answers a retried call from the dedup table, refuses a late one, and otherwise returns
-//!    `Run`.
+//! 3. Machine: `epoch/queueing.rs` queues the request, and loads the entity if it is not in memory.
+//!    `epoch/dispatch.rs` answers a retried call from the dedup table, and refuses a late one.
+//!    Otherwise it wakes the entity if it sleeps, and returns `Run`.
 //! 4. On the task of `driver/turn_task.rs`, `execution/turn.rs` runs the method, and encodes the
 //!    state and the reply.
 //! 5. Machine: `epoch/staging.rs` stages the record with the id of the call and the rows of the
@@ -64,7 +64,7 @@
 //!    shell's `call/shard.rs` carries the hint.
 //! 4. Machine: `stored_calls/inbox_scheduler.rs` opens Bob's inbox, which reads a page. A poll
 //!    finds the messages of a lost hint.
-//! 5. Machine: `epoch/dispatch.rs` runs the message as a turn. Its batch removes the row, and
+//! 5. Machine: `epoch/delivery.rs` runs the message as a turn. Its batch removes the row, and
 //!    inserts the reply if the sender wants one.
 //!
 //! # Sick nodes

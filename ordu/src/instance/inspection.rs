@@ -7,12 +7,16 @@
 //! `ASK_MAILBOX` gets a [`MailboxLoad`], and `ASK_STATE` a `Result<String, NoState>`.
 //! `ASK_CAPACITY` gets `()` once the earlier messages fill at most an eighth of the mailbox.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use ordu_core::internal::services::{ASK_CAPACITY, ASK_MAILBOX};
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
 use crate::instance::delivery::{Delivery, ReplyCell};
+use crate::instance::{Instance, ProcessPhase};
+use crate::util::locks::lock;
 use crate::util::panics::catch;
 
 /// How many messages wait, and for how long the oldest has waited.
@@ -57,6 +61,42 @@ impl Delivery {
         if let Some(cell) = self.reply {
             cell.reply(Box::new(answer));
         }
+    }
+}
+
+impl Instance {
+    const QUESTIONS_MAX: usize = 16;
+
+    pub(crate) fn accept_questions(&self) {
+        lock(&self.state).questions = Some(VecDeque::new());
+    }
+
+    /// Answers `question`, or passes it to the process. Drops it if the process has ended.
+    pub(super) fn ask(&self, question: Delivery) {
+        let mut state = lock(&self.state);
+        let phase = state.phase;
+        if phase == ProcessPhase::Ended {
+            return drop(state);
+        }
+        if question.message.bytes() == ASK_MAILBOX {
+            drop(state);
+            return question.answer(self.mailbox(self.runtime().now()));
+        }
+        if question.message.bytes() == ASK_CAPACITY {
+            let Some(cell) = question.reply.filter(|_| !self.is_stopping()) else { return };
+            let ahead = state.messages.len();
+            return state.senders.push(ahead, self.low_mark(), cell);
+        }
+        let Some(questions) = &mut state.questions else {
+            drop(state);
+            let why = if phase == ProcessPhase::Starting { NoState::Busy } else { NoState::Hidden };
+            return question.answer(Err::<String, _>(why));
+        };
+        let oldest = (questions.len() == Self::QUESTIONS_MAX).then(|| questions.pop_front());
+        questions.push_back(question);
+        self.notify(state);
+        // This fails the call, which must not happen under the lock.
+        drop(oldest);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the inbox.
 
-use std::future::pending;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 
 use futures_util::FutureExt as _;
 

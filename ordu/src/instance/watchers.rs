@@ -6,7 +6,9 @@ use ordu_core::internal::RemoteCall;
 use ordu_core::messages::EndReason;
 use tokio::sync::oneshot;
 
+use crate::instance::{Instance, ProcessPhase};
 use crate::links::Link;
+use crate::util::locks::lock;
 
 /// A task that waits for the end of a process.
 pub(crate) enum Watcher {
@@ -55,5 +57,21 @@ impl Watchers {
 
     pub(crate) fn report(self, reason: &EndReason) {
         self.0.into_iter().for_each(|watcher| watcher.report(reason));
+    }
+}
+
+impl Instance {
+    /// Reports the end of the process to `watcher`, at once if the process has ended.
+    pub(crate) fn watch(&self, watcher: Watcher) {
+        let mut state = lock(&self.state);
+        if state.phase == ProcessPhase::Ended {
+            drop(state);
+            return watcher.report(&EndReason::Unknown);
+        }
+        state.watchers.push(watcher);
+    }
+
+    pub(crate) fn unwatch(&self, peer: &Arc<Link>, dropped: RemoteCall) {
+        lock(&self.state).watchers.remove(peer, dropped);
     }
 }

@@ -7,9 +7,10 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{CallFailure, Input, Name, ProcessEvent, ProcessId, Start};
 
 use crate::engine::mail::Mail;
+use crate::instance::Instance;
 use crate::instance::delivery::Delivery;
+use crate::instance::ending::Ending;
 use crate::instance::kind::Kind;
-use crate::instance::{Ending, Instance};
 use crate::node::Node;
 use crate::telemetry::drops::Dropped;
 

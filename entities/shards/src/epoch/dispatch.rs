@@ -1,40 +1,31 @@
-//! Decides what each entity does next, and starts turns for the work in its mailbox and inbox.
+//! Decides what each entity does next, and begins its turns. `delivery` has the special steps for
+//! timers and messages.
 
 use alloc::boxed::Box;
-use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
-use core::{mem, slice};
 
 use ordu_core::internal::hash64;
 use ordu_core::{Blob, Time};
 
 use crate::calls::dedup::DedupResult;
-use crate::calls::idempotency::{INCOMPARABLE, IdempotencyKey};
+use crate::calls::idempotency::INCOMPARABLE;
 use crate::calls::protocol::{Action, Request, Response};
 use crate::epoch::deletions::EXISTED;
-use crate::epoch::row_work::{damaged, invalid, is_current, lookup};
-use crate::epoch::steps::Steps;
-use crate::epoch::transaction::Screening;
-use crate::epoch::{OwnRecord, Purpose, Running, RunningCall, ShardEpoch};
+use crate::epoch::row_work::{damaged, is_current, lookup};
+use crate::epoch::{Purpose, Running, RunningCall, ShardEpoch};
 use crate::interface::event::{EventKind, Routine};
 use crate::interface::{IncomingRequest, Output, Shell, Turn, TurnCause, TurnId, Work};
 use crate::ownership::release::{OldestTurn, Release};
 use crate::rollback::RollbackCause;
-use crate::rows::{EntityGeneration, Rows, SEND_IDS, idempotency_rows};
-use crate::store::{DueRow, Key, ROW_KEY_BYTES_MAX, RowRange};
-use crate::stored_calls::call::CallIdentity;
-use crate::stored_calls::message::{Exchange, inbox_rows, is_message};
-use crate::stored_calls::row::{CallRow, RoleData};
-use crate::stored_calls::step::{STEPS_MAX, step_row};
-use crate::stored_calls::timer::Timer;
-use crate::stored_calls::view::{CallRole, CallView};
-use crate::turns::activation::Activation;
+use crate::rows::{EntityGeneration, SEND_IDS};
+use crate::store::Key;
+use crate::stored_calls::message::Exchange;
 use crate::turns::context::Context;
 use crate::turns::gate::{Held, Waiter};
 use crate::turns::idle::IdleEntity;
-use crate::turns::waiting_requests::{Content, Drain, Mail, Queued, REQUEST_BYTES, window_of};
+use crate::turns::waiting_requests::{Content, Mail, Queued, window_of};
 
 /// What an entity does next.
 enum Next {
@@ -53,227 +44,12 @@ enum Next {
 }
 
 impl<S: Shell> ShardEpoch<S> {
-    pub(crate) fn handle_request(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        arrival: IncomingRequest<S>,
-    ) {
-        self.handle_seen(arrival.request.seen);
-        if let Some(refusal) = self.refusal() {
-            return cx.outputs.respond(arrival.caller, refusal);
-        }
-        if let Action::Poll(cursor) = arrival.request.action {
-            let IncomingRequest { caller, deadline, .. } = arrival;
-            let waiter = Waiter { caller, deadline, sequence_number: cx.sequencer.next() };
-            return self.feeds.poll(cx.now, key, cursor, waiter, cx.outputs);
-        }
-        let request = &arrival.request;
-        let idempotency_key = request.action.message().and_then(|(message, name)| {
-            Some(IdempotencyKey::new(name?, message, arrival.fingerprint))
-        });
-        let rows = match rows_for(request, idempotency_key.as_ref()) {
-            Ok(rows) if request.has_valid_id(cx.wall) => rows,
-            Ok(_) => {
-                let reason = "the number of the call is out of range; restart its node".into();
-                return cx.outputs.respond(arrival.caller, invalid(reason));
-            }
-            Err(response) => return cx.outputs.respond(arrival.caller, response),
-        };
-        let queue = match request.action {
-            Action::Call { .. } | Action::Exists | Action::Edit(_) => &self.mailboxes,
-            Action::Delete => &self.deletions,
-            Action::Send { .. }
-            | Action::Report(..)
-            | Action::Step(_)
-            | Action::Repair(..)
-            | Action::SetPaused(_) => &self.row_work,
-            Action::Poll(_) => unreachable!("a poll joins no queue"),
-        };
-        if !queue.has_capacity(cx.budget, key, &arrival) {
-            return cx.outputs.respond(arrival.caller, Response::MailboxFull);
-        }
-        self.pin(cx, key, &rows);
-        let is_delayed = self.activations.get(key).is_some_and(|entity| entity.is_running())
-            || self.mailboxes.first(key).is_some()
-            || self.commits.is_congested(cx.now);
-        let since = arrival.at;
-        let mut queued =
-            Box::new(Queued { arrival, idempotency_key, rows, drain: Drain::Done, is_delayed });
-        match queued.arrival.request.action {
-            Action::Call { .. } | Action::Exists | Action::Edit(_) => {
-                self.enqueue(cx, key, since, Content::Request(queued))
-            }
-            Action::Delete => {
-                queued.drain = Drain::Before(inbox_rows().end);
-                let mail = Mail {
-                    sequence_number: cx.sequencer.next(),
-                    since,
-                    content: Content::Request(queued),
-                };
-                self.deletions.push(cx.budget, key, mail);
-                self.advance_deletions(cx, key);
-            }
-            Action::Send { .. }
-            | Action::Report(..)
-            | Action::Step(_)
-            | Action::Repair(..)
-            | Action::SetPaused(_) => self.enqueue_row_work(cx, key, Content::Request(queued)),
-            Action::Poll(_) => unreachable!("a poll joins no queue"),
-        }
-    }
-
-    /// Returns whether a timer is due and can run now. A blocked timer does not count, because it
-    /// would hold a permit that other shards could use.
-    pub(crate) fn has_due_timer(&self, cx: &mut Context<'_, S>) -> bool {
-        self.due_timers.has_ready()
-            && (!cx.is_partitioned || cx.kind.timers().is_modest(self.due_timers.firing()))
-            && self.admits(cx, Some(Routine::Timer), false)
-    }
-
-    pub(crate) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
-        let (key, rows) = self.due_timers.begin(cx.config.bounds.read_ahead);
-        cx.kind.timers().take();
-        self.pin(cx, &key, &rows);
-        self.enqueue(cx, &key, cx.now, Content::Timer);
-    }
-
-    pub(crate) fn has_due_job(&self, cx: &mut Context<'_, S>) -> bool {
-        self.jobs.has_due(cx.wall)
-            && (!cx.is_partitioned || cx.kind.jobs().is_modest(self.starting_jobs))
-            && cx.outputs.attempts().may_begin()
-            && self.admits(cx, None, true)
-    }
-
-    pub(crate) fn fire_job(&mut self, cx: &mut Context<'_, S>) {
-        let DueRow { key, row, .. } = self.jobs.pop_due(cx.wall).expect("a job is due");
-        if CallRole::of(&row) == Some(CallRole::Job) && !self.own.is_paused(&key) {
-            cx.kind.jobs().take();
-            self.starting_jobs += 1;
-            self.pin(cx, &key, slice::from_ref(&row));
-            self.enqueue_row_work(cx, &key, Content::Job(row));
-        }
-    }
-
-    pub(super) fn enqueue(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        since: Time,
-        content: Content<S>,
-    ) {
-        let sequence_number = cx.sequencer.next();
-        self.activate(cx, key, sequence_number);
-        if let Content::Cleanup = content {
-            self.activation(key).set_cleaning(true);
-        }
-        self.mailboxes.push(cx.budget, key, Mail { sequence_number, since, content });
-        self.advance(cx, key);
-    }
-
-    pub(super) fn enqueue_row_work(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        content: Content<S>,
-    ) {
-        self.row_work.push(
-            cx.budget,
-            key,
-            Mail { sequence_number: cx.sequencer.next(), since: cx.now, content },
-        );
-        self.advance(cx, key);
-    }
-
-    /// Activates an entity, or ends its idle period, for the work with this `sequence_number`.
-    fn activate(&mut self, cx: &mut Context<'_, S>, key: &Key, sequence_number: u64) {
-        if let Some(entity) = self.activations.get_mut(key) {
-            return entity.end_idle(cx.kind.idle_mut());
-        }
-        self.activations.insert(key.clone(), Box::new(Activation::new(sequence_number)));
-        if self.own.is_read() {
-            self.load(cx, key);
-        }
-    }
-
-    pub(super) fn handle_inbox_rows(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        range: &RowRange,
-        rows: &Rows,
-    ) {
-        let entity = self.name_of(key);
-        let inspect = |row: &Blob, bytes: &Blob, message: Option<&CallRow>| match message {
-            Some(message) => self.stuck.update(&entity, row, message),
-            None => self.stuck.insert(CallView::decode(entity.clone(), row.clone(), bytes)),
-        };
-        self.inboxes.handle_rows(key, (cx.now, cx.wall), (range, rows), cx.inbox_bytes, inspect);
-        if self.inboxes.first(key).is_some() {
-            let sequence_number = cx.sequencer.next();
-            self.activate(cx, key, sequence_number);
-        }
-        self.advance(cx, key);
-    }
-
-    pub(super) fn handle_pinned_row(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        row: &Blob,
-        bytes: Option<Blob>,
-    ) {
-        let is_large_reply = bytes.as_ref().is_some_and(|bytes| REQUEST_BYTES < bytes.len())
-            && idempotency_rows().contains(row);
-        let next = [self.mailboxes.first(key), self.row_work.first(key)];
-        // The mailbox memory budget does not cover large replies. Drop this one for now, and read
-        // it again when its request reaches the front of the queue.
-        if is_large_reply && !next.iter().flatten().any(|mail| mail.content.rows().contains(row)) {
-            return self.pinned.forget(key, row);
-        }
-        self.pinned.set(key, row, bytes.as_ref());
-        self.resume_finishing(cx, key);
-        self.advance(cx, key);
-    }
-
     /// Puts an entity to sleep after its running turn.
     pub(crate) fn put_to_sleep(&mut self, cx: &mut Context<'_, S>, key: &Key) {
         if let Some(entity) = self.activations.get_mut(key) {
             entity.ask_to_sleep();
             self.advance(cx, key);
         }
-    }
-
-    /// Rejects the requests that can no longer be handled in time, even if their entity is stuck.
-    pub(super) fn refuse_expired(&mut self, cx: &mut Context<'_, S>) {
-        while let Some((key, queued)) = self.pop_request(cx, Some(cx.now)) {
-            let waits_for_store = queued.rows.iter().any(|row| !self.pinned.is_known(&key, row))
-                || !matches!(queued.drain, Drain::Done)
-                || self.activations.get(&key).is_none_or(|entity| entity.is_loading())
-                || self.finishing.contains_key(&key)
-                || self.commits.is_congested(cx.now);
-            let last_error = if waits_for_store { cx.store.last_error(cx.now) } else { None };
-            let response = match (last_error, &queued.drain) {
-                (Some(last_error), _) => Response::StoreUnavailable(last_error),
-                (None, Drain::Awaiting(message)) => self.blocked_deletion(&key, message),
-                (None, _) => Response::TooLate,
-            };
-            self.unpin(&key, &queued.rows);
-            cx.outputs.respond(queued.arrival.caller, response);
-            self.advance(cx, &key);
-        }
-    }
-
-    /// Removes a waiting request that has expired by `expired_by`. With `None`, removes any
-    /// request.
-    pub(super) fn pop_request(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        expired_by: Option<Time>,
-    ) -> Option<(Key, Box<Queued<S>>)> {
-        let is_selected = |expiry| expired_by.is_none_or(|time| expiry <= time);
-        let mut queues = [&mut self.mailboxes, &mut self.row_work, &mut self.deletions].into_iter();
-        queues.find(|queue| queue.next_expiry().is_some_and(is_selected))?.pop_request(cx.budget)
     }
 
     pub(super) fn advance_blocked(&mut self, cx: &mut Context<'_, S>) {
@@ -328,54 +104,7 @@ impl<S: Shell> ShardEpoch<S> {
         self.load_rows(cx, key, &rows)
     }
 
-    fn advance_row_work(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        while let Some(mail) = self.row_work.first(key) {
-            let sequence_number = mail.sequence_number;
-            let rows = mail.content.rows().to_vec();
-            if !self.own.is_read()
-                || self.conflicts_with_turn(key, &mail.content)
-                || !self.load_rows(cx, key, &rows)
-            {
-                return;
-            }
-            if !self.admits(cx, None, true) {
-                self.blocked.insert(key.clone());
-                return;
-            }
-            let steps =
-                if let Content::Job(row) = &self.row_work.first(key).expect("it waits").content {
-                    self.steps_for_attempt(cx, key, &row.clone())
-                } else {
-                    Some(Ok(Vec::new()))
-                };
-            let Some(steps) = steps else { return };
-            match self.row_work.remove(cx.budget, key, sequence_number) {
-                Some(Content::Request(queued)) => {
-                    self.handle_row_request(cx, key, sequence_number, *queued)
-                }
-                Some(Content::Job(row)) => self.begin_due_job(cx, key, &row, steps),
-                Some(Content::Inspection(row)) => self.inspect(cx, key, &row),
-                Some(Content::Timer | Content::Cleanup | Content::CleanupPage(_)) | None => {
-                    unreachable!("this work needs the record")
-                }
-            }
-            self.unpin(key, &rows);
-        }
-    }
-
-    /// Returns whether the running turn will write the row that `work` depends on: the same
-    /// idempotency key (rule 4), or the stored call that an operator repairs.
-    fn conflicts_with_turn(&self, key: &Key, work: &Content<S>) -> bool {
-        let Content::Request(queued) = work else { return false };
-        if let Action::Repair(row, _) = &queued.arrival.request.action {
-            return self.running_row(key) == Some(row);
-        }
-        let Some(own) = &queued.idempotency_key else { return false };
-        let Some(Purpose::Call(running)) = self.purpose_of(key) else { return false };
-        running.idempotency_key.as_ref().is_some_and(|other| other.row() == own.row())
-    }
-
-    fn purpose_of(&self, key: &Key) -> Option<&Purpose<S>> {
+    pub(super) fn purpose_of(&self, key: &Key) -> Option<&Purpose<S>> {
         self.activations.get(key).filter(|entity| entity.is_running())?;
         self.running.values().find(|turn| turn.key == *key).map(|turn| &turn.purpose)
     }
@@ -388,66 +117,6 @@ impl<S: Shell> ShardEpoch<S> {
                 self.inboxes.first(key).map(|(row, _)| row)
             }
             Purpose::Start { mail: Some(_) } | Purpose::Call(_) | Purpose::Stop => None,
-        }
-    }
-
-    fn handle_row_request(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        sequence_number: u64,
-        queued: Queued<S>,
-    ) {
-        let IncomingRequest { request, deadline, caller, .. } = queued.arrival;
-        if let OwnRecord::Damaged(reason) = &self.own {
-            return cx.outputs.respond(caller, damaged(reason));
-        }
-        let identity = CallIdentity::draw(cx.random, self.epoch());
-        let mut transaction = self.transaction(cx, key);
-        let response = match &request.action {
-            Action::Send { call, .. } => transaction.store_message(
-                &request,
-                call.clone(),
-                queued.idempotency_key.as_ref(),
-                identity,
-            ),
-            Action::Report(attempt, report) => transaction.handle_report(attempt, report.clone()),
-            Action::Step(step) => {
-                let attempt = request.attempt.as_ref().expect("`rows_for` has checked that");
-                transaction.add_step(attempt, (**step).clone())
-            }
-            Action::Repair(row, repair) => transaction.repair(&request, row, repair),
-            Action::SetPaused(is_paused) => Ok(transaction.set_paused(*is_paused)),
-            Action::Call { .. } | Action::Exists | Action::Delete | Action::Edit(_) => {
-                unreachable!("this request needs the record")
-            }
-            Action::Poll(_) => unreachable!("a poll joins no queue"),
-        };
-        let response = response.unwrap_or_else(|reason| damaged(&reason));
-        transaction.hold(Held::Response(Waiter { caller, deadline, sequence_number }, response));
-        transaction.stage();
-
-        if matches!(request.action, Action::Send { .. }) && self.activations.contains_key(key) {
-            // Further sends to an awake entity then need no read.
-            self.pinned.cache(key, &[SEND_IDS].into());
-        } else if matches!(&request.action, Action::Repair(row, _) if is_message(row)) {
-            let is_running = self.running_row(key).is_some_and(|row| is_message(row));
-            self.inboxes.reread(key, is_running, cx.inbox_bytes);
-        } else if request.action == Action::SetPaused(false) {
-            self.rescan();
-        }
-    }
-
-    /// Tries to start a due job. Its reserved permit is returned first, for the attempt to take.
-    fn begin_due_job(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob, steps: Steps) {
-        self.starting_jobs -= 1;
-        cx.kind.jobs().give_back(1);
-        let mut transaction = self.transaction(cx, key);
-        let later = transaction.begin_due_job(row, steps);
-        transaction.stage();
-        match later {
-            Ok(later) => self.jobs.set(key, row, later),
-            Err(_) => self.rescan_later(cx),
         }
     }
 
@@ -486,7 +155,12 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Returns whether work that runs `method` may start now. Nothing starts while the shard is
     /// congested or halted, and a release in progress restricts which turns do.
-    fn admits(&self, cx: &mut Context<'_, S>, method: Option<Routine>, is_awake: bool) -> bool {
+    pub(super) fn admits(
+        &self,
+        cx: &mut Context<'_, S>,
+        method: Option<Routine>,
+        is_awake: bool,
+    ) -> bool {
         if self.commits.is_congested(cx.now) || self.is_halted() {
             return false;
         }
@@ -654,69 +328,6 @@ impl<S: Shell> ShardEpoch<S> {
         })
     }
 
-    /// Handles the first message of an entity, or wakes the entity for it. Returns `false` if the
-    /// message waits for rows of its job.
-    fn deliver(&mut self, cx: &mut Context<'_, S>, key: &Key) -> bool {
-        let entity = &self.activations[key];
-        let (row, message) = self.inboxes.first(key).expect("the entity has a message");
-        let envelope = message.envelope();
-        let runs_no_code = entity.sound_record().is_some_and(|record| {
-            envelope.is_stale(record.generation())
-                || matches!(envelope.exchange, Exchange::NoReply { .. })
-        });
-        if runs_no_code {
-            self.drop_message(cx, key);
-        } else if !message.is_ready(cx.wall) {
-            self.inboxes.pop(key, false, cx.inbox_bytes);
-        } else if let Exchange::WriteReply(write) = &envelope.exchange {
-            return self.deliver_write_reply(cx, key, (**write).clone());
-        } else if let Some(note) = envelope.note().filter(|_| entity.damage().is_none()) {
-            return self.deliver_note(cx, key, (row.clone(), message.clone()), &note.clone());
-        } else if self.holds_calls_of(key) {
-            self.inboxes.defer(key, cx.inbox_bytes);
-        } else if let Some(reason) = entity.damage().cloned() {
-            self.fail_message(cx, key, &RollbackCause::Undecodable { reason });
-        } else {
-            return self.run_message(cx, key, row.clone(), message.clone());
-        }
-        true
-    }
-
-    /// The part of [`Self::deliver`] for a message that needs a turn.
-    fn run_message(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        row: Blob,
-        mut message: CallRow,
-    ) -> bool {
-        if self.yield_to_timers(cx, key, message.created) {
-            return true;
-        }
-        match self.transaction(cx, key).screen(&row, &mut message) {
-            Screening::OnHold => self.inboxes.defer(key, cx.inbox_bytes),
-            Screening::Paused => drop(self.inboxes.pop(key, false, cx.inbox_bytes)),
-            Screening::After(sequence) => {
-                *self.inboxes.first_mut(key) = message;
-                self.activation(key).set_recorded_in(sequence);
-            }
-            Screening::Now if !self.activation(key).is_awake() => self.wake(cx, key, None, None),
-            Screening::Now => match self.steps_for_message(cx, key, &row, &message) {
-                None => return false,
-                Some(Ok(steps)) => {
-                    let work = Work::Message(Box::new(message.delivery(row, steps)));
-                    let turn = self.begin_turn(cx, key, Purpose::Message, work);
-                    cx.outputs.push(Output::Run(turn));
-                }
-                Some(Err(reason)) => {
-                    let reason = format!("the row of a step: {reason}");
-                    self.fail_message(cx, key, &RollbackCause::Undecodable { reason });
-                }
-            },
-        }
-        true
-    }
-
     /// Returns by when the turn of the first request must begin, or `None` if it must be shed.
     ///
     /// A request that has not had to wait is always admitted, however slow recent turns were. That
@@ -736,60 +347,7 @@ impl<S: Shell> ShardEpoch<S> {
         (!window.is_too_late(now, typical, backlog)).then(|| window.latest_start(typical))
     }
 
-    fn dispatch_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, sequence_number: u64) {
-        let row = self.due_timers.first(key).clone();
-        let mut timer = self.due_timer(cx, key, &row);
-        let screening = timer.as_mut().map(|timer| self.transaction(cx, key).screen(&row, timer));
-        match (timer, screening) {
-            (_, Some(Screening::After(sequence))) => self.activation(key).set_recorded_in(sequence),
-            (_, Some(Screening::Now)) if !self.activation(key).is_awake() => {
-                self.wake(cx, key, Some(sequence_number), None)
-            }
-            (Some(timer), Some(Screening::Now)) => {
-                self.mailboxes.remove(cx.budget, key, sequence_number);
-                let RoleData::Timer { due, repeat } = timer.role.clone() else {
-                    unreachable!("the row is a timer")
-                };
-                assert!(due <= cx.wall, "no timer fires early");
-                let name = String::from_utf8_lossy(EntityGeneration::split(&row).1).into();
-                let work = Work::Timer(
-                    Box::new(Timer { name, call: timer.call.clone(), due, repeat }),
-                    cx.wall,
-                );
-                let turn = self.begin_turn(cx, key, Purpose::Timer(Box::new(timer), cx.wall), work);
-                cx.outputs.push(Output::Run(turn));
-            }
-            _ => {
-                self.mailboxes.remove(cx.budget, key, sequence_number);
-                self.finish_timer(cx, key);
-            }
-        }
-    }
-
-    /// Returns the timer in `row` if it must fire now. The scanner's entry may have been outdated.
-    fn due_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob) -> Option<CallRow> {
-        let Ok(timer) = self.transaction(cx, key).get(row) else {
-            self.rescan_later(cx);
-            return None;
-        };
-        let timer = timer.filter(|timer| {
-            matches!(timer.role, RoleData::Timer { .. }) && !self.holds_calls_of(key)
-        })?;
-        // A turn can have set the timer to a later time, which is due too, but not yet cleared.
-        if !timer.is_ready(cx.wall) || !self.due_timers.is_cleared(key, timer.ready_at) {
-            self.timers.set(key, row, timer.due());
-            return None;
-        }
-        let entity = &self.activations[key];
-        if let Some(reason) = entity.damage().cloned() {
-            self.fail_timer(cx, key, &RollbackCause::Undecodable { reason });
-            return None;
-        }
-        // The cleanup removes the timers of a deleted entity.
-        (EntityGeneration::split(row).0 == entity.record().generation()).then_some(timer)
-    }
-
-    fn wake(
+    pub(super) fn wake(
         &mut self,
         cx: &mut Context<'_, S>,
         key: &Key,
@@ -802,7 +360,7 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     /// Counts a turn as running, and returns it for the shell.
-    fn begin_turn(
+    pub(super) fn begin_turn(
         &mut self,
         cx: &mut Context<'_, S>,
         key: &Key,
@@ -870,42 +428,4 @@ fn cause_of_request(request: &Request) -> TurnCause {
             idempotency_key: request.action.message().and_then(|(_, key)| key.cloned()),
         },
     }
-}
-
-/// Returns the rows that `request` depends on, or a rejection if it refers to an invalid row key.
-fn rows_for(
-    request: &Request,
-    idempotency_key: Option<&IdempotencyKey>,
-) -> Result<Vec<Blob>, Response> {
-    let role_of = |row: &Blob| CallRole::of(row).filter(|_| row.len() <= ROW_KEY_BYTES_MAX);
-    let mut rows = Vec::from_iter(idempotency_key.map(|key| key.row().clone()));
-    let mut attempt = request.attempt.as_ref();
-    match &request.action {
-        Action::Send { .. } => {
-            rows.push([SEND_IDS].into());
-            // The record tells whether the entity of a job was deleted.
-            rows.extend(attempt.map(|_| Blob::default()));
-        }
-        Action::Report(reporter, _) => attempt = Some(reporter),
-        Action::Step(step) if attempt.is_some() && step.number < STEPS_MAX => {
-            rows.push(step_row(step.job, step.number))
-        }
-        Action::Step(_) => return Err(invalid("a step needs an attempt, and a number".into())),
-        Action::Repair(row, _) if role_of(row).is_some() => rows.push(row.clone()),
-        Action::Repair(..) => return Err(Response::Exists(false)),
-        Action::Call { .. }
-        | Action::Exists
-        | Action::Delete
-        | Action::Edit(_)
-        | Action::Poll(_)
-        | Action::SetPaused(_) => (),
-    }
-    match attempt {
-        Some(attempt) if role_of(&attempt.job) == Some(CallRole::Job) => {
-            rows.push(attempt.job.clone())
-        }
-        Some(_) => return Err(Response::Superseded),
-        None => (),
-    }
-    Ok(rows)
 }

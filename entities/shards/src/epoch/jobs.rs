@@ -4,16 +4,19 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::slice;
 
 use ordu_core::Blob;
 use ordu_core::wire::encode;
 
 use crate::calls::protocol::Response;
+use crate::epoch::ShardEpoch;
+use crate::epoch::steps::Steps;
 use crate::epoch::transaction::Transaction;
 use crate::interface::{JobCommand, Shell};
 use crate::rollback::RollbackCause;
 use crate::rows::{DEADLINES, ENTRY_KEY_BYTES_MAX, EntityGeneration, JOBS, with_tag};
-use crate::store::{Due, Row};
+use crate::store::{Due, DueRow, Key, Row};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job::{JobAttempt, JobReport, JobRun, JobVerdict, NewJob};
 use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
@@ -22,8 +25,49 @@ use crate::stored_calls::note::{EndedJob, NotedEvent};
 use crate::stored_calls::queue::Queue;
 use crate::stored_calls::row::{CallRow, Stage};
 use crate::stored_calls::step::{NewStep, Step, StepState, StepWork, StepWrite, step_row};
+use crate::stored_calls::view::CallRole;
+use crate::turns::context::Context;
 use crate::turns::gate::Held;
 use crate::turns::job_attempts::AttemptLabel;
+use crate::turns::waiting_requests::Content;
+
+impl<S: Shell> ShardEpoch<S> {
+    pub(crate) fn has_due_job(&self, cx: &mut Context<'_, S>) -> bool {
+        self.jobs.has_due(cx.wall)
+            && (!cx.is_partitioned || cx.kind.jobs().is_modest(self.starting_jobs))
+            && cx.outputs.attempts().may_begin()
+            && self.admits(cx, None, true)
+    }
+
+    pub(crate) fn fire_job(&mut self, cx: &mut Context<'_, S>) {
+        let DueRow { key, row, .. } = self.jobs.pop_due(cx.wall).expect("a job is due");
+        if CallRole::of(&row) == Some(CallRole::Job) && !self.own.is_paused(&key) {
+            cx.kind.jobs().take();
+            self.starting_jobs += 1;
+            self.pin(cx, &key, slice::from_ref(&row));
+            self.enqueue_row_work(cx, &key, Content::Job(row));
+        }
+    }
+
+    /// Tries to start a due job. Its reserved permit is returned first, for the attempt to take.
+    pub(super) fn begin_due_job(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        row: &Blob,
+        steps: Steps,
+    ) {
+        self.starting_jobs -= 1;
+        cx.kind.jobs().give_back(1);
+        let mut transaction = self.transaction(cx, key);
+        let later = transaction.begin_due_job(row, steps);
+        transaction.stage();
+        match later {
+            Ok(later) => self.jobs.set(key, row, later),
+            Err(_) => self.rescan_later(cx),
+        }
+    }
+}
 
 impl<S: Shell> Transaction<'_, '_, S> {
     /// Begins an attempt of a job with its `steps`, if it may. If the job is not due yet, returns

@@ -3,16 +3,18 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use ordu_core::{Blob, WallTime};
 
 use crate::calls::dedup::{DedupResult, DedupTable};
 use crate::calls::error::NotRunCause;
 use crate::calls::idempotency::{INCOMPARABLE, IdempotencyKey};
-use crate::calls::protocol::{EntityCallId, Repair, Request, Response};
+use crate::calls::protocol::{Action, EntityCallId, Repair, Request, Response};
 use crate::commits::pinned_rows::PinnedRows;
 use crate::epoch::transaction::Transaction;
-use crate::interface::Shell;
+use crate::epoch::{OwnRecord, Purpose, ShardEpoch};
+use crate::interface::{IncomingRequest, Shell};
 use crate::records::entity_record::EntityRecord;
 use crate::records::shard_record::PAUSED_ENTITIES_MAX;
 use crate::rollback::RollbackCause;
@@ -21,15 +23,114 @@ use crate::store::{Due, Key, Row};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::job::{JobAttempt, JobVerdict};
 use crate::stored_calls::job_outcome::JobEnd;
-use crate::stored_calls::message::{Exchange, MessageHeader};
+use crate::stored_calls::message::{Exchange, MessageHeader, is_message};
 use crate::stored_calls::note::{NotedEvent, NotedRepair};
 use crate::stored_calls::queue::Queue;
 use crate::stored_calls::row::{CallRow, RoleData, Stage};
 use crate::stored_calls::suspects::Crashes;
 use crate::stored_calls::view::{CallRole, CallView};
+use crate::turns::context::Context;
+use crate::turns::gate::{Held, Waiter};
+use crate::turns::waiting_requests::{Content, Queued};
 
 /// The ids of sends expire at multiples of this time, so that few sends change the due index.
 const EXPIRY_STEP_MS: u64 = 60_000;
+
+impl<S: Shell> ShardEpoch<S> {
+    pub(super) fn advance_row_work(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        while let Some(mail) = self.row_work.first(key) {
+            let sequence_number = mail.sequence_number;
+            let rows = mail.content.rows().to_vec();
+            if !self.own.is_read()
+                || self.conflicts_with_turn(key, &mail.content)
+                || !self.load_rows(cx, key, &rows)
+            {
+                return;
+            }
+            if !self.admits(cx, None, true) {
+                self.blocked.insert(key.clone());
+                return;
+            }
+            let steps =
+                if let Content::Job(row) = &self.row_work.first(key).expect("it waits").content {
+                    self.steps_for_attempt(cx, key, &row.clone())
+                } else {
+                    Some(Ok(Vec::new()))
+                };
+            let Some(steps) = steps else { return };
+            match self.row_work.remove(cx.budget, key, sequence_number) {
+                Some(Content::Request(queued)) => {
+                    self.handle_row_request(cx, key, sequence_number, *queued)
+                }
+                Some(Content::Job(row)) => self.begin_due_job(cx, key, &row, steps),
+                Some(Content::Inspection(row)) => self.inspect(cx, key, &row),
+                Some(Content::Timer | Content::Cleanup | Content::CleanupPage(_)) | None => {
+                    unreachable!("this work needs the record")
+                }
+            }
+            self.unpin(key, &rows);
+        }
+    }
+
+    /// Returns whether the running turn will write the row that `work` depends on: the same
+    /// idempotency key (rule 4), or the stored call that an operator repairs.
+    fn conflicts_with_turn(&self, key: &Key, work: &Content<S>) -> bool {
+        let Content::Request(queued) = work else { return false };
+        if let Action::Repair(row, _) = &queued.arrival.request.action {
+            return self.running_row(key) == Some(row);
+        }
+        let Some(own) = &queued.idempotency_key else { return false };
+        let Some(Purpose::Call(running)) = self.purpose_of(key) else { return false };
+        running.idempotency_key.as_ref().is_some_and(|other| other.row() == own.row())
+    }
+
+    fn handle_row_request(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        sequence_number: u64,
+        queued: Queued<S>,
+    ) {
+        let IncomingRequest { request, deadline, caller, .. } = queued.arrival;
+        if let OwnRecord::Damaged(reason) = &self.own {
+            return cx.outputs.respond(caller, damaged(reason));
+        }
+        let identity = CallIdentity::draw(cx.random, self.epoch());
+        let mut transaction = self.transaction(cx, key);
+        let response = match &request.action {
+            Action::Send { call, .. } => transaction.store_message(
+                &request,
+                call.clone(),
+                queued.idempotency_key.as_ref(),
+                identity,
+            ),
+            Action::Report(attempt, report) => transaction.handle_report(attempt, report.clone()),
+            Action::Step(step) => {
+                let attempt = request.attempt.as_ref().expect("`rows_for` has checked that");
+                transaction.add_step(attempt, (**step).clone())
+            }
+            Action::Repair(row, repair) => transaction.repair(&request, row, repair),
+            Action::SetPaused(is_paused) => Ok(transaction.set_paused(*is_paused)),
+            Action::Call { .. } | Action::Exists | Action::Delete | Action::Edit(_) => {
+                unreachable!("this request needs the record")
+            }
+            Action::Poll(_) => unreachable!("a poll joins no queue"),
+        };
+        let response = response.unwrap_or_else(|reason| damaged(&reason));
+        transaction.hold(Held::Response(Waiter { caller, deadline, sequence_number }, response));
+        transaction.stage();
+
+        if matches!(request.action, Action::Send { .. }) && self.activations.contains_key(key) {
+            // Further sends to an awake entity then need no read.
+            self.pinned.cache(key, &[SEND_IDS].into());
+        } else if matches!(&request.action, Action::Repair(row, _) if is_message(row)) {
+            let is_running = self.running_row(key).is_some_and(|row| is_message(row));
+            self.inboxes.reread(key, is_running, cx.inbox_bytes);
+        } else if request.action == Action::SetPaused(false) {
+            self.rescan();
+        }
+    }
+}
 
 impl<S: Shell> Transaction<'_, '_, S> {
     /// Stores a message from outside, unless the request is a retry (rule 4).

@@ -1,0 +1,336 @@
+//! Carries out the commands in users' requests, and answers the requests that complete or expire.
+
+use alloc::boxed::Box;
+use core::time::Duration;
+
+use crate::api::{
+    ChildError, Command, EvictError, ExitReason, Replicas, Reply, RequestError, StartChildError,
+    WaitError, WriteError,
+};
+use crate::crdt::{CausalToken, Version};
+use crate::effect::Effect;
+use crate::node::Node;
+use crate::node::admission::{RequestAction, RequestValidator, write_error};
+use crate::node::answers::Answers;
+use crate::node::cluster::cluster;
+use crate::node::creator::NewGeneration;
+use crate::node::waits::Wait;
+use crate::quorum::Mode;
+use crate::spec::{ChildOutcome, ChildSpec, VoterChange};
+use crate::supervisor::Creation;
+use crate::types::{Address, Blob, ChildId, ChildKey, Map, MemberId, NodeId, ProcessId, Scope};
+use crate::wire::entry::{Entry as _, Key, MemberPhase, RankInputs, SharedKey};
+use crate::wire::message::{Forward, Message, Operation, Refusal};
+
+impl Node {
+    pub(super) fn handle_request(&mut self, request_id: u64, timeout: Duration, command: Command) {
+        if self.requests.wait(request_id).is_some() {
+            return self.requests.refuse(request_id, RequestError::DuplicateId);
+        }
+        let order = RequestValidator(&self.cluster()).order(command);
+        match self.begin_request(request_id, timeout, order) {
+            Ok(reply) => drop(self.requests.reply(request_id, reply)),
+            Err(wait) => {
+                let deadline = self.now + timeout.max(Duration::from_micros(1));
+                self.requests.wait_until(request_id, deadline, wait);
+                self.check_requests([request_id]);
+            }
+        }
+    }
+
+    /// Returns `Ok` if the reply is ready, or `Err` with the condition to wait for.
+    fn begin_request(
+        &mut self,
+        request_id: u64,
+        timeout: Duration,
+        order: RequestAction,
+    ) -> Result<Reply, Wait> {
+        match order {
+            RequestAction::Reply(reply) => Ok(reply),
+            RequestAction::Wait(wait) => Err(wait),
+            RequestAction::Start(scope, spec) => {
+                self.start(scope, spec).map_or_else(|error| Ok(Reply::Start(Err(error))), Err)
+            }
+            RequestAction::Terminate(key, mode) => {
+                self.with_supervisor(|_, context| context.end(key, &ChildOutcome::Terminated));
+                let (journal, _) = self.last_write();
+                let cluster = self.cluster();
+                let ends = cluster.end_keys(key);
+                let version = ends.filter_map(|end| cluster.version_of(&journal, &end)).max();
+                Err(Wait::Terminate { key, mode, entry: version.map(|version| (journal, version)) })
+            }
+            RequestAction::ReplaceArgs(key, current, args) => {
+                self.replace_args(key, &current, args)
+            }
+            RequestAction::Restart(key, at) => {
+                let operation = Operation::RestartChild { scope: key.0, child: key.1 };
+                let mut after = None;
+                if self.me.as_ref() == Some(&at) {
+                    after = self.apply_operation(operation).ok().map(|()| self.last_write().1);
+                } else {
+                    self.forward(request_id, &at, operation);
+                }
+                Err(Wait::Restarted { key, at: Some(at), after })
+            }
+            RequestAction::Spawn(precedence) => {
+                self.last_process = self.last_process.wrapping_add(1);
+                let number = self.last_process;
+                let stamp = self.clock.stamp();
+                self.registry.insert(number, RankInputs::unsupervised(number, stamp, precedence));
+                let member_id = self.me.clone().expect("only a node that has joined is ready");
+                Ok(Reply::Spawn(Ok(ProcessId { member_id, number })))
+            }
+            RequestAction::Operate { operation, name, process, replicas } => {
+                if !self.cluster().is_own(&process) {
+                    self.forward(request_id, &process.member_id, operation);
+                    return Err(Wait::Forwarded { name, process, replicas });
+                }
+                match self.apply_operation(operation) {
+                    Ok(()) => self.written(replicas, None),
+                    Err(refusal) => Ok(Reply::Write(Err(write_error(refusal, name, process)))),
+                }
+            }
+            RequestAction::Write(None, replicas) => self.written(replicas, None),
+            RequestAction::Write(Some((key, value)), replicas) => {
+                self.write_shared_entry(&key, value);
+                self.written(replicas, Some(Mode::Eventual))
+            }
+            RequestAction::Decide(writes, reply) => {
+                writes.into_iter().for_each(|(key, value)| self.write_shared_entry(&key, value));
+                let (journal, version) = self.last_write();
+                Ok(reply(CausalToken::of(journal, version)))
+            }
+            RequestAction::Evict(member_id, entry) => {
+                let key = SharedKey::Evicted(member_id.node().clone());
+                self.write_shared_entry(&key, Some(entry.encode()));
+                Err(Wait::Evict { member_id })
+            }
+            RequestAction::ChangeVoters(change) => self.change_voters(request_id, change),
+            RequestAction::Join(nodes) => Err(self.begin_join(request_id, nodes)),
+            RequestAction::Converge => {
+                Err(self.convergence.handle_request(self.now, &self.requests))
+            }
+            RequestAction::Leave => {
+                self.supervisor.runs_mut().leave_timer_mut().limit(self.now, timeout);
+                self.begin_leave();
+                Err(Wait::Leave)
+            }
+        }
+    }
+
+    fn replace_args(
+        &mut self,
+        key: ChildKey,
+        current: &Creation,
+        args: Blob,
+    ) -> Result<Reply, Wait> {
+        // Equal arguments may be the retry of a request that timed out before its write had spread.
+        // That write can be in the journal of a node that has failed since, so repeat it.
+        let spec = Key::Spec(key.0, key.1, current.generation());
+        let cluster = self.cluster();
+        let has_spread = cluster.version_of(current.journal(), &spec).is_some_and(|version| {
+            cluster.is_on_majority(current.mode(), current.journal(), version)
+        });
+        if current.args() != args || !has_spread {
+            let entry = current.revise(args, self.clock.stamp());
+            self.effects.push_back(Effect::put(&spec, &entry));
+        }
+        self.written(Replicas::Up, Some(current.mode()))
+    }
+
+    fn change_voters(&mut self, request_id: u64, change: VoterChange) -> Result<Reply, Wait> {
+        if let Err(error) = self.leasing.check_change(&self.cluster(), &change) {
+            return Ok(Reply::ChangeVoters(Err(error)));
+        }
+        self.leasing.proposer_mut().ask(self.now, request_id, change);
+        Err(Wait::VotersChanged)
+    }
+
+    fn begin_join(&mut self, request_id: u64, nodes: Map<NodeId, Address>) -> Wait {
+        self.joins.begin(request_id, nodes);
+        self.outputs.extend(self.joins.dials(&cluster!(self)));
+        Wait::Join
+    }
+
+    pub(super) fn check_joins(&mut self) {
+        if self.joins.is_empty() {
+            return;
+        }
+        for request_id in self.requests.ids(|wait| *wait == Wait::Join) {
+            if self.joins.is_settled(&self.cluster(), request_id) {
+                let reply = self.end_join(request_id);
+                self.requests.reply(request_id, reply);
+            }
+        }
+        self.outputs.extend(self.joins.dials(&cluster!(self)));
+    }
+
+    fn end_join(&mut self, request_id: u64) -> Reply {
+        let result = self.joins.result(&self.cluster(), request_id);
+        for address in self.joins.end(request_id) {
+            self.membership.hang_up(address);
+        }
+        Reply::Join(result)
+    }
+
+    /// Creates a child, unless a child with the same name already exists.
+    fn start(&mut self, scope: Scope, spec: ChildSpec) -> Result<Wait, StartChildError> {
+        if let Some(name) = &spec.name {
+            let key = (scope, ChildId::of_name(name));
+            // A new generation of a parent must not find the children of its earlier generation.
+            if self.with_supervisor(|_, context| context.end_orphans(key)) {
+                self.carry_out_effects();
+            }
+            if self.cluster().active_child(key).is_some() {
+                return Ok(Wait::Found { key, spec: Box::new(spec) });
+            }
+        }
+        let wait = self.create(scope, spec)?;
+        self.carry_out_effects();
+        Ok(wait)
+    }
+
+    /// Writes a new generation of a child to this node's journal.
+    fn create(&mut self, scope: Scope, spec: ChildSpec) -> Result<Wait, StartChildError> {
+        let NewGeneration { key, generation, entry, ends } =
+            self.creator.create(&cluster!(self), &mut self.clock, scope, spec)?;
+        for (key, end) in ends {
+            self.replication.put(key.encode(), end.encode());
+        }
+        let version =
+            self.replication.put(Key::Spec(key.0, key.1, generation).encode(), entry.encode());
+        let journal = self.me.clone().map(|me| (me, version));
+        Ok(Wait::Start { key, generation, kind: entry.spec.kind, entry: journal })
+    }
+
+    /// Creates the ended child `key` again, for the first request that has found it and still
+    /// waits. The other requests then wait for the new generation.
+    pub(super) fn create_again(&mut self, key: ChildKey) {
+        if self.cluster().active_child(key).is_some() {
+            return;
+        }
+        for request_id in self.requests.of_child(key) {
+            let Some(Wait::Found { spec, .. }) = self.requests.wait(request_id) else { continue };
+            let wait = if self.announcement.presence() == MemberPhase::Active {
+                self.create(key.0, spec.as_ref().clone())
+            } else {
+                Err(RequestError::Interrupted.into())
+            };
+            match wait {
+                Ok(wait) => return self.requests.wait_for(request_id, wait),
+                Err(error) => drop(self.requests.reply(request_id, Reply::Start(Err(error)))),
+            }
+        }
+    }
+
+    pub(super) fn apply_operation(&mut self, operation: Operation) -> Result<(), Refusal> {
+        let Operation::RestartChild { scope, child } = operation else {
+            let me = self.me.as_ref().expect("only a node that has joined runs processes");
+            return self.registry.apply(me, self.view.claims(), operation, &mut self.effects);
+        };
+        let restarts = self.with_runs(|runs, context| runs.restart_child(context, (scope, child)));
+        if restarts { Ok(()) } else { Err(Refusal::NoProcess) }
+    }
+
+    fn forward(&mut self, request_id: u64, to: &MemberId, operation: Operation) {
+        let message = Message::Forward(Forward { id: request_id, operation });
+        self.send_to_incarnation(to, message);
+    }
+
+    /// Applies all queued writes, then returns this node's incarnation and the latest version of
+    /// its journal.
+    pub(super) fn last_write(&mut self) -> (MemberId, Version) {
+        self.carry_out_effects();
+        let journal = self.me.clone().expect("only a node that has joined writes");
+        (journal, self.replication.head())
+    }
+
+    /// Completes a request once `replicas` members hold the last write of this node. A shared entry
+    /// also waits for the majority that its `mode` requires.
+    fn written(&mut self, replicas: Replicas, mode: Option<Mode>) -> Result<Reply, Wait> {
+        let (journal, version) = self.last_write();
+        let reply = Answers(&self.cluster()).written_reply(&journal, version, replicas, mode);
+        reply.ok_or(Wait::Written { journal, version, replicas, mode })
+    }
+
+    pub(super) fn check_requests(&mut self, request_ids: impl IntoIterator<Item = u64>) {
+        for request_id in request_ids {
+            if let Some((key, generation, reason)) =
+                self.requests.failed_start(&cluster!(self), request_id)
+            {
+                let outcome = ChildOutcome::StartFailed { reason };
+                self.effects.push_back(Effect::end(key, generation, self.clock.stamp(), outcome));
+            }
+            self.requests.check(&cluster!(self), request_id);
+        }
+    }
+
+    pub(super) fn check_child_requests(&mut self, key: ChildKey) {
+        self.check_requests(self.requests.of_child(key));
+    }
+
+    /// Checks the requests that wait for an entry of `journal`, and answers the complete ones.
+    pub(super) fn check_journal_requests(&mut self, journal: &MemberId) {
+        let held = |writer: &MemberId| if writer == journal { Version::MAX } else { 0 };
+        self.check_requests(self.requests.of_journals(held));
+    }
+
+    /// Answers the requests that are complete now that `from` has acknowledged their journal
+    /// entries.
+    pub(super) fn check_replicated_requests(&mut self, from: &MemberId) {
+        let held = |journal: &MemberId| self.replication.acked(journal, from);
+        self.check_requests(self.requests.of_journals(held));
+    }
+
+    pub(super) fn expire(&mut self, request_id: u64, wait: &Wait) {
+        if *wait == Wait::Leave
+            && let Some(deadline) = self.leave_deadline().filter(|at| self.now < *at)
+        {
+            return self.requests.wait_until(request_id, deadline, Wait::Leave);
+        }
+        let reply = self.late_reply(request_id, wait);
+        self.requests.reply(request_id, reply);
+        if *wait == Wait::Leave {
+            self.exit(ExitReason::Left);
+        }
+    }
+
+    /// Returns the reply to a waiting request that cannot finish, because it has timed out or the
+    /// node is stopping.
+    pub(super) fn late_reply(&mut self, request_id: u64, wait: &Wait) -> Reply {
+        match wait {
+            Wait::Start { key, .. } | Wait::Found { key, .. } => {
+                Reply::Start(Err(self.cluster().reports().not_started_error(*key)))
+            }
+            Wait::Restarted { key, .. } => {
+                Reply::Restart(Err(ChildError::TimedOut { child: key.1 }))
+            }
+            Wait::Terminate { key, .. } => {
+                Reply::Terminate(Err(ChildError::TimedOut { child: key.1 }))
+            }
+            Wait::Forwarded { replicas, .. } | Wait::Written { replicas, .. } => {
+                let wanted = self.cluster().required_holders(*replicas);
+                Reply::Write(Err(WriteError::TimedOut { wanted }))
+            }
+            Wait::CatchUp { behind: (journal, demanded), .. } => {
+                let journal = journal.clone();
+                let demanded = *demanded;
+                let here = self.cluster().applied_head(&journal);
+                Reply::CatchUp(Err(WaitError::NotCaughtUp { journal, here, demanded }))
+            }
+            Wait::Leave => self.departure.reply(&cluster!(self), &self.adoption),
+            Wait::Evict { member_id } => {
+                Reply::Evict(Err(EvictError::TimedOut { node: member_id.node().clone() }))
+            }
+            Wait::Majority => {
+                let (up, of) = self.cluster().quorum();
+                Reply::AwaitMajority(Err(WaitError::NoMajority { up, of }))
+            }
+            Wait::VotersChanged => {
+                Reply::ChangeVoters(Err(self.leasing.cancel_change(self.now, request_id)))
+            }
+            Wait::Join => self.end_join(request_id),
+            Wait::Converged { .. } => Reply::Converged(Err(self.convergence.error())),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! What simulations, tests and metrics can see of a node's internal state.
+
+use alloc::string::String;
+
+use crate::crdt::{Journal, Version};
+use crate::leases::Voter;
+use crate::node::Node;
+use crate::node::audit::Audit;
+use crate::types::{ChildId, MemberId, Scope, Stamp};
+use crate::wire::entry::Key;
+
+/// How much work is in progress on a node, by kind.
+///
+/// All fields are normally 0 or `false` once the cluster has converged. A field can stay above 0
+/// while a child cannot run or fails repeatedly.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Tables {
+    /// The number of unanswered user requests.
+    pub requests: usize,
+    /// The number of processes on this node that have lost a conflict and wait for the winning
+    /// process to merge their state.
+    pub unmerged_losers: usize,
+    /// Buffered conflict notices. A notice tells this node that one of its processes has lost a
+    /// conflict. The node buffers the notice until the winner's journal entry arrives.
+    pub notices: usize,
+    /// The number of merge records. Each record says that a local process has won a conflict and
+    /// merged the loser's state. A record normally remains until the loser's claim is removed.
+    pub merged_losers: usize,
+    /// Names and children with conflicting claims.
+    pub contested: usize,
+    /// Journal entries that a live member must still copy from members that have stopped or have
+    /// long been down.
+    pub orphans: usize,
+    /// The number of local children that are starting, stopping or waiting for a restart.
+    pub not_running: usize,
+    /// Unfinished transfers of a child's state between nodes. Counts each state that this node is
+    /// fetching, and each state that it still keeps for a child that has already restarted.
+    pub handovers: usize,
+    /// Whether this node has regained room for children or the ability to get leases, but has not
+    /// yet told the other members.
+    pub is_announcement_due: bool,
+    /// The number of journals for which this node has received only part of an update.
+    pub staged: usize,
+    /// The number of this node's unanswered requests for journal entries.
+    pub journal_requests: usize,
+    /// The number of queued outputs and internal actions. The number is 0 once the caller has taken
+    /// all of the node's outputs.
+    pub queued: usize,
+}
+
+/// Access to the internals of a [`Node`], for simulations and metrics.
+pub trait NodeInternals {
+    /// Iterates over the moving or moved children for which this node still keeps a state to hand
+    /// over.
+    fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)>;
+
+    /// Iterates over the moving children for which this node keeps names or groups, each with the
+    /// ended process that still holds them.
+    fn kept_names(&self) -> impl Iterator<Item = ((Scope, ChildId), u64)>;
+
+    /// Returns whether a member that is up offers a state of `child` that no process has received.
+    fn awaits_state(&self, scope: Scope, child: ChildId) -> bool;
+
+    /// Returns the number of metadata writes in the journals, including deletes and superseded
+    /// writes. Takes O(n) time for n metadata keys.
+    fn metadata_writes(&self) -> usize;
+
+    /// Returns this node's copy of the journal of `member_id`. If an update spans several deltas,
+    /// the copy shows it only after the last delta has arrived.
+    fn journal(&self, member_id: &MemberId) -> Option<&Journal>;
+
+    /// Iterates over all journals on this node, including its own, each with its writer.
+    fn journals(&self) -> impl Iterator<Item = (&MemberId, &Journal)>;
+
+    /// Iterates over the children that this node has stopped claiming after version `version` of
+    /// its journal. Withdrawing the claim on a child also releases the lease on that child.
+    fn withdrawn_after(&self, version: Version) -> impl Iterator<Item = (Scope, ChildId)>;
+
+    /// Returns the highest timestamp that this node has issued or received.
+    fn last_stamp(&self) -> Stamp;
+
+    /// Returns how much work is in progress. Takes O(n) time for n journals.
+    fn tables(&self) -> Tables;
+}
+
+impl NodeInternals for Node {
+    fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
+        self.supervisor.runs().kept().iter().map(|(key, _)| key)
+    }
+
+    fn kept_names(&self) -> impl Iterator<Item = ((Scope, ChildId), u64)> {
+        let children = self.registry.moving_children();
+        children.filter_map(|key| Some((*key, self.registry.kept_for(key)?.0)))
+    }
+
+    fn awaits_state(&self, scope: Scope, child: ChildId) -> bool {
+        self.children.child(&(scope, child)).is_some_and(|child| 0 < child.open_handovers().count())
+    }
+
+    fn metadata_writes(&self) -> usize {
+        self.shared_entries.writes()
+    }
+
+    fn journal(&self, member_id: &MemberId) -> Option<&Journal> {
+        self.replication.journal(member_id)
+    }
+
+    fn journals(&self) -> impl Iterator<Item = (&MemberId, &Journal)> {
+        let replicas = self.replication.writers();
+        replicas.filter_map(|member_id| Some((member_id, self.replication.journal(member_id)?)))
+    }
+
+    fn withdrawn_after(&self, version: Version) -> impl Iterator<Item = (Scope, ChildId)> {
+        let own = self.me.as_ref().and_then(|me| self.replication.journal(me));
+        let written = own.into_iter().flat_map(move |own| own.entries_after(version));
+        written.filter(|(.., written)| written.value().is_none()).filter_map(|(_, key, _)| {
+            let Some(Key::Claim(scope, child)) = Key::decode(key) else { return None };
+            Some((scope, child))
+        })
+    }
+
+    fn last_stamp(&self) -> Stamp {
+        self.clock.last()
+    }
+
+    fn tables(&self) -> Tables {
+        let (staged, journal_requests) = self.replication.pending();
+        Tables {
+            requests: self.requests.ids(|_| true).len(),
+            unmerged_losers: self.conflicts.unmerged_losers(),
+            notices: self.conflicts.notices(),
+            merged_losers: self.conflicts.merged_losers(),
+            contested: self.view.claims().contested().len(),
+            orphans: self.adoption.pending(),
+            not_running: self.supervisor.runs().instances().not_running().len(),
+            handovers: self.supervisor.runs().pending_handovers(&self.children),
+            is_announcement_due: self.is_announcement_due(),
+            staged,
+            journal_requests,
+            queued: self.outputs.len() + self.queued_effects(),
+        }
+    }
+}
+
+/// For tests and tools.
+impl Node {
+    /// Checks that this node's indexes and other derived state match the journals from which they
+    /// were built. Intended for tests, because the check reads the whole state. The check can fail
+    /// without a bug while the node has queued work
+    /// ([`TimerKind::Backlog`](crate::TimerKind::Backlog)). It also fails while the node ignores
+    /// entries of a faulty member, for example specifications beyond
+    /// [`GENERATIONS_MAX`](crate::limits::GENERATIONS_MAX).
+    ///
+    /// # Errors
+    ///
+    /// Returns a description of the first difference.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a journal violates its own invariants.
+    pub fn audit(&self) -> Result<(), String> {
+        for (_, journal) in self.journals() {
+            journal.check_deeply();
+        }
+        Audit(&self.cluster()).run(&self.registry)?;
+        self.me.iter().try_for_each(|me| self.conflicts.audit(me, self.view.claims()))?;
+        self.requests.audit()?;
+        self.leasing.voter().map_or(Ok(()), Voter::audit)?;
+        Ok(())
+    }
+}

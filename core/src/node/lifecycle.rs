@@ -1,0 +1,288 @@
+//! The life cycle of this node as a member: it begins an incarnation, bootstraps, announces its
+//! status to the others, leaves, and exits.
+
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use crate::api::{Event, ExitReason, Output, Reply, RequestError, StopReason};
+use crate::effect::Effect;
+use crate::node::Node;
+use crate::node::answers::Answers;
+use crate::node::cleanup::Cleanup;
+use crate::node::cluster::cluster;
+use crate::node::modes::disagreement;
+use crate::node::readiness::Readiness;
+use crate::node::waits::Wait;
+use crate::supervisor::{Runs, Supervisor};
+use crate::types::limits::METADATA_ENTRIES_MAX;
+use crate::types::{MemberId, Stamp};
+use crate::wire::entry::{ClaimEntry, DeletionReason, Entry as _, Key, MemberPhase, SharedKey};
+
+impl Node {
+    /// Opens the empty journal of a new incarnation, and ends the previous incarnation if any.
+    pub(super) fn handle_joined(&mut self, member_id: MemberId) {
+        // This flag delays the placement of children until the node has updated its list of members
+        // that can run them.
+        self.placement_view.mark_changed();
+        // One input can replace the incarnation twice.
+        if let Some(replaced) = self.next_incarnation.take() {
+            self.begin(replaced);
+        }
+        if let Some(before) = self.me.clone() {
+            if !self.config.role.counts() {
+                // This comes first, because the new incarnation lists its copies to its peers.
+                self.start_over(&before);
+            }
+            self.replication.begin_again(self.now, member_id.clone());
+            self.end_incarnation();
+            self.next_incarnation = Some(member_id);
+        } else {
+            self.replication.begin(self.now, member_id.clone());
+            self.begin(member_id);
+        }
+    }
+
+    /// Makes `member_id` the incarnation of this node. A leave that was in progress continues under
+    /// the new incarnation.
+    pub(super) fn begin(&mut self, member_id: MemberId) {
+        let before = self.me.clone();
+        if let Some(before) = &before {
+            self.retire(before);
+        }
+        let is_leaving = self.announcement.is_leaving();
+        self.view.begin(member_id.clone());
+        self.me = Some(member_id.clone());
+        if before.is_some() && !self.config.role.counts() {
+            self.drop_copies(&member_id);
+        }
+        // Reset the data that refers to the previous journal.
+        self.adoption.handle_new_journal();
+        self.cleanup = Cleanup::new(self.now, &member_id);
+        self.readiness.begin(&cluster!(self));
+        let is_active = self.readiness.is_bootstrapped(&cluster!(self));
+        self.write_member(if is_active { MemberPhase::Active } else { MemberPhase::Bootstrapping });
+        if is_leaving {
+            self.begin_leave();
+        }
+        if before.is_none() {
+            self.apply_early_entries();
+        }
+        self.outputs.push_back(Output::Event(Event::Joined { member_id }));
+    }
+
+    /// Makes the client `me` forget the cluster, as if it had restarted.
+    fn start_over(&mut self, me: &MemberId) {
+        // Without members and journals, these requests would seem complete, or create their
+        // children again.
+        let is_affected = |wait: &Wait| wait.child().is_some() || wait.entry().is_some();
+        for request_id in self.requests.ids(is_affected) {
+            let wait = self.requests.wait(request_id).cloned().expect("the request is open");
+            self.expire(request_id, &wait);
+        }
+        self.leasing.restart_voter(self.now);
+        self.readiness = Readiness::default();
+        self.drop_copies(me);
+    }
+
+    /// Drops all journals but that of `me`, when a client starts over. They may contain children
+    /// whose ends the cluster has already deleted. The client copies again what members still hold.
+    fn drop_copies(&mut self, me: &MemberId) {
+        let others = self.replication.writers().filter(|writer| *writer != me);
+        for writer in Vec::from_iter(others.cloned()) {
+            self.adoption.remove(&writer);
+            self.view.handle_deleted_journal(&writer);
+            self.replication.remove(&writer);
+        }
+    }
+
+    /// Ends this node's previous incarnation and stops its processes.
+    fn end_incarnation(&mut self) {
+        let mut numbers = self.with_supervisor(Supervisor::abandon);
+        numbers.extend(self.registry.unsupervised());
+        self.leasing.abandon(self.now);
+        for key in self.registry.moving_children().copied().collect::<Vec<_>>() {
+            self.registry.release(key, DeletionReason::NodeLost, &mut self.effects);
+        }
+        for number in numbers {
+            let reason = StopReason::NodeDown;
+            let grace = Some(Duration::ZERO);
+            self.outputs.push_back(Output::Stop { number, reason, grace });
+            self.handle_ended(number);
+        }
+    }
+
+    /// Completes the current bootstrap phase if this node has copied the state of the other
+    /// members.
+    ///
+    /// In the first phase, the node copies the state of the other members and announces that it can
+    /// run children. Until the announcement arrives, the others may start children that now belong
+    /// on this node. In the second phase, the node therefore copies the state again, so that it
+    /// starts no duplicates.
+    pub(super) fn check_bootstrap(&mut self) {
+        if !self.readiness.is_bootstrapped(&cluster!(self)) {
+            for peer in self.readiness.drop_outdated_reports(&cluster!(self)) {
+                self.replication.send_digest(&peer, true);
+            }
+            return;
+        }
+        if self.cluster().is_delisted() {
+            return self.leave_with_reason(ExitReason::NotListed);
+        }
+        if self.announcement.presence() == MemberPhase::Bootstrapping
+            && let Some(reason) = disagreement(&self.cluster())
+        {
+            return self.leave_with_reason(ExitReason::Refused { reason });
+        }
+        let Some(nodes) = self.readiness.finish(&cluster!(self)) else { return };
+        let member_id = self.me.clone().expect("only a node that has joined bootstraps");
+        if self.announcement.presence() == MemberPhase::Bootstrapping {
+            self.recall_lost_children();
+            self.readiness.copy_again(self.now);
+            self.write_member(MemberPhase::Active);
+        }
+        if !nodes.is_empty() {
+            self.outputs.push_back(Output::Event(Event::StateMissing { nodes }));
+        }
+        self.outputs.push_back(Output::Event(Event::Ready { member_id }));
+        self.add_configured_value();
+    }
+
+    /// Records which children ran on stopped incarnations, such as this node's previous
+    /// incarnation. Otherwise, this node would mistake the restart of such a child for a first
+    /// start.
+    fn recall_lost_children(&mut self) {
+        let journals = self.replication.writers();
+        let stopped = journals.filter(|journal| self.view.has_stopped(journal));
+        let claims = stopped.flat_map(|journal| {
+            self.cluster().decoded(journal).filter_map(move |(key, value)| {
+                let Key::Claim(scope, child) = key else { return None };
+                Some((journal.clone(), (scope, child), ClaimEntry::decode(value)?))
+            })
+        });
+        for (member_id, key, claim) in claims.collect::<Vec<_>>() {
+            self.update_child(key, |child| {
+                let reason = DeletionReason::NodeLost;
+                child.set_claim(&member_id, Some(claim), false, reason);
+                child.set_claim(&member_id, None, false, reason);
+            });
+        }
+    }
+
+    /// Writes the next metadata value or the member list from the configuration, once the node is
+    /// ready. Returns `false` if none is left. Skips values that the cluster already has, and those
+    /// of a registry with the maximum number of keys.
+    ///
+    /// A value gets the lowest timestamp, so that any other write takes precedence. Metadata that
+    /// was deleted gets the current timestamp, so that it supersedes the tombstone.
+    pub(super) fn add_configured_value(&mut self) -> bool {
+        let Some(me) = self.me.as_ref().filter(|_| self.readiness.is_ready()) else { return false };
+        let entries = &mut self.shared_entries;
+        while let Some(((scope, name), value)) = self.config.metadata.pop_first() {
+            let key = SharedKey::Meta(scope, name);
+            if !entries.has_value(&key) && entries.count(scope) < METADATA_ENTRIES_MAX {
+                let stamp =
+                    if entries.is_known(&key) { self.clock.stamp() } else { Stamp::default() };
+                entries.write(me, stamp, &key, Some(value), &mut self.effects);
+                return true;
+            }
+        }
+        let listed = self.config.members.take().filter(|_| !entries.is_known(&SharedKey::Members));
+        let Some(nodes) = listed else { return false };
+        entries.write(
+            me,
+            Stamp::default(),
+            &SharedKey::Members,
+            Some(nodes.encode()),
+            &mut self.effects,
+        );
+        true
+    }
+
+    pub(super) fn leave_with_reason(&mut self, reason: ExitReason) {
+        self.departure.set_reason(reason);
+        self.begin_leave();
+    }
+
+    pub(super) fn begin_leave(&mut self) {
+        if self.me.is_none() {
+            // This node has not joined, so it exits as soon as it has handled the current `Input`.
+            self.announcement.set_presence(MemberPhase::Left);
+        } else if !self.announcement.is_leaving() {
+            self.readiness.cancel();
+            self.write_member(MemberPhase::Leaving);
+            self.with_supervisor(Supervisor::handle_leave);
+        }
+    }
+
+    pub(super) fn check_leave(&mut self) {
+        if self.departure.finish_handover(&cluster!(self), &self.leasing) {
+            self.write_member(MemberPhase::Left);
+        }
+        if let Some(reason) = self.departure.exit_reason(&cluster!(self), &self.adoption) {
+            self.exit(reason);
+        }
+    }
+
+    /// Answers all open requests and stops the node.
+    pub(super) fn exit(&mut self, reason: ExitReason) {
+        let is_superseded = matches!(reason, ExitReason::Superseded { .. });
+        let remaining = self.departure.remaining_children(&cluster!(self));
+        let children = remaining + self.supervisor.runs().kept().lost_on_leave();
+        for request_id in self.requests.ids(|_| true) {
+            let Some(wait) = self.requests.wait(request_id).cloned() else { continue };
+            let reply = match (&wait, &self.me) {
+                // A later incarnation has replaced this node, so this node has in effect left the
+                // cluster.
+                (Wait::Leave, _) if is_superseded && children == 0 => Reply::Leave(Ok(())),
+                (Wait::Evict { member_id }, Some(me)) if member_id == me => {
+                    Answers(&self.cluster()).eviction_reply(me, remaining)
+                }
+                (Wait::Join, _) => Reply::Join(Err(RequestError::Interrupted.into())),
+                (wait, _) => self.late_reply(request_id, wait),
+            };
+            self.requests.reply(request_id, reply);
+        }
+        self.with_runs(Runs::discard_states);
+        // Drop the remaining effects, except for events: the user must learn of lost states.
+        for effect in mem::take(&mut self.effects) {
+            if let Effect::Emit(event @ Output::Event(_)) = effect {
+                self.outputs.push_back(event);
+            }
+        }
+        self.requests.flush(&mut self.outputs);
+        self.outputs.push_back(Output::Exit(reason));
+        self.has_stopped = true;
+    }
+
+    fn write_member(&mut self, presence: MemberPhase) {
+        self.announcement.set_presence(presence);
+        self.replication.put(Key::Member.encode(), self.announcement.entry(&self.config).encode());
+    }
+
+    /// Rewrites this node's member entry. A leaving node skips this, because it is waiting for
+    /// peers to acknowledge its last entry.
+    pub(super) fn announce_change(&mut self) {
+        let presence = self.announcement.presence();
+        if self.me.is_some() && matches!(presence, MemberPhase::Bootstrapping | MemberPhase::Active)
+        {
+            self.write_member(presence);
+        }
+    }
+
+    /// Members that leave together wait for each other's fitness, so even a leaving node announces
+    /// a change of that.
+    pub(super) fn announce_fitness(&mut self) {
+        if self.me.is_some() && self.announcement.presence() == MemberPhase::Leaving {
+            self.write_member(MemberPhase::Leaving);
+        } else {
+            self.announce_change();
+        }
+    }
+
+    pub(super) fn announce(&mut self, is_full: bool, can_lease: bool) {
+        if self.announcement.update(is_full, can_lease) {
+            self.write_member(self.announcement.presence());
+        }
+    }
+}

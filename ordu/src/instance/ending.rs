@@ -1,0 +1,177 @@
+//! Closes the inbox of a process that has ended, and decides what the node reports and hands over.
+
+use std::time::Duration;
+
+use ordu_core::internal::HandoverPayload;
+use ordu_core::limits::STATE_BYTES_MAX;
+use ordu_core::{CallFailure, ProcessEvent, Restart};
+
+use crate::instance::delivery::Delivery;
+use crate::instance::lease_guard::Expiry;
+use crate::instance::watchers::Watchers;
+use crate::instance::{Instance, InstanceState, ProcessPhase, UserCode};
+use crate::telemetry::drops::Dropped;
+use crate::telemetry::log_limiter::{LogLimiter, counted};
+use crate::util::locks::lock;
+use crate::util::panics::catch;
+
+/// What the node must report after the end of a process.
+pub(crate) struct Ending {
+    pub(crate) event: ProcessEvent,
+    /// The number of one-way messages that no process will read.
+    pub(crate) dropped: usize,
+    /// The code that has not run to its end, and the cause.
+    pub(crate) interrupted: Option<(Dropped, String)>,
+    /// The number of states of losers that the process has not merged.
+    pub(crate) unmerged: usize,
+    pub(crate) watchers: Watchers,
+}
+
+impl Instance {
+    /// Closes the inbox, and refuses the unread calls. `outcome` is the result of
+    /// [`Instance::guarded`] for the code of the process.
+    pub(crate) fn finish(
+        &self,
+        outcome: Option<Result<ProcessEvent, String>>,
+        limiter: &LogLimiter,
+    ) -> Ending {
+        let mut last = self.close();
+        let interrupted = self.interrupted_code(&last, outcome.as_ref());
+        let is_method_cut_off = outcome.is_none() && matches!(last.code, UserCode::Method(_));
+        let unmerged = last.loser_states.len();
+        let (mut unread, calls): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut last.messages).into_iter().partition(Delivery::outlives_process);
+        // A refused call drops its arguments if its caller is gone, and that can panic.
+        for call in calls {
+            drop(catch(|| call.refuse(CallFailure::NoProcess)));
+        }
+        // A subscriber's unread publications don't count as lost.
+        unread.retain(|_| !self.kind.is_subscriber());
+        let watchers = std::mem::take(&mut last.watchers);
+        let departure = last.departure.filter(|_| last.phase == ProcessPhase::Running);
+        let departure = departure
+            .filter(|_| HandoverPayload::can_take_messages(self.restart(), last.has_state));
+        let mut event = self.final_event(last, outcome, limiter);
+        let mut dropped = unread.len();
+        if let (Some(departure), ProcessEvent::Stopped { state, is_state_lost }) =
+            (departure, &mut event)
+        {
+            let messages = unread.iter().map(Delivery::to_unread).collect();
+            let mut handover = HandoverPayload { state: state.take(), messages };
+            // The saved state lacks the effect of a message that was cut off.
+            dropped = usize::from(departure.handles_excess);
+            if departure.is_final {
+                dropped += handover.drop_excess();
+            }
+            *state = handover.encode();
+            // The messages are a part of the state. The node itself reports an oversized state.
+            let fits = state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX);
+            *is_state_lost |= (0 < dropped || is_method_cut_off) && fits;
+        }
+        Ending { event, dropped, interrupted, unmerged, watchers }
+    }
+
+    /// Returns what the end of the process has interrupted, and the cause.
+    fn interrupted_code(
+        &self,
+        last: &InstanceState,
+        outcome: Option<&Result<ProcessEvent, String>>,
+    ) -> Option<(Dropped, String)> {
+        let fate = match outcome {
+            Some(Ok(_)) => return None,
+            Some(Err(text)) => &format!("panicked: {text}"),
+            None if last.lease == Expiry::PASSED => "was cut off at the end of the lease",
+            None if last.must_stop => "was cut off, because the process had to stop",
+            None => "was cut off at its timeout",
+        };
+        let (what, code) = match last.code {
+            UserCode::Absent | UserCode::Idle => return None,
+            UserCode::Function if outcome.is_none() => (Dropped::BoundTask, "function".into()),
+            UserCode::Function => (Dropped::Task, "function".into()),
+            UserCode::Start => (Dropped::Turn, "start".into()),
+            UserCode::Method(index) => {
+                (Dropped::Turn, format!("method {:?}", self.kind.method_name(index)))
+            }
+            UserCode::Stop => (Dropped::Turn, "stop hook".into()),
+        };
+        Some((what, format!("the {code} {fate}")))
+    }
+
+    fn final_event(
+        &self,
+        mut last: InstanceState,
+        outcome: Option<Result<ProcessEvent, String>>,
+        limiter: &LogLimiter,
+    ) -> ProcessEvent {
+        let process = &self.process;
+        let has_started = last.phase == ProcessPhase::Running;
+        let failed = |reason| {
+            if has_started {
+                ProcessEvent::Exited { failure: Some(reason) }
+            } else {
+                ProcessEvent::StartFailed { reason }
+            }
+        };
+        let is_cut_off = outcome.is_none();
+        let event = match outcome {
+            Some(Ok(event)) => event,
+            Some(Err(text)) => failed(format!("it panicked: {text}")),
+            // Hand over no state, because another process of the child may already have newer
+            // state.
+            None if last.lease == Expiry::PASSED => {
+                counted!(limiter, warn, "the lease of a process has expired", %process);
+                return ProcessEvent::Exited { failure: Some("its lease ended".into()) };
+            }
+            None if has_started => failed("it did not stop within its grace period".into()),
+            None => {
+                let timeout = self.start.as_ref().map_or(Duration::ZERO, |start| start.timeout);
+                failed(format!("it did not start within {timeout:?}"))
+            }
+        };
+        let is_start = matches!(event, ProcessEvent::StartFailed { .. } | ProcessEvent::Ignored);
+        assert!(!(has_started && is_start), "a started process cannot fail to start");
+        let is_stop = matches!(event, ProcessEvent::Stopped { .. });
+        let must_stop = last.must_stop;
+        assert!(must_stop || !is_stop, "a process only stops when told to");
+        if is_stop || !must_stop || !is_cut_off && self.has_finished_during_move(&last, &event) {
+            return event;
+        }
+        // A process that was told to stop has stopped as requested, even if it failed.
+        let state = last.saved_state.or(last.handover.state.take());
+        let mut is_state_lost = false;
+        if let ProcessEvent::Exited { failure: Some(reason) } = event {
+            counted!(limiter, warn, "a process failed while it stopped", %process, reason);
+            is_state_lost = last.has_state && state.is_none();
+        }
+        ProcessEvent::Stopped { state, is_state_lost }
+    }
+
+    /// Returns whether `event` ends the child for good, although its process was told to move. The
+    /// next node would otherwise repeat the work.
+    fn has_finished_during_move(&self, last: &InstanceState, event: &ProcessEvent) -> bool {
+        let ProcessEvent::Exited { failure } = event else { return false };
+        // A function that returns because it was told to stop expects to continue elsewhere.
+        let is_own_decision = !last.has_seen_stop || last.end.is_some();
+        let is_final = match self.restart() {
+            Restart::Permanent => false,
+            Restart::Transient => failure.is_none() && is_own_decision,
+            Restart::Temporary => is_own_decision || !last.has_state,
+        };
+        is_final && last.departure.is_some()
+    }
+
+    /// Marks the process as ended, and returns its last state. The inbox of an ended process
+    /// rejects all messages.
+    pub(super) fn close(&self) -> InstanceState {
+        let mut state = lock(&self.state);
+        assert!(state.phase != ProcessPhase::Ended, "a process ends once");
+        // Keep the lease for the watchdog, because a task of the process can still block within a
+        // poll.
+        let phase = ProcessPhase::Ended;
+        let lease = state.lease;
+        let ended = InstanceState { phase, lease, ..InstanceState::default() };
+        let last = std::mem::replace(&mut *state, ended);
+        self.notify_of_stop(state);
+        last
+    }
+}
