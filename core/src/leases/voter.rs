@@ -209,15 +209,19 @@ impl Voter {
             Some(UngrantedClaim { scope, child, remaining_ms: millis(remaining), ballot })
         };
         let holder = key_state.holder.clone().filter(|holder| holder != session);
+        // An unexpired promise beats any ballot, because its holder may still run the child. This
+        // check is what keeps two leases from overlapping.
         if let Some(holder) = &holder {
             let until = self.incarnations.get(holder).map_or(Time::ZERO, |other| other.until);
             if now < until {
                 return refusal(key_state, until.since(now));
             }
         }
+        // A claim that this release cannot decode has no ballot to compare.
         let Some(ClaimSummary { ballot, has_run, .. }) = claim else {
             return refusal(key_state, Duration::ZERO);
         };
+        // A ballot is the fencing token of its lease, so two incarnations must not share one.
         let is_other = key_state.promised.as_ref() != Some(session);
         let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
         // If the process of `session` is running, it already holds the lease. Accept its claim even
@@ -226,11 +230,15 @@ impl Voter {
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }
+        // A running claim can be accepted with a lower ballot, which must not lower the highest
+        // one.
         if key_state.ballot <= ballot {
             key_state.ballot = ballot;
             key_state.promised = Some(session.clone());
         }
         key_state.holder = Some(session.clone());
+        // The former holder still claims the key. Reopen its claim, or its next request would renew
+        // the lease without these checks.
         if let Some(before) = holder
             && let Some(other) = self.incarnations.get_mut(&before)
             && key_state.claims.contains_key(&before)

@@ -124,6 +124,8 @@ impl Answers<'_> {
         let child = self.0.children.child(&key)?;
         let is_expected = |creation: &Creation| creation.settings().kind == expected;
         let current = child.generations.current()?;
+        // Report a mismatch before waiting for a process, because its start would not make this
+        // child the one that the caller has asked for.
         if !is_expected(current) {
             let kind = current.settings().kind.clone();
             let expected = expected.into();
@@ -139,6 +141,8 @@ impl Answers<'_> {
         let Some((process, generation)) = started else {
             return self.permanent_start_error(key, child).map(Err);
         };
+        // Nodes that create a child at the same time each add a generation, so the process may run
+        // another one than `current`. Never give the caller a process of another kind.
         if !child.generations.get(generation).is_some_and(is_expected) {
             return None;
         }
@@ -157,11 +161,16 @@ impl Answers<'_> {
         };
         let mut unchecked =
             holders().filter(|journal| found || journal.key() != generation.creator());
+        // A process on another member proves that this member has the specification.
         let replicated =
             !self.0.is_own(&process) || !found && has_spread || unchecked.any(is_on_two);
+        // A child that only this node knows would vanish with this node, so its creator waits for a
+        // second copy, unless there is no member to hold one.
         if !found && !replicated && !self.0.is_only_member() {
             return None;
         }
+        // With the token, another node must be able to see the child run. That takes both the
+        // specification and the claim, which can be in different journals.
         let holder = holders().find(|journal| self.0.view.visible().contains(journal));
         let journals =
             self.0.me.into_iter().chain(holder.filter(|_| found)).chain([&process.member_id]);

@@ -22,6 +22,8 @@ impl Node {
     pub(super) fn handle_change(&mut self, member_id: &MemberId, change: &Change) {
         let after = change.after.value();
         let Some(key) = Key::decode(&change.key) else {
+            // A later release may have written this entry. This node cannot interpret it, but a
+            // shared entry must outlive its writer, so it is still adopted.
             if after.is_some_and(|value| Key::is_unknown_shared(&change.key, value))
                 && self.view.has_stopped(member_id)
             {
@@ -37,6 +39,8 @@ impl Node {
                 let entries = (change.before.as_ref(), None);
                 return self.handle_owned(member_id, key, entries, DeletionReason::NodeLost);
             }
+            // A shared entry stays valid without its writer, and is applied below. It may have
+            // arrived after `retire` listed the entries to adopt, so add it to that list.
             let keys = Vec::from([change.key.clone()]);
             self.adoption.handle_inactive(self.now, member_id, keys);
         }
@@ -46,6 +50,8 @@ impl Node {
                     self.membership.handle_member(member_id, MemberEntry::decode(bytes));
                 }
             }
+            // This bounds the memory that a faulty member can fill. Deletions are always applied,
+            // because they add nothing.
             Key::Spec(scope, child, generation) | Key::Ended(scope, child, generation)
                 if after.is_some()
                     && self.has_too_many_generations(member_id, (scope, child), generation) =>
@@ -57,6 +63,7 @@ impl Node {
                     self.refuse(member_id, "it wrote a specification that is too large to run");
                 }
                 let after = after.filter(|entry| !is_oversized_spec(entry));
+                // A node that has not joined catches up later, in `apply_early_entries`.
                 if let Some(me) = &self.me {
                     let generation = ((scope, child), generation);
                     self.children.set_spec(&self.config.rule, me, member_id, generation, after);
@@ -68,8 +75,10 @@ impl Node {
                 self.handle_end(member_id, ((scope, child), generation), decode(after));
                 self.check_child_requests((scope, child));
             }
+            // Nothing is derived from this counter. `Cluster::lost_states` reads the journal.
             Key::LostStates => (),
             Key::SharedEntry(shared_key, dot) => {
+                // Advance the clock, so that this node's next write of the key supersedes this one.
                 if self.me.as_ref() != Some(member_id) {
                     self.clock.handle_stamp(dot.stamp);
                 }
@@ -82,6 +91,8 @@ impl Node {
             | Key::Assigned(..)
             | Key::KeptName(..)
             | Key::Handover(..) => {
+                // `handle_owned` hides the entries of members that are down. A voter needs their
+                // claims too, because a promise holds until it expires or its claim is deleted.
                 self.leasing.handle_claim(&cluster!(self), member_id, &key, change);
                 let entries = (change.before.as_ref(), after);
                 let reason = match change.after {

@@ -350,6 +350,7 @@ impl Node {
         let has_leases = self.config.voters.is_some();
         let step_max = if has_leases { LEASE_STEP_MAX } else { self.config.heartbeat_interval };
         if step_max < self.now.since(now) || TIME_MAX < now {
+            // `exit` answers only the requests that are open, and this one never will be.
             if let Input::Request { request_id, .. } = input {
                 self.requests.refuse(request_id, RequestError::NotReady);
             }
@@ -369,9 +370,13 @@ impl Node {
             // This places no children, because the input may change which members are up.
             while self.carry_out_next() {}
         }
+        // The input precedes the timers, so that a heartbeat that has just arrived counts before
+        // the failure detector judges its sender.
         self.handle_input(input);
         // A timer that fires can make other timers due.
         for round in 1.. {
+            // Both the input and a timer can stop the node. It has then emitted `Output::Exit` and
+            // dropped its effects, so no further work may follow.
             if self.has_stopped {
                 break;
             }
@@ -389,6 +394,8 @@ impl Node {
             }
             assert!(round < TIMER_ROUNDS_MAX, "{next:?} is still due at {now}");
         }
+        // Replies come last, so that the caller has applied the view changes of a request before
+        // its user sees the reply.
         self.requests.flush(&mut self.outputs);
     }
 

@@ -20,16 +20,21 @@ use crate::wire::message::{
 
 impl Node {
     pub(super) fn handle_envelope(&mut self, from: NodeId, envelope: Envelope) {
+        // `send` handles this node's messages to itself without an envelope. Passing this one on
+        // would make the node its own peer.
         if from == self.config.id {
             return;
         }
         let Envelope { incarnation, heartbeat, to, message } = envelope;
         let verdict = self.membership.handle_sender(&from, incarnation, heartbeat);
+        // The envelope can bring its sender up, or replace an earlier incarnation. All parts must
+        // know that before they see the message. These effects can also stop this node.
         self.carry_out_effects();
         if self.has_stopped {
             return;
         }
         match (verdict, message) {
+            // Only a `Hello` can verify a session, so it is accepted from any sender.
             (_, Message::Hello(hello)) => self.handle_hello(&from, hello),
             (SenderStatus::NotJoined | SenderStatus::Member(_), Message::Join) => {
                 let stamp = self.clock.last();
@@ -46,6 +51,8 @@ impl Node {
             }
             (SenderStatus::Member(from), message) => {
                 self.replication.handle_peer(self.now, &from);
+                // A message for an earlier incarnation of this node refers to processes and journal
+                // copies that are gone, so it must not take effect.
                 if to.is_none_or(|to| self.me.as_ref().is_some_and(|me| me.key() == to)) {
                     self.handle_message(&from, message);
                 } else if let Message::Forward(forward) = message {
@@ -53,6 +60,8 @@ impl Node {
                     self.answer_forward(&from, forward.id, Err(Refusal::NoProcess));
                 }
             }
+            // After a long partition, two nodes can refuse each other's incarnations. If both
+            // ignored the other's `Welcome`, neither would rejoin.
             (SenderStatus::Stale | SenderStatus::Left(_), Message::Welcome(welcome)) => {
                 self.membership.handle_mutual_refusal(&from, &welcome);
             }

@@ -137,9 +137,13 @@ impl Readiness {
     /// stalled for the failure timeout.
     pub(super) fn is_bootstrapped(&self, cluster: &Cluster<'_>) -> bool {
         let Some(bootstrap) = &self.bootstrap else { return true };
+        // Received entries count only once they are applied. Otherwise lookups and placement would
+        // miss names and children that exist.
         if !cluster.view.is_current() {
             return false;
         }
+        // This precedes the timeout below, which must not apply while a member may still supply the
+        // state. A node that went on without it would start children that already run.
         if !self.is_ready() && !has_state(cluster, bootstrap) {
             let is_gone = |member| cluster.view.has_stopped(member);
             if awaited_holders(cluster, bootstrap).next().is_some() {
@@ -149,10 +153,14 @@ impl Readiness {
             if bootstrap.incomplete().any(|member| !is_gone(member)) {
                 return false;
             }
+            // Only members that have stopped have listed the missing entries. Those may never
+            // arrive, so wait just while the copying makes progress.
             if bootstrap.incomplete().next().is_some() {
                 return bootstrap.is_stuck(cluster.now, cluster.membership.down_after());
             }
         }
+        // The node has the state, or nobody is left to supply it. One unresponsive member must not
+        // keep it from becoming ready.
         if bootstrap.is_stuck(cluster.now, cluster.membership.down_after()) {
             return true;
         }

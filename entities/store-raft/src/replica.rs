@@ -284,12 +284,16 @@ impl Replica {
     async fn lead_in_scope(&self, operation: Operation) -> Option<Response> {
         let is_formed = self.machine.with_head(|head| !head.wanted.is_empty());
         match operation {
+            // A page comes from the snapshot that `BeginBackup` has fixed. It cannot become stale,
+            // so it is served before the check for leadership.
             Operation::BackupPage(number, after) => {
                 let keep = |backup: &mut OpenBackup| {
                     backup.expires_at = self.runtime.now() + BACKUP_IDLE;
                     Arc::clone(&backup.snapshot)
                 };
                 let Some(snapshot) = lock(&self.backups).get_mut(&number).map(keep) else {
+                    // Only the replica that began the backup has its snapshot. `None` would make
+                    // the client retry in vain.
                     return Some(Response::Refused(
                         "its leader changed during the backup; try again".into(),
                     ));
@@ -300,7 +304,11 @@ impl Replica {
                 }
                 Some(Response::Rows(rows))
             }
+            // A leader that is cut off could not complete anything below. Fail at once, so that the
+            // client looks for the new leader. Safety rests on the log and `catch_up`, not on this.
             _ if !self.is_confirmed() => None,
+            // The status precedes the check for `is_formed`, so that an operator can also see a
+            // store that is still forming.
             Operation::Status => {
                 self.catch_up().await?;
                 Some(Response::Status(self.replica_set()?.status()))
@@ -308,6 +316,8 @@ impl Replica {
             _ if !is_formed => None,
             Operation::Write(Command::Commit(commits)) => self.commit(commits).await,
             Operation::Write(command) => {
+                // This check needs the leader's view of its followers. The state machine could not
+                // make it, because every replica must apply a command in the same way.
                 if let Command::Remove(node) = &command
                     && let Err(reason) = self.replica_set()?.check_removal(node)
                 {
@@ -321,6 +331,7 @@ impl Replica {
             }
             Operation::BeginBackup(number) => {
                 self.catch_up().await?;
+                // After `catch_up`, the snapshot has each write that was acknowledged before now.
                 let snapshot = Arc::new(self.machine.export().await.ok()?);
                 let head = Box::new(snapshot.head().clone());
                 let expires_at = self.runtime.now() + BACKUP_IDLE;

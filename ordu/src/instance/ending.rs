@@ -105,6 +105,8 @@ impl Instance {
     ) -> ProcessEvent {
         let process = &self.process;
         let has_started = last.phase == ProcessPhase::Running;
+        // The supervisor tells a failed start from the exit of a running process, so the same
+        // failure is reported according to the phase.
         let failed = |reason| {
             if has_started {
                 ProcessEvent::Exited { failure: Some(reason) }
@@ -133,10 +135,14 @@ impl Instance {
         let is_stop = matches!(event, ProcessEvent::Stopped { .. });
         let must_stop = last.must_stop;
         assert!(must_stop || !is_stop, "a process only stops when told to");
+        // The event stands if it already is a stop, if nobody has asked for one, or if the child
+        // has completed during its move. A process that was cut off has completed nothing.
         if is_stop || !must_stop || !is_cut_off && self.has_finished_during_move(&last, &event) {
             return event;
         }
         // A process that was told to stop has stopped as requested, even if it failed.
+        // Pass on the last saved state, or else a received one that the process never took, so that
+        // a failure during the stop loses as little as possible.
         let state = last.saved_state.or(last.handover.state.take());
         let mut is_state_lost = false;
         if let ProcessEvent::Exited { failure: Some(reason) } = event {

@@ -45,6 +45,8 @@ impl Instance {
         excess_max: impl FnOnce() -> usize,
     ) -> Result<bool, Rejected> {
         let failure = match self.kind.accept(&delivery.message) {
+            // No kind accepts a question, so testing for one here costs ordinary messages nothing.
+            // Questions bypass the queue, so that a process with a full inbox can be inspected.
             Err(_) if delivery.is_question() => {
                 self.ask(delivery);
                 return Ok(false);
@@ -55,6 +57,9 @@ impl Instance {
                 delivery.since.get_or_insert_with(|| self.runtime().now());
                 let mut state = lock(&self.state);
                 let is_rejected = state.rejects_calls && delivery.reply.is_some();
+                // The unread messages of a moving process must fit into its handover payload. Once
+                // one does not fit, all later ones are rejected, so that no smaller message
+                // overtakes it.
                 if !is_rejected
                     && let Some(Departure { room: Some(room), .. }) = &mut state.departure
                 {
@@ -63,20 +68,27 @@ impl Instance {
                         None => state.rejects_messages = true,
                     }
                 }
+                // A subscriber loses its oldest publication instead of the new one. Make room
+                // before the check for an overload below.
                 if self.mailbox_capacity <= state.messages.len() && self.kind.is_subscriber() {
                     state.overflow += 1;
                     state.messages.pop_front();
                 }
                 let excess = state.messages.len().checked_sub(self.mailbox_capacity);
+                // `NoProcess` takes precedence, because `Overloaded` would suggest that this
+                // process can take the message later.
                 if state.phase == ProcessPhase::Ended || state.rejects_messages || is_rejected {
                     CallFailure::NoProcess
                 } else if excess.is_some_and(|excess| excess_max() <= excess) {
+                    // A message without a method is a publication, and the gap hook must tell the
+                    // process that it has missed one.
                     state.has_gap |= delivery.message.method().is_empty();
                     CallFailure::Overloaded
                 } else {
                     let scan_at = state.enqueue(delivery);
                     let is_filling = self.mailbox_capacity / 2 < state.messages.len();
                     let reader = state.reader.take();
+                    // Both arms unlock the state, so that the woken reader does not block on it.
                     match scan_at {
                         Some(at) => self.scan_by(state, at),
                         None => drop(state),

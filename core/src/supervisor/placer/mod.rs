@@ -139,14 +139,19 @@ impl Placer {
         let key = self.next_due(context)?;
         let has_process = runs.instances().process_of(&key).is_some()
             || runs.previous_processes().contains_key(&key);
+        // The child may have been claimed or ended since its check was scheduled. A process of this
+        // node's previous incarnation must stop first, or the child would run here twice.
         if has_process || !context.children.unclaimed().contains(&key) {
             return None;
         }
+        // `next_due` has removed the key, so remember it until there is room for a lease request.
         if context.config.is_exclusive(key.0) && !may_request {
             self.postponed.insert(key);
             return None;
         }
         let is_paced = self.may_be_duplicate(context, key);
+        // This key needs no record, because the next heartbeat checks all unclaimed children if the
+        // limit has deferred one.
         if is_paced && !self.failover_pace.admits(starts_at_once) {
             return None;
         }
@@ -156,6 +161,8 @@ impl Placer {
         if is_full || !self.claim_or_assign(context, key, turn) {
             return None;
         }
+        // Count the takeover only now, so that the children that belong on other members do not use
+        // up this node's limit.
         if is_paced {
             self.failover_pace.count();
         }
@@ -188,6 +195,8 @@ impl Placer {
             return None;
         }
         let tally = context.quorums.tally(key.0);
+        // An isolated node marks its peers as down one by one, and keeps its quorum for a while.
+        // Leaving out the suspects keeps it from taking over the children of the first few.
         if tally.is_some_and(|tally| !tally.is_met_without_suspects) {
             return None;
         }
@@ -217,7 +226,10 @@ impl Placer {
                 return None;
             }
         }
+        // A temporary child never restarts, so its owner ends it instead.
         if lost && spec.restart == Restart::Temporary {
+            // An exclusive child has skipped this check above. A lease guards against a second
+            // process, but not against a wrong end, so the delay of failovers applies here too.
             if !context.candidate_set.cluster_health().may_take_over {
                 return None;
             }
@@ -225,6 +237,7 @@ impl Placer {
             context.end(key, &ChildOutcome::Failed { reason });
             return None;
         }
+        // A nested child must not start once its parent has ended.
         (!context.end_orphans(key)).then_some(turn)
     }
 

@@ -378,22 +378,30 @@ impl Runs {
         let is_active = instance.runs_active_generation(context.children);
         let limit = mem::replace(&mut instance.stop_limit, StopLimit::Grace);
         let end = end_of_run(event.clone(), instance.has_run);
+        // The process may have ended by itself instead of obeying the stop. If that ends the child,
+        // there is no successor to keep names or a state for.
         if let Some(end) = end.filter(|end| is_active && instance.ends_with(end)) {
             context.end(key, &end);
             return self.drop_instance(context, number, DeletionReason::Ended);
         }
+        // The names move even if the state is lost, and must be offered before the claim is
+        // deleted. So this precedes all the paths below.
         self.keep_names(context, number);
         let has_state = matches!(event, ProcessEvent::Stopped { state: Some(_), .. });
         if limit == StopLimit::CutOff && has_state {
             // The process saved a state before it got stuck. Extend the deadline to transfer it.
             self.leave_timer.record_progress(context.now);
         } else if limit == StopLimit::CutOff && is_active {
+            // Clear the state, or `drop_instance` would report the same loss a second time.
             self.instances.edit(number).own_state = None;
             self.kept.report_loss(context, key, number, StateLoss::TimedOut);
             context.end_if_temporary(key);
             return self.drop_instance(context, number, reason);
         }
+        // `take_final_state` consumes the event, and reports such a loss itself.
         let is_reported = matches!(event, ProcessEvent::Stopped { is_state_lost: true, .. });
+        // Only a voluntary move can be undone. A node that leaves or has lost its quorum cannot run
+        // the child, even if its state is too large to transfer.
         let may_stay = reason == DeletionReason::Moved && !context.is_leaving && is_active;
         match self.take_final_state(context, number, event) {
             Some(state) if may_stay && STATE_BYTES_MAX < state.len() => {
@@ -407,6 +415,8 @@ impl Runs {
                 }
             }
         }
+        // This comes last, because the next owner starts the child once the claim is deleted. It
+        // must see the offer of the state, or the end of the child, by then.
         self.drop_instance(context, number, reason);
     }
 

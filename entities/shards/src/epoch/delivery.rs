@@ -103,17 +103,25 @@ impl<S: Shell> ShardEpoch<S> {
             envelope.is_stale(record.generation())
                 || matches!(envelope.exchange, Exchange::NoReply { .. })
         });
+        // This comes first, because a backoff or a hold would only make a message that will never
+        // run block the later messages of its sender.
         if runs_no_code {
             self.drop_message(cx, key);
         } else if !message.is_ready(cx.wall) {
+            // The message is paused or in its backoff. Its row stays in the store, and holds back
+            // only the later messages of its sender.
             self.inboxes.pop(key, false, cx.inbox_bytes);
         } else if let Exchange::WriteReply(write) = &envelope.exchange {
+            // This reply and the note below run no user code and cannot crash the node, so they
+            // need not wait for a hold, or pass the screening in `run_message`.
             return self.deliver_write_reply(cx, key, (**write).clone());
         } else if let Some(note) = envelope.note().filter(|_| entity.damage().is_none()) {
             return self.deliver_note(cx, key, (row.clone(), message.clone()), &note.clone());
         } else if self.holds_calls_of(key) {
             self.inboxes.defer(key, cx.inbox_bytes);
         } else if let Some(reason) = entity.damage().cloned() {
+            // Without its record, the entity cannot run. Retry the message with backoff instead of
+            // dropping it, because an upgrade or an operator may fix the record.
             self.fail_message(cx, key, &RollbackCause::Undecodable { reason });
         } else {
             return self.run_message(cx, key, row.clone(), message.clone());

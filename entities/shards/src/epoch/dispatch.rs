@@ -125,12 +125,17 @@ impl<S: Shell> ShardEpoch<S> {
         if entity.is_running() {
             return Next::Wait;
         }
+        // This precedes the mail, or an entity that always has mail would never sleep.
         if entity.wants_to_sleep() {
             return Next::Sleep;
         }
+        // The next turn may crash the node, so the commit that records it must be durable first.
+        // `Block` is right here, because each accepted commit advances the blocked entities.
         if !self.commits.is_confirmed(entity.recorded_in()) {
             return Next::Block;
         }
+        // The first message cannot run until the read shows whether a timer precedes it. Mail is
+        // not ordered by that read, and can go ahead.
         let reads_timers = self.timer_read(key).is_some();
         let has_message = self.inboxes.first(key).is_some() && !reads_timers;
         let mail = self.mailboxes.first(key).filter(|_| !(has_message && entity.prefers_message()));
@@ -144,10 +149,15 @@ impl<S: Shell> ShardEpoch<S> {
         let is_closed = self.release.as_ref().is_some_and(Release::is_closed);
         let owes_stop_hook = entity.is_awake() && cx.kind.config().has_stop_hook;
         match next {
+            // All work needs the record (rule 1). `handle_record` advances the entity again.
             Some(_) if entity.is_loading() => Next::Wait,
             Some((routine, next)) if self.admits(cx, routine, entity.is_awake()) => next,
+            // A closed shard still admits short turns, so those come first. After them, the stop
+            // hook must run even if mail is left, because the end of the epoch would skip it.
             _ if is_closed && owes_stop_hook => Next::Sleep,
             Some(_) => Next::Block,
+            // A message still waits for that read, so the entity must not become idle or be
+            // removed.
             None if reads_timers => Next::Wait,
             None => Next::Rest,
         }
@@ -225,6 +235,8 @@ impl<S: Shell> ShardEpoch<S> {
             }
             Content::Job(_) | Content::Inspection(_) => unreachable!("this work needs no record"),
         };
+        // This is a retry whose reply is too large for the record. Only the record could name its
+        // row, so pin that now. The request stays first, and is dispatched again after the read.
         if let Some(DedupResult::HandledWithRow(row)) =
             entity.sound_record().map(|record| record.calls().lookup(queued.arrival.request.id))
             && !queued.rows.contains(&row)
@@ -235,6 +247,8 @@ impl<S: Shell> ShardEpoch<S> {
         let latest_start = self.latest_start(cx.now, key, queued);
         let known = self.known_response(key, queued);
         let will_run = known.is_none() && latest_start.is_some();
+        // Wake the entity only for a method that will run, so that retries and late requests cost
+        // no start hook. The request stays in the mailbox until the hook has ended.
         if will_run && content.method().is_some() && !entity.is_awake() {
             return self.wake(cx, key, Some(sequence_number), Some(queued.arrival.context.clone()));
         }
@@ -243,6 +257,7 @@ impl<S: Shell> ShardEpoch<S> {
             panic!("the mail is that request");
         };
         let Queued { arrival, idempotency_key, rows, .. } = *queued;
+        // `known_response` has read these rows, so they could not be unpinned earlier.
         self.unpin(key, &rows);
         let IncomingRequest { request, method, deadline, caller, context, .. } = arrival;
         let mut waiter = Waiter { caller, deadline, sequence_number };
@@ -259,6 +274,8 @@ impl<S: Shell> ShardEpoch<S> {
             }
             return self.answer(cx, key, waiter, response);
         }
+        // This follows the known response, which needs no turn and so is never shed. `TooLate`
+        // reveals no state, so it need not pass the gate.
         let Some(latest_start) = latest_start else {
             return cx.outputs.respond(waiter.caller, Response::TooLate);
         };

@@ -27,10 +27,13 @@ impl<S: Shell> ShardEpoch<S> {
         key: &Key,
         arrival: IncomingRequest<S>,
     ) {
+        // The caller may have seen a commit that the store has lost. That fences the epoch, so
+        // check it before deciding whether to serve this request (rule 12).
         self.handle_seen(arrival.request.seen);
         if let Some(refusal) = self.refusal() {
             return cx.outputs.respond(arrival.caller, refusal);
         }
+        // A poll needs neither the record nor a turn, so it must not wait behind the entity's work.
         if let Action::Poll(cursor) = arrival.request.action {
             let IncomingRequest { caller, deadline, .. } = arrival;
             let waiter = Waiter { caller, deadline, sequence_number: cx.sequencer.next() };
@@ -61,7 +64,11 @@ impl<S: Shell> ShardEpoch<S> {
         if !queue.has_capacity(cx.budget, key, &arrival) {
             return cx.outputs.respond(arrival.caller, Response::MailboxFull);
         }
+        // Pin only after the last rejection, which then has nothing to undo. The rows are read
+        // while the request waits in its queue.
         self.pin(cx, key, &rows);
+        // Decide this before the request joins the mailbox, where it would count as its own delay.
+        // `latest_start` applies its estimates only to requests that had to wait.
         let is_delayed = self.activations.get(key).is_some_and(|entity| entity.is_running())
             || self.mailboxes.first(key).is_some()
             || self.commits.is_congested(cx.now);
@@ -73,6 +80,8 @@ impl<S: Shell> ShardEpoch<S> {
                 self.enqueue(cx, key, since, Content::Request(queued))
             }
             Action::Delete => {
+                // Messages that are already stored must run first, or they would create the entity
+                // again. The deletion waits for them outside the mailbox, where it blocks no calls.
                 queued.drain = Drain::Before(inbox_rows().end);
                 let mail = Mail {
                     sequence_number: cx.sequencer.next(),

@@ -178,14 +178,19 @@ impl<S: Shell> ShardEpoch<S> {
         running: Running<S>,
         mut finished: Finished<S>,
     ) {
+        // These writes would be deleted with the entity. Drop them before the checks, so that they
+        // cannot make the deletion fail for its size.
         if finished.change == StateChange::Delete {
             finished.rows = RowChanges::default();
             finished.feeds.clear();
         }
+        // All that can fail comes before `stage_turn`, which changes the record in memory. A
+        // rollback drops only the value, and could not undo that (rule 5).
         let plan = match self.prepare_commit(cx, &running, &mut finished) {
             Ok(plan) => plan,
             Err(cause) => {
                 cx.outputs.drop_effects(finished.effects);
+                // The shell may still hold work for a later reply, which must not be sent.
                 cx.outputs.push(Output::Cancel(turn));
                 return self.roll_back(cx, running, cause);
             }
@@ -205,6 +210,8 @@ impl<S: Shell> ShardEpoch<S> {
             None => EventKind::TurnEnded { turn: turn.number },
         };
         self.report_step(cx, Some(&key), step);
+        // A held output waits only for the writes that are staged by then, so the effects and the
+        // reply must follow `stage_turn` (rule 3).
         if is_written || !finished.effects.is_empty() {
             self.commits.hold(Held::Turn(key.clone()));
         }
@@ -212,6 +219,8 @@ impl<S: Shell> ShardEpoch<S> {
             self.commits.hold(Held::Effect(key.clone(), effect));
         }
         let is_edited = purpose.routine() == Routine::Edit && finished.change != StateChange::None;
+        // An edit or a deletion makes the value outdated, so the next turn must decode the record.
+        // After its stop hook, the entity is asleep.
         if is_edited || finished.change == StateChange::Delete || matches!(purpose, Purpose::Stop) {
             cx.outputs.drop_value(self.activation(&key).take_value());
         }
@@ -331,6 +340,8 @@ impl<S: Shell> ShardEpoch<S> {
         let reply =
             if let Reply::Now(reply) = &finished.reply { Some(reply.clone()) } else { None };
         let record = self.activation(key).record_mut();
+        // Read this first, because a deletion in `update_record` begins the next generation, and
+        // the turn belongs to the old one.
         let generation = record.generation();
         let has_changed = update_record(cx, record, running, finished, &plan);
         let limit = cx.kind.config().history_entries;
@@ -341,10 +352,13 @@ impl<S: Shell> ShardEpoch<S> {
             || !finished.effects.is_empty()
             || running.must_run_once;
         let call = if let Purpose::Call(call) = &running.purpose { Some(call) } else { None };
+        // A call without any effect can safely run again, so it records no id, and a pure read
+        // costs no write. An idempotency key is always stored, because it promises the same reply.
         let call = call.filter(|call| {
             call.id != EntityCallId::SUBSCRIBER && (must_run_once || call.idempotency_key.is_some())
         });
         let is_message = matches!(running.purpose, Purpose::Message);
+        // A message always needs a commit, which removes its row (rule 6).
         if !has_changed && call.is_none() && !is_message {
             return None;
         }
@@ -360,6 +374,8 @@ impl<S: Shell> ShardEpoch<S> {
             )
         });
         let life = record.life();
+        // `Feeds::stage` closes each feed that gets no update, so skip it if the state is
+        // unchanged.
         let appended = (finished.change != StateChange::None)
             .then(|| self.feeds.stage(key, life, mem::take(&mut finished.feeds)));
         let message = is_message.then(|| self.inboxes.pop(key, true, cx.inbox_bytes));
@@ -385,6 +401,8 @@ impl<S: Shell> ShardEpoch<S> {
         if let Some(appended) = appended.flatten() {
             transaction.hold(appended);
         }
+        // The record is written last, because it must contain the cleanup that the next lines plan.
+        // The rows wait in the draft, so that they share its commit.
         let draft = transaction.draft;
         self.plan_key_removal(cx, key, key_expiry);
         if deletes {

@@ -308,10 +308,14 @@ impl<S: Shell> Transaction<'_, '_, S> {
     /// Decides whether a due timer or message may run, and records its attempt if it may have
     /// killed a node. `stored_calls/suspects.rs` describes that search.
     pub(super) fn screen(mut self, row: &Blob, call: &mut CallRow) -> Screening {
+        // A call is screened again after its mark has committed, and after its entity has woken. It
+        // must not take its own mark for that of an earlier run.
         if self.suspects.is_admitted(&self.entity.key, row) {
             return Screening::Now;
         }
         let earlier_run = call.run();
+        // An earlier owner has marked the call as running. If that node is still up, it has only
+        // lost the shard, and the call is not to blame.
         match earlier_run {
             Some(run) if self.cx.outputs.attempts().is_up(run.attempt.runner) => call.abandon(),
             Some(_) => self.count_crash(row, call),
@@ -322,6 +326,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
         let must_record = earlier_run.is_some()
             || 0 < call.crashes.count()
             || is_inherited && FAILOVERS_BEFORE_RECORDING <= self.own.failovers();
+        // Most calls get no mark, which would double their cost. They still wait for the failover
+        // count, or a call that kills each owner at once would keep that count from rising.
         if !must_record {
             return if self.commits.is_confirmed(counted_in) {
                 Screening::Now
@@ -329,6 +335,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 Screening::After(counted_in)
             };
         }
+        // Store the verdict even if the call does not run now. Otherwise its old mark would stay in
+        // the row, and the same crash would be counted again.
         if earlier_run.is_some() {
             self.put(row, call);
         }
@@ -337,6 +345,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
             return Screening::Paused;
         }
         if !self.has_room_for(row, call) {
+            // Hold the whole entity, so that no later timer or message overtakes this call.
             self.suspects.put_on_hold(&self.entity.key);
             self.stage();
             return Screening::OnHold;
@@ -348,6 +357,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         call.begin(self.run(attempt));
         self.admit(row, call);
         self.put(row, call);
+        // The mark must be durable before the turn begins, because a crash leaves no other trace.
         Screening::After(self.stage())
     }
 

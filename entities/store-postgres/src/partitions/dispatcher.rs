@@ -280,6 +280,8 @@ impl Dispatcher {
             } else {
                 lock(&self.state).stuck.remove(&channel);
             }
+            // The receiver has lost entries that the outbox has already trimmed, so it has rejected
+            // this delivery. The repair is only prepared here: `accept_losses` applies it.
             if mark < old_mark {
                 losses.insert(channel.clone(), channel.receiver);
                 round.repairs.push(OutboxDelivery::without_writes(channel, mark, old_mark));
@@ -287,13 +289,19 @@ impl Dispatcher {
             }
             // The answer to an earlier delivery may have been lost, so this reports its rows too.
             rows.extend(writes.into_iter().map(|(id, _)| id));
+            // Another round would only hit the same undecodable entry. A different mark means that
+            // the compare-and-set has lost to another delivery, so entries may be left.
             if (has_more && !is_stuck) || mark != new_mark {
                 round.unfinished.push(channel.clone());
             }
+            // Acknowledge the receiver's mark, not `new_mark`. Only that one is known to be
+            // applied, and the acknowledgement deletes the entries up to it.
             if old_mark < mark {
                 advanced.push((channel, mark));
             }
         }
+        // The rows are already committed at their receivers, so report them before the
+        // acknowledgement, which can fail.
         arrived(rows);
 
         let resumptions = servers.scatter(
@@ -308,6 +316,8 @@ impl Dispatcher {
                 round.repairs.push(OutboxDelivery::without_writes(channel, mark, resumption));
             }
         }
+        // A channel with a loss is blocked until an operator accepts it. Queueing it again would
+        // only spin.
         round.unfinished.retain(|channel| !losses.contains_key(channel));
         let mut state = lock(&self.state);
         for channel in &round.served {
