@@ -167,7 +167,8 @@ pub enum BindError {
         /// The address on which the transport was to listen.
         listen: SocketAddr,
     },
-    /// The system refused to listen on the address.
+    /// The system refused to listen on the address. Check that the address belongs to this machine,
+    /// and that the user may open the port.
     #[error("cannot listen on {listen}")]
     Io {
         /// The address on which the transport was to listen.

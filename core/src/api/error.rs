@@ -90,7 +90,8 @@ pub enum WriteError {
         /// The process that has the name now.
         holder: ProcessId,
     },
-    /// The process has stopped, so it cannot hold the name or join the group.
+    /// The process has stopped, so it cannot hold the name or join the group. A child that
+    /// registers in its start hook does so again after each restart.
     #[error("process {process} has stopped")]
     NoProcess {
         /// The process that the request names.
@@ -192,10 +193,12 @@ pub enum WriteError {
 #[non_exhaustive]
 pub enum CallError {
     /// The message was addressed to an unregistered name, or to a child that is not running.
-    /// Nothing was delivered.
+    /// Nothing was delivered. In the crate `ordu`, a handle from `ensure` creates an ended child
+    /// again, unlike a handle from `get`.
     #[error("no process found: the name is free, or the child is not running")]
     NotFound,
-    /// This node has no session with the node of the process. Nothing was delivered.
+    /// This node has no session with the node of the process. Nothing was delivered. Retry, and
+    /// check the network if the error persists.
     #[error("no connection to node {node}")]
     Unreachable {
         /// The node of the process.
@@ -209,7 +212,8 @@ pub enum CallError {
         /// What went wrong, and whether the message may have been handled.
         failure: CallFailure,
     },
-    /// The deadline passed. The message may have been handled.
+    /// The deadline passed. The message may have been handled. Retry only if it can safely be
+    /// handled twice, and give a slow method a longer timeout.
     #[error("no reply within {timeout:?}")]
     TimedOut {
         /// How long the caller has waited.
@@ -227,7 +231,7 @@ pub enum CallError {
         process: ProcessId,
     },
     /// The caller cannot decode the reply, because the process replies with another type. The
-    /// message was handled.
+    /// message was handled. Don't retry, but make the types of the two releases compatible.
     #[error("cannot decode {reason}")]
     MalformedReply {
         /// The kind, the child, the type and the field.

@@ -255,7 +255,8 @@ pub enum StateLoss {
     #[error("the winner of a conflict did not merge the state")]
     NotMerged,
     /// The node stopped, or lost its right to run the child, before the state was handed over. A
-    /// node cannot tell whether a running process has a state, so it also reports stateless ones.
+    /// node cannot tell whether a running process has a state, so it also reports stateless ones. A
+    /// temporary child without a state ends this way when it has to move.
     #[error("the node stopped or lost the child before it handed over the state")]
     Interrupted,
     /// The child ended while it was moving to another node.
@@ -264,14 +265,17 @@ pub enum StateLoss {
     /// The child has already started again under a newer lease, without the discarded state.
     #[error("the child already runs under a later lease")]
     LaterLease,
-    /// The child runs as another kind, which was created under its name at the same time.
+    /// The child runs as another kind, which was created under its name at the same time. Give each
+    /// kind its own names.
     #[error("the child runs as another kind")]
     Superseded,
-    /// The node is leaving, and no other member can run the child.
+    /// The node is leaving, and no other member can run the child. Start a suitable member before
+    /// the leave.
     #[error("no other member can run the child")]
     NoEligibleMember,
     /// The node is leaving, and has made no progress for nine tenths of the timeout of the leave.
-    /// Either the process was still working and was cut off, or no member fetched its state.
+    /// Either the process was still working and was cut off, or no member fetched its state. Drain
+    /// the node first, or give the leave a longer timeout.
     #[error("the leave timed out before the child had finished its work and moved")]
     TimedOut,
 }

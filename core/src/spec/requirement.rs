@@ -51,7 +51,8 @@ pub enum Exclusion {
     #[error("has no code for the child's kind")]
     Kind,
     /// The member does not declare the child's supervisor with the [`Mode`](crate::Mode) in which
-    /// the child was created, for example because it still runs an older release.
+    /// the child was created, for example because it still runs an older release. Deploy a release
+    /// that does, or terminate the child.
     #[error("does not declare the supervisor with the mode in which the child was created")]
     Mode,
     /// The child's custom placement strategy is missing from the member's `Config::strategies`.
@@ -60,20 +61,24 @@ pub enum Exclusion {
     /// The member does not meet this requirement of the child.
     #[error("does not meet the requirement {0}")]
     Requirement(Requirement),
-    /// The member has stopped restarting the child after too many failures.
+    /// The member has stopped restarting the child after too many failures. Fix the cause, and
+    /// release the child.
     #[error("gave up the child after repeated failures")]
     GaveUp,
     /// A [rollout](crate::Command::SetRollout) assigns the child a code version that the member
-    /// does not run.
+    /// does not run. Change or end the rollout.
     #[error("has another version of the code than the rollout assigns to the child")]
     Version,
-    /// An operator is draining the member: all its children must move to other members.
+    /// An operator is draining the member: all its children must move to other members. Uncordon
+    /// the member to reopen it.
     #[error("is being drained")]
     Drained,
     /// An operator has cordoned the member: it keeps its children, but accepts no new ones.
+    /// Uncordon the member to reopen it.
     #[error("is cordoned")]
     Cordoned,
-    /// The member has reached its maximum number of children, or its journal is full.
+    /// The member has reached its maximum number of children, or its journal is full. Raise the
+    /// limit, or add a node.
     #[error("has reached its maximum number of children")]
     Full,
     /// The member is [doubtful](Fitness::Doubtful) for the kind, and a fit one can run the child.

@@ -427,7 +427,10 @@ pub enum Refusal {
 /// Why a process did not receive a message, or did not reply.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 pub enum CallFailure {
-    /// The process does not run on the node. The message was not delivered.
+    /// The process does not run on the node. The message was not delivered. Address the child or
+    /// its name instead, which stays valid across restarts. Such a call also ends this way if the
+    /// child does not restart in time, for example for lack of a quorum, and the node's health
+    /// report then says why.
     #[error("has stopped")]
     NoProcess,
     /// The mailbox or the queue to its node is full, or the call has waited too long to be answered
@@ -435,7 +438,7 @@ pub enum CallFailure {
     #[error("is overloaded")]
     Overloaded,
     /// Before the reply arrived, the process ended, its node stopped, or the session with that node
-    /// closed. The message may have been handled.
+    /// closed. The message may have been handled. Retry only if it can safely be handled twice.
     #[error("stopped or was disconnected before it replied")]
     Ended,
     /// The arguments do not have the types that the method expects. The message was not handled.
@@ -446,6 +449,7 @@ pub enum CallFailure {
         reason: String,
     },
     /// The process has a different kind than the sender expects. The message was not delivered.
+    /// Check the name, and the type of the handle.
     #[error("is of kind {kind:?}, not {expected:?}")]
     OtherKind { kind: String, expected: String },
     /// The code of the process lacks the method. The message was not delivered.
@@ -455,7 +459,7 @@ pub enum CallFailure {
         method: String,
     },
     /// The process has handled the message, but `Serialize` has failed for the reply, or a driver
-    /// has no room for it.
+    /// has no room for it. Don't retry. If serialization has failed, fix the type of the reply.
     #[error("cannot encode its reply: {reason}")]
     UnencodableReply {
         /// The type and its error.

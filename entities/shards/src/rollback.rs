@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum RollbackCause {
-    /// The code of the entity panicked.
+    /// The code of the entity panicked. The log names its kind and key.
     #[error("it panicked: {message}")]
     Panicked {
         /// The message of the panic.
@@ -24,7 +24,8 @@ pub enum RollbackCause {
         reason: String,
     },
     /// The method has returned an `Err`, and nobody waits for its reply: it ran for a timer or a
-    /// one-way message. A caller gets such an error as its reply instead.
+    /// one-way message. A caller gets such an error as its reply instead. If the error is expected,
+    /// send the message with `ask`, or add `ignore_error`.
     #[error("it returned an error: {error}")]
     Returned {
         /// The text of the error.
@@ -111,13 +112,14 @@ pub enum RollbackCause {
         /// The number of those messages.
         unsent: usize,
     },
-    /// The state or the reply cannot be encoded.
+    /// The state or the reply cannot be encoded. Correct the type that the error names.
     #[error("cannot encode {reason}")]
     Unencodable {
         /// The type and the field.
         reason: String,
     },
-    /// This release cannot decode what the store has, so the method has not run.
+    /// This release cannot decode what the store has, so the method has not run. Deploy a release
+    /// that can, or repair the entity.
     #[error("cannot decode {reason}")]
     Undecodable {
         /// The record, or the type and the field.

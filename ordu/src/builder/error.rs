@@ -37,7 +37,7 @@ pub enum StartNodeError {
         /// Why the record cannot be read or decoded.
         source: std::io::Error,
     },
-    /// The store of the entities is missing or out of reach, or does not fit this cluster.
+    /// The store of the entities is missing, rejects this node, or does not fit this cluster.
     #[error("cannot use the store: {source}")]
     Store {
         /// Why the check of the store has failed.
@@ -50,13 +50,15 @@ pub enum StartNodeError {
         /// The name of the supervisor.
         supervisor: String,
     },
-    /// The thread that monitors leases cannot be started.
+    /// The thread that monitors leases cannot be started. Raise the operating system's limit on
+    /// threads.
     #[error("cannot start the thread of the lease watchdog")]
     Watchdog {
         /// The error of the operating system.
         source: std::io::Error,
     },
     /// Two kinds of processes have the same name, or the node has both a kind and its replacement.
+    /// Rename or remove one of them.
     #[error("duplicate process kind {kind:?}")]
     DuplicateKind {
         /// The name that occurs twice.

@@ -20,12 +20,14 @@ pub struct StoreError {
 #[non_exhaustive]
 pub enum StoreErrorKind {
     /// The data belongs to another cluster or node, or has another number of shards or format.
+    /// Correct the path, the URL or the setting, or upgrade Ordu.
     Mismatch,
-    /// A file is damaged.
+    /// A file is damaged. A replica repairs itself if a majority of the replicas is intact.
+    /// Otherwise recover the store, or restore a backup.
     Damaged,
-    /// Another program has opened the file.
+    /// Another program has opened the file. Stop that program, or give each node its own directory.
     InUse,
-    /// The disk has no room.
+    /// The disk has no room. Free some space, and retry.
     Full,
     /// The store cannot be reached or does not answer, which may pass by itself. A node that gets
     /// this error at its start waits for the store. After any other, it refuses to start.

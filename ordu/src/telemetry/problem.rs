@@ -534,13 +534,13 @@ pub enum SeedFailure {
     #[default]
     #[error("no response; the host may be misspelt, down or behind a firewall")]
     NoResponse,
-    /// The host has refused the connection.
+    /// The host has refused the connection. Start the seed node, or correct the port.
     #[error("nothing listens on this port")]
     NotListening,
-    /// The seed is this node.
+    /// The seed is this node. That is harmless as long as there are other seeds.
     #[error("this is the node's own address")]
     OwnAddress,
-    /// The handshake has failed.
+    /// The handshake has failed. Compare the credentials and the name of the cluster.
     #[error("{reason}")]
     Rejected {
         /// The words of the transport.

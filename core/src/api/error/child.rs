@@ -39,7 +39,8 @@ pub enum StartChildError {
         /// The mode in which the existing child runs.
         mode: Mode,
     },
-    /// The start function returned an error, panicked or timed out. The child has ended.
+    /// The start function returned an error, panicked or timed out. The child has ended. Fix the
+    /// cause, and start it again.
     #[error("the child did not start: {reason}")]
     Failed {
         /// The text of the error, the panic or the timeout.
@@ -65,7 +66,8 @@ pub enum StartChildError {
         child: ChildId,
     },
     /// No live member can run this kind of child: none lists the kind in `Config::kinds`. Nothing
-    /// was started. Correct the kind, or start a node that lists it.
+    /// was started. Correct the kind, or start a node that lists it. In the crate `ordu`,
+    /// `NodeBuilder::child` adds a kind.
     #[error("no member has code for kind {kind:?}; correct it, or start a node with the code")]
     UnknownKind {
         /// The requested kind.

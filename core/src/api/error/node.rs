@@ -19,7 +19,8 @@ use crate::types::{MemberId, NodeId};
 pub enum LeaveError {
     /// The leave made no progress within its timeout, and the node has stopped anyway. The states
     /// of the remaining children are lost. Other nodes take over these children once they consider
-    /// this node down.
+    /// this node down. One-way messages in flight can be lost too. Check the health report before
+    /// you stop a node.
     #[error(
         "the node has stopped, and its children start on other nodes; unfinished: {}",
         unfinished_steps(*remaining, unaware, unshared)
@@ -60,7 +61,8 @@ pub enum LeaveError {
     },
     /// The node has left, and too few voters remain to renew the leases of the other members. Their
     /// exclusive children stop, and lose their states. A leaving voter first waits for the others,
-    /// until nine tenths of its timeout have passed.
+    /// until nine tenths of its timeout have passed. Stop one voter at a time, and wait until it is
+    /// ready again.
     #[error(
         "the node has left, but too few voters remain, so exclusive children stop and lose their \
          states; start the missing voters"
@@ -160,7 +162,7 @@ pub enum EvictError {
         node: NodeId,
     },
     /// The evicted node had not left by the deadline. The eviction still applies. Wait longer, or
-    /// request an immediate eviction.
+    /// request an immediate eviction. An immediate eviction loses the states of its children.
     #[error("{node} has not left in time; wait longer, or evict it at once")]
     TimedOut {
         /// The node that the request names.
@@ -182,13 +184,15 @@ pub enum EvictError {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// No seed has answered yet. The node continues to dial its seeds.
+    /// No seed has answered yet. The node continues to dial its seeds. Its health report says why
+    /// each of them has failed.
     #[error("the node did not join within {timeout:?}; check its seeds and the network")]
     NotJoined {
         /// How long the caller has waited.
         timeout: Duration,
     },
-    /// The node has joined, and continues to copy the state of the cluster.
+    /// The node has joined, and continues to copy the state of the cluster. Wait, or bring back the
+    /// nodes that the error names.
     #[error("the node is not ready after {timeout:?}: {progress}")]
     Bootstrapping {
         /// How long the caller has waited.
@@ -213,13 +217,16 @@ pub enum WaitError {
         /// The version of the member's journal that the request's `CausalToken` requires.
         demanded: Version,
     },
-    /// The deadline passed while work was still in progress in the cluster.
+    /// The deadline passed while work was still in progress in the cluster. A wait for readiness
+    /// also ends this way if the node cannot serve yet, for example because a new store is waiting
+    /// for its other replicas.
     #[error("the cluster has not converged: {reason}")]
     NotConverged {
         /// The work that was left, as text for people.
         reason: String,
     },
-    /// No majority of the members was up by the deadline.
+    /// No majority of the members was up by the deadline. Start the missing members, or repair the
+    /// network.
     #[error("no majority: {up} of {of} members are up")]
     NoMajority {
         /// Number of fully joined members that were up at the deadline, as seen by this node.

@@ -149,7 +149,7 @@ pub enum NotRunCause {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnknownCause {
-    /// The deadline has passed.
+    /// The deadline has passed. Give a slow method a longer timeout.
     #[error("no reply within {timeout:?}")]
     TimedOut {
         /// How long the caller has waited.
@@ -161,20 +161,22 @@ pub enum UnknownCause {
         /// The last error of the store.
         reason: String,
     },
-    /// The reply was lost, and the node could not get it again.
+    /// The reply was lost, and the node could not get it again. Read the entity to find out what
+    /// has happened.
     #[error("the call may have taken effect: {reason}")]
     ReplyLost {
         /// Why the last attempt has failed.
         reason: String,
     },
     /// The entity replied with a different type from the one that the caller expects, so the caller
-    /// cannot tell an `Ok` from an `Err`.
+    /// cannot tell an `Ok` from an `Err`. Make the types of the two releases compatible.
     #[error("cannot decode {reason}")]
     MalformedReply {
         /// The entity, the type and the field.
         reason: String,
     },
-    /// This node stopped or began to shut down during the call.
+    /// This node stopped or began to shut down during the call. Retry on another node, with the
+    /// same idempotency key.
     #[error("the node has stopped during the request, which may have taken effect")]
     Interrupted,
 }

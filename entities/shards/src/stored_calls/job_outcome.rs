@@ -104,7 +104,8 @@ pub enum JobEnd {
         /// Why the last attempt has ended.
         error: String,
     },
-    /// Its result or one of its steps cannot be stored.
+    /// Its result or one of its steps cannot be stored. Fix the type, or stay within the limit that
+    /// the reason names.
     #[error("{reason}")]
     Broken {
         /// What is wrong.

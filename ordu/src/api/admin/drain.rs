@@ -8,7 +8,8 @@ use ordu_core::WriteError;
 pub enum DrainError {
     /// The drain continues. A child stays if no other member can run it, which
     /// [`Supervisor::explain`](crate::Supervisor::explain) shows. It also stays if its state is too
-    /// large, which the [health](crate::Node::health) of the drained member shows.
+    /// large, which the [health](crate::Node::health) of the drained member shows. Call `drain`
+    /// again to keep waiting.
     #[error(
         "{remaining} children have not moved yet; check the health of the node, and whether \
          another member can run them"

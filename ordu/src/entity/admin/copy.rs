@@ -40,7 +40,7 @@ pub enum CopyError {
     /// The requested number of shards is not within 1 to 1024.
     #[error("{0} is not a valid number of shards; use 1 to 1024")]
     InvalidShards(u32),
-    /// An operation of the source has failed.
+    /// An operation of the source has failed. Repair that store, and run the copy again.
     #[error("the source has failed: {0}")]
     Source(StoreError),
     /// The source has no records, so its address is probably wrong.
@@ -52,7 +52,8 @@ pub enum CopyError {
     /// A node still uses the source. Stop all nodes, and run the copy again.
     #[error("a node still uses the source; stop all nodes, and run the copy again")]
     SourceInUse,
-    /// The record that a shard keeps about itself cannot be decoded.
+    /// The record that a shard keeps about itself cannot be decoded. Use the version of Ordu that
+    /// wrote it, or copy from a backup.
     #[error("a shard of kind {kind:?} cannot read its own record: {reason}")]
     SourceUnreadable {
         /// The kind of the shard's entities.
@@ -60,7 +61,7 @@ pub enum CopyError {
         /// Why the record cannot be decoded.
         reason: String,
     },
-    /// An operation of the target has failed.
+    /// An operation of the target has failed. Repair that store, and run the copy again.
     #[error("the target has failed: {0}")]
     Target(StoreError),
     /// The target already has records. Copy into a new store.

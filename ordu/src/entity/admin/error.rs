@@ -26,7 +26,8 @@ pub enum EntityAdminError {
     /// The entity has changed since it was read, or another import has taken it.
     #[error("the entity has changed since you read it; reload it and try again")]
     Stale,
-    /// A value of the operator does not fit.
+    /// A value of the operator does not fit. A repair run also fails in this way once it is too
+    /// old, or for an entity that does not exist.
     #[error("invalid {what}: {reason}")]
     Invalid {
         /// The value, such as `state` or `arguments`.
@@ -34,7 +35,7 @@ pub enum EntityAdminError {
         /// Names the type and the field.
         reason: String,
     },
-    /// An operation of the store has failed for this reason.
+    /// An operation of the store has failed for this reason. Look at the entity before you retry.
     #[error("the store has failed: {0}")]
     Store(String),
     /// The request to the entity has failed.
