@@ -123,6 +123,12 @@ impl Node {
     /// ```
     ///
     /// [`EndReason::NodeDown`]: crate::EndReason::NodeDown
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future ends the monitoring, and does not affect the process. If the process
+    /// ends before you call this method again, you get `Unknown` instead of the reason. So in a
+    /// `select!` loop, create the future once, outside the loop.
     pub async fn monitor(&self, process: &ProcessId) -> ProcessEnd {
         ProcessEnd::wait(self, process).await
     }
@@ -212,6 +218,10 @@ impl Node {
 
     /// Waits until the node has stopped, and returns the reason; `None` if it was aborted. There is
     /// no timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The node keeps the reason, so a later call returns it too.
     pub async fn wait_stopped(&self) -> Option<ExitReason> {
         self.lifecycle().stopped().await
     }
@@ -249,7 +259,12 @@ impl Node {
     ///
     /// The operation completes when the node has stopped. Leaving has no effect if the node had
     /// already stopped, but reports the states that an earlier leave or an eviction has lost.
-    /// Dropping the future does not cancel the leave.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the leave has begun, dropping the future does not cancel it. The node still hands over
+    /// its children and stops, as long as your program keeps running. [`Node::wait_stopped`] waits
+    /// for that.
     pub fn leave(&self) -> Operation<Result<(), LeaveError>> {
         let node = self.clone();
         Operation::new((), MEMBER_TIMEOUT, |(), timeout| async move {
@@ -295,6 +310,12 @@ impl Node {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future before it has seen a signal, the node keeps running, and a signal
+    /// neither makes it leave nor ends the program. So in a `select!` loop, create the future once,
+    /// outside the loop. A leave that has begun continues without the future.
     ///
     /// # Errors
     ///

@@ -31,6 +31,19 @@ const TOLERATED: [&str; 8] = [
 ];
 
 /// What is wrong with a node, from [`Node::health`].
+///
+/// # Example
+///
+/// ```
+/// async fn report(node: &ordu::Node) {
+///     let health = node.health().await;
+///     println!("alive: {}, ready: {}", health.is_alive, health.is_ready);
+///     for finding in health.findings() {
+///         let level = if finding.is_warning { "warning" } else { "error" };
+///         println!("{level}: {}", finding.text);
+///     }
+/// }
+/// ```
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Health {

@@ -53,6 +53,27 @@ use crate::telemetry::observer::Observer;
 /// Configures and starts a node. [`Node::builder`] creates a builder.
 ///
 /// [`NodeBuilder::configure`] can change all settings in [`Config`], such as timeouts and limits.
+///
+/// # Example
+///
+/// ```
+/// use ordu::{Node, Secret};
+///
+/// # #[ordu::child]
+/// # async fn poller() {}
+/// async fn start() -> Result<Node, Box<dyn std::error::Error>> {
+///     let node = Node::builder("a")
+///         .cluster("shop")
+///         .listen(([0, 0, 0, 0], 4101))
+///         .advertise("a.internal")
+///         .seeds(["b.internal:4101", "c.internal:4101"])
+///         .secret(Secret::from_env("ORDU_SECRET")?)
+///         .child::<poller>(())
+///         .start()
+///         .await?;
+///     Ok(node)
+/// }
+/// ```
 #[must_use = "the node does not run until `start` is called"]
 pub struct NodeBuilder {
     /// The configuration of the state machine, without the address.
@@ -391,6 +412,11 @@ impl NodeBuilder {
 
     /// Starts the node. The node joins the cluster in the background; [`Node::wait_ready`] waits
     /// until it has joined.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped before it completes, no node is left running, and the cluster has
+    /// not seen it join. A new store may already have been initialized.
     ///
     /// # Errors
     ///

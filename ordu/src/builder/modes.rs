@@ -8,6 +8,19 @@ use crate::driver::watchdog::OnLeaseExpiry;
 /// The settings of a supervisor. With a quorum or leases, its children run only on the nodes that
 /// declare it, so a rolling deploy can add or remove one. Nodes that declare it with different
 /// modes reject each other.
+///
+/// # Example
+///
+/// ```
+/// use ordu::config::Quorum;
+/// use ordu::{Node, SupervisorConfig};
+///
+/// let builder = Node::builder("a")
+///     .voters(["a", "b", "c"])
+///     .supervisor(SupervisorConfig::with_quorum("carts", Quorum::Uniform))
+///     .supervisor(SupervisorConfig::exclusive("payments"));
+/// # drop(builder);
+/// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use = "it has no effect before it is given to `NodeBuilder::supervisor`"]
 pub struct SupervisorConfig {

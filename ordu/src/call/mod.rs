@@ -79,6 +79,30 @@ const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// The encoded arguments and reply are each limited to 3,068 KiB. Within one node, values are moved
 /// instead of encoded. Debug builds and simulations encode them anyway, so that your tests catch a
 /// value that could not be sent to another node.
+///
+/// # Example
+///
+/// ```
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Cart { items: Vec<String> }
+/// # #[ordu::child(kind = "cart")]
+/// # impl Cart { fn add(&mut self, item: String) -> usize { self.items.push(item); 1 } }
+/// use std::time::Duration;
+///
+/// async fn fill(cart: CartHandle) -> Result<(), ordu::CallError> {
+///     let count = cart.add("tea".into()).timeout(Duration::from_secs(1)).await?;
+///     println!("the cart has {count} items");
+///
+///     // This does not wait for the method to run.
+///     cart.add("milk".into()).send_at_most_once().await
+/// }
+/// ```
+///
+/// # Cancel safety
+///
+/// Dropping the future discards the reply, but neither takes the message out of the mailbox nor
+/// interrupts the method. So the method may still run, at most once, and a new call can make it run
+/// a second time. A one-way message may likewise arrive after its future was dropped.
 #[must_use = "nothing happens before it is awaited"]
 pub struct Call<R> {
     route: Arc<Route>,

@@ -57,6 +57,27 @@ use crate::util::scheduler::Scheduler;
 /// After the node has stopped, most operations fail at once with
 /// [`NotReady`](crate::RequestError::NotReady). An operation that was in progress can fail with
 /// [`Interrupted`](crate::RequestError::Interrupted).
+///
+/// # Example
+///
+/// ```
+/// use ordu::Node;
+///
+/// #[ordu::child]
+/// async fn poller(host: String) {
+///     // Poll the host.
+/// }
+///
+/// async fn run() -> Result<(), Box<dyn std::error::Error>> {
+///     let node = Node::builder("a").child::<poller>(()).start().await?;
+///     node.wait_ready().await?;
+///     node.supervisor().ensure::<poller>("feeds", "example.com".into()).await?;
+///
+///     // Run until the program is told to stop, and then hand the children over.
+///     node.leave_on_signal()?.await?;
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone)]
 pub struct Node {
     parts: Arc<NodeParts>,
@@ -135,6 +156,11 @@ impl Node {
 
     /// Stops the node immediately, as in a crash of the program. Its processes hand over no state,
     /// and other members restart its children. Intended for tests and emergencies.
+    ///
+    /// # Cancel safety
+    ///
+    /// The first poll queues the abort, unless the node is so busy that its queue is full. From
+    /// then on, the node stops even if the future is dropped.
     pub async fn abort(&self) {
         self.engine().send(Mail::Abort).await;
         self.lifecycle().stopped().await;

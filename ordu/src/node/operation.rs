@@ -95,6 +95,13 @@ operation! {
     /// An operation with the result `T`. An operation starts when it is awaited, and ends within
     /// its [`timeout`](Self::timeout). Those with further settings have
     /// [types of their own](crate::operations).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future, as `select!` does, stops the wait and undoes nothing. An operation that
+    /// only reads or waits is therefore cancel safe. After you drop one that makes a change, the
+    /// outcome is unknown: the change may have been made, may still be made, or may never be. A
+    /// method that differs from this rule says so.
     pub struct Operation<T> { settings: () } -> T
 }
 
@@ -145,6 +152,11 @@ impl<T: Send + 'static> Operation<T> {
 operation! {
     /// Writes metadata or the list of members, for example from
     /// [`Registry::put_meta`](crate::Registry::put_meta).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still take effect, and then spreads to the other
+    /// members as usual. You only lose the confirmation and the causal token.
     pub struct Write { settings: Replicas } -> Result<CausalToken, WriteError>
 }
 

@@ -38,6 +38,23 @@ const TIMER_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 ///
 /// A child receives a `Context<Self>`. An `async fn` without an environment can also take a plain
 /// `Context`. An entity receives a [`Turn`](crate::Turn) instead.
+///
+/// # Example
+///
+/// ```
+/// use std::time::Duration;
+///
+/// #[ordu::child]
+/// async fn poller(host: String, cx: ordu::Context) {
+///     println!("{} polls {host}", cx.process_id());
+///     loop {
+///         tokio::select! {
+///             () = cx.sleep(Duration::from_secs(60)) => println!("polling {host}"),
+///             _ = cx.stopped() => break,
+///         }
+///     }
+/// }
+/// ```
 pub struct Context<P = ()> {
     local: LocalProcess,
     /// The fields of the received state that `P` lacks.
@@ -185,6 +202,10 @@ impl<P> Context<P> {
     }
 
     /// Waits for `duration`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future only ends the wait. A new call waits for the whole `duration` again.
     pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         self.clock().sleep(duration)
     }
@@ -296,6 +317,10 @@ impl<P> Context<P> {
     ///
     /// A transient function that returns after this signal counts as interrupted, and starts again
     /// on its next node. If it has finished its work anyway, call [`Context::stop`] first.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The request to stop stays in place, so a later call sees it too.
     pub async fn stopped(&self) -> StopReason
     where
         P: IsFunction,
@@ -346,6 +371,10 @@ impl Clock {
     }
 
     /// Waits for `duration`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future only ends the wait. A new call waits for the whole `duration` again.
     pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         self.runtime.sleep_until(self.runtime.now() + duration)
     }

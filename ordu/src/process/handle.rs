@@ -22,6 +22,23 @@ use crate::node::operation::{CHILD_TIMEOUT, Operation};
 /// A handle to a child stays valid through restarts, moves and failovers. It is cheap to clone, and
 /// you can pass it in arguments and replies or keep it in a state. Dropping it does not affect the
 /// process.
+///
+/// # Example
+///
+/// ```
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Cart { items: Vec<String> }
+/// # #[ordu::child(kind = "cart")]
+/// # impl Cart { fn add(&mut self, item: String) -> usize { self.items.push(item); 1 } }
+/// async fn discard(cart: CartHandle) -> Result<(), ordu::ChildError> {
+///     let handle = cart.as_handle();
+///     if let Some(process) = handle.process_id() {
+///         println!("the cart runs as {process}");
+///     }
+///     handle.terminate().await?;
+///     Ok(())
+/// }
+/// ```
 pub struct Handle<P = ()> {
     route: Arc<Route>,
     started: Option<Arc<StartedChild>>,

@@ -21,6 +21,11 @@ pub(crate) struct ProcessFnOnce {
 
 operation! {
     /// Starts an unsupervised process with the handle `H`, from [`Node::spawn`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This operation is not cancel safe. If the future is dropped, the process may still start,
+    /// and then keeps running although you have no handle to it.
     pub struct Spawn<H> { settings: Blob } -> Result<H, RequestError>
 }
 

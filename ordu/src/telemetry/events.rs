@@ -18,8 +18,11 @@ pub struct Events {
 }
 
 impl Events {
-    /// Waits for the next event; returns `None` once the node has stopped. Dropping the future
-    /// loses no event.
+    /// Waits for the next event; returns `None` once the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If its future is dropped, as in `select!`, no event is lost.
     ///
     /// # Errors
     ///

@@ -28,6 +28,20 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// Any member can evict, cordon or restrict other members. These changes reach all members, also
 /// those that return later, and outlive the node that made them.
+///
+/// # Example
+///
+/// ```
+/// use ordu::{Node, NodeId};
+///
+/// async fn maintain(node: &Node, member: &NodeId) -> Result<(), Box<dyn std::error::Error>> {
+///     let admin = node.admin();
+///     admin.drain(member).await?;
+///     // The member now runs no children, so you can work on its machine.
+///     admin.uncordon(member).await?;
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Admin {
     pub(crate) node: Node,
@@ -72,10 +86,9 @@ impl Admin {
     /// A node that cannot open a session, for example with outdated credentials, never hears of its
     /// eviction. It keeps running as the other side of a network partition, so stop its process.
     ///
-    /// The operation completes when this node knows that the member has left. Dropping the future
-    /// does not cancel the eviction. It returns an error if the member reports a lost state. A
-    /// member that is down, goes down or is evicted at once hands over nothing, as in a crash, and
-    /// that is not reported as an error.
+    /// The operation completes when this node knows that the member has left. It returns an error
+    /// if the member reports a lost state. A member that is down, goes down or is evicted at once
+    /// hands over nothing, as in a crash, and that is not reported as an error.
     pub fn evict(&self, node: &NodeId) -> Evict {
         let this = self.node.clone();
         let node = node.clone();
@@ -191,6 +204,11 @@ impl Admin {
     /// The node must already listen there, usually because it listens on all interfaces. Its
     /// processes keep running. The new address spreads as soon as the node has a session with one
     /// member. A node that has begun to leave tells no member.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method waits only if the node is so busy that its queue is full. If you drop the future
+    /// then, the members may not learn the new address, so call it again.
     pub async fn advertise(&self, address: Address) {
         self.node.tcp().inspect(|tcp| tcp.advertise(address.clone()));
         self.node.set_local_addr(address.clone());
@@ -277,9 +295,14 @@ impl Admin {
     /// Up to [`max_concurrent_moves`](crate::Config::max_concurrent_moves) children move at a time,
     /// even while rebalancing is off or paused. [`plan_moves`](crate::Supervisor::plan_moves) shows
     /// the moves in advance, [`Admin::cordons`] shows the progress, and [`Admin::uncordon`] cancels
-    /// the drain. Dropping the future does not cancel it.
+    /// the drain.
     ///
     /// Returns an error if the member loses a state, or stops before it is empty.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the member is cordoned, dropping the future only ends the wait, and the children keep
+    /// moving. Call this method again to wait for the rest of the drain.
     pub fn drain(&self, node: &NodeId) -> Operation<Result<(), DrainError>> {
         let this = self.clone();
         let node = node.clone();
@@ -325,6 +348,12 @@ impl Admin {
 
 operation! {
     /// Removes a member from the cluster, from [`Admin::evict`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the eviction has begun, dropping the future does not cancel it, but you do not learn
+    /// whether the member has lost a state. An eviction that still waits for this node to become
+    /// ready has not begun.
     pub struct Evict { settings: bool } -> Result<(), EvictError>
 }
 

@@ -325,6 +325,11 @@ impl Groups {
 }
 
 /// Subscribes to a group, from [`Groups::subscribe`].
+///
+/// # Cancel safety
+///
+/// Dropping the future ends the subscription that it has begun, so no member stays behind in the
+/// group. With [`with_presence`](Self::with_presence), the other members may see it join and leave.
 #[must_use = "nothing happens before it is awaited"]
 pub struct Subscribe<T> {
     groups: Groups,
@@ -373,6 +378,11 @@ impl<T> fmt::Debug for Subscribe<T> {
 
 operation! {
     /// Adds a process to a group, from [`Groups::join`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the process may still become a member. It is safe to join again,
+    /// which only replaces the metadata.
     pub struct JoinGroup { settings: Blob } -> Result<CausalToken, WriteError>
 }
 

@@ -111,7 +111,11 @@ impl<T: Data, M: Data> Presence<T, M> {
     }
 
     /// Waits for the next event, without an import of `StreamExt`. Returns `None` once this node
-    /// has stopped or has to rejoin the cluster. Cancel safe: dropping the future loses no event.
+    /// has stopped or has to rejoin the cluster.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If its future is dropped, as in `select!`, no event is lost.
     pub async fn next(&mut self) -> Option<Result<GroupEvent<T, M>, Gap>> {
         self.events.next().await
     }

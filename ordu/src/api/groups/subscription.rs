@@ -49,7 +49,11 @@ impl<T: Data> Subscription<T> {
         Self(unfold(reader, next).fuse().boxed())
     }
 
-    /// Waits for the next value, without an import of `StreamExt`. Dropping the future loses none.
+    /// Waits for the next value, without an import of `StreamExt`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If its future is dropped, as in `select!`, no value is lost.
     pub async fn next(&mut self) -> Option<Result<T, Gap>> {
         self.0.next().await
     }

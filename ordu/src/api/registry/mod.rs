@@ -36,6 +36,19 @@ pub use crate::api::registry::subscription::{NameEvent, NameEvents};
 ///
 /// Reads use the node's local view, and never wait for other nodes. A node always sees its own
 /// writes.
+///
+/// # Example
+///
+/// ```
+/// async fn announce(node: &ordu::Node, worker: ordu::ProcessId) -> Result<(), ordu::WriteError> {
+///     let registry = node.registry();
+///     registry.register("printer", &worker).value("second floor").await?;
+///     if let Some(holder) = registry.lookup("printer") {
+///         println!("{} is the printer", holder.process);
+///     }
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Registry {
     node: Node,
@@ -128,6 +141,11 @@ impl Registry {
 
     /// Unregisters the names of `process` for which `matches` returns true, one after the other,
     /// and returns these names. Default timeout: 5 s for the whole operation.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, only some of the names may have been unregistered, and you do not
+    /// learn which. Run the operation again to unregister the rest.
     pub fn unregister_matching(
         &self,
         process: impl Into<Recipient>,
@@ -243,6 +261,11 @@ async fn update_value(
 
 operation! {
     /// Gives a process a name, from [`Registry::register`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the process may still get the name, and then holds it as usual.
+    /// Use [`Registry::unregister`] if it should not keep the name.
     pub struct Register { settings: RegisterSettings } -> Result<CausalToken, WriteError>
 }
 

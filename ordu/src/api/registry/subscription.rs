@@ -89,8 +89,11 @@ impl Registry {
 }
 
 impl NameEvents {
-    /// Waits for the next event. Returns `None` once the node has stopped. Cancel safe: dropping
-    /// the future loses no event.
+    /// Waits for the next event. Returns `None` once the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If its future is dropped, as in `select!`, no event is lost.
     pub async fn next(&mut self) -> Option<NameEvent> {
         let mut event = self.snapshot.take();
         while event.is_none() {

@@ -15,6 +15,10 @@ use crate::process::Child;
 
 /// Starts a `P` as the child `test`, on a node of its own. The node ends with the tokio runtime.
 ///
+/// # Cancel safety
+///
+/// If the future is dropped, the node may keep running until the tokio runtime ends.
+///
 /// # Panics
 ///
 /// Panics if the child does not start, and outside a tokio runtime.

@@ -23,10 +23,10 @@ use crate::node::Node;
 ///     let [a, b, c] = network.cluster(["a", "b", "c"], |node| node).await;
 ///     network.partition(&[&a], &[&b, &c]);
 ///     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
-///     assert_eq!(a.health().await.problems[0].code(), "members-down");
+///     assert_eq!(a.health().await.findings()[0].code, "members-down");
 ///     network.heal();
 ///     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
-///     assert_eq!(a.health().await.problems, []);
+///     assert!(a.health().await.findings().is_empty());
 /// }
 /// ```
 #[derive(Clone)]
@@ -58,6 +58,10 @@ impl Network {
 
     /// Starts a node for each name, and waits until all are ready and have converged. The first
     /// node is the seed of the others. `configure` adds kinds and settings to each node.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the nodes that have started keep running, and keep their names.
     ///
     /// # Panics
     ///

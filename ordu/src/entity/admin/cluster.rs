@@ -34,6 +34,10 @@ impl Admin {
     /// This calls each shard, and fails if any of those calls fails. Some shards may already have
     /// resumed by then, and it is safe to retry. After a failover, the returned list can be
     /// incomplete.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, only some of the shards may have resumed. Run it again.
     pub fn accept_lost_writes(&self) -> Operation<Result<Vec<String>, EntityError>> {
         control_shards(&self.node, None, Control::AcceptLoss)
     }
@@ -44,6 +48,10 @@ impl Admin {
     ///
     /// Returns the names of the shards that were not paused yet. It fails like
     /// [`accept_lost_writes`](Self::accept_lost_writes). Default timeout: 5 s.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, only some of the shards may have paused. Run it again.
     pub fn pause_calls(&self) -> Operation<Result<Vec<String>, EntityError>> {
         control_shards(&self.node, None, Control::SetPaused(true))
     }
@@ -51,6 +59,10 @@ impl Admin {
     /// Resumes the stored calls of all kinds, and returns the names of the shards that were paused.
     /// Entities that were [paused individually](EntityAdmin::pause) stay paused. Default timeout:
     /// 5 s.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, only some of the shards may have resumed. Run it again.
     pub fn resume_calls(&self) -> Operation<Result<Vec<String>, EntityError>> {
         control_shards(&self.node, None, Control::SetPaused(false))
     }

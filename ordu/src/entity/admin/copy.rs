@@ -90,6 +90,11 @@ pub enum CopyError {
 /// the end, and fails if a shard has been taken back. It waits by calling `sleep`, for which you
 /// can pass `tokio::time::sleep`.
 ///
+/// # Cancel safety
+///
+/// Dropping the future interrupts the copy. The source keeps all its rows, and no node starts on a
+/// target that has only a part of them. Run the copy again, which starts from the beginning.
+///
 /// # Errors
 ///
 /// See [`CopyError`].

@@ -57,6 +57,11 @@ impl KindDeletion {
 
     /// Reads the next 1,000 rows of the store, and removes those of the kind.
     ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future interrupts the deletion, and the rows that it has removed stay removed.
+    /// Begin again with [`EntityAdmin::delete_kind`].
+    ///
     /// # Errors
     ///
     /// Fails if a member has started running the kind, or if the store fails. Either ends the

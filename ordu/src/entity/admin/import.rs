@@ -36,6 +36,12 @@ pub enum EntryKey {
 /// No call ever sees a part of its data. Up to 256 KiB take a single turn. A larger entity takes
 /// several, and refuses its calls from the first to the last. If that is interrupted, the entity
 /// keeps refusing until you retry the import, or delete the entity.
+///
+/// # Cancel safety
+///
+/// [`add`](Self::add) and [`finish`](Self::finish) own the import, so dropping their future
+/// interrupts it. Begin a new import of the same entity. Its `finish` returns `false` if the
+/// earlier one had completed after all.
 #[must_use = "the entity does not serve before `finish`"]
 pub struct EntityImport {
     admin: EntityAdmin,

@@ -62,6 +62,28 @@ type Result<T> = std::result::Result<T, EntityAdminError>;
 /// and take effect at most once. A change that validates a value also requires this node to have
 /// the kind.
 ///
+/// # Example
+///
+/// ```
+/// use ordu::admin::EntityAdminError;
+///
+/// async fn pause_if_damaged(node: &ordu::Node, key: &str) -> Result<(), EntityAdminError> {
+///     let orders = node.admin().entities("order").operator("ann");
+///     if let Some(defect) = orders.read(key).await?.defect {
+///         println!("order {key} cannot be read: {defect}");
+///         orders.pause(key).await?;
+///     }
+///     Ok(())
+/// }
+/// ```
+///
+/// # Cancel safety
+///
+/// The methods that only read are cancel safe. If you drop the future of a change, that change may
+/// still take effect, at most once. A dropped [`rewrite`](Self::rewrite),
+/// [`pause_kind`](Self::pause_kind) or [`resume_kind`](Self::resume_kind) may have reached only
+/// some of the entities, so run it again.
+///
 /// # Errors
 ///
 /// Each method fails with an [`EntityAdminError`].

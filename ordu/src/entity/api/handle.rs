@@ -29,6 +29,22 @@ use crate::process::method::Method;
 ///
 /// A handle is only a node and a key, so it is cheap and never becomes stale. You can pass it in
 /// arguments and replies, or keep it in a state.
+///
+/// # Example
+///
+/// ```
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Cart { items: Vec<String> }
+/// # #[ordu::entity(kind = "cart")]
+/// # impl Cart { fn add(&mut self, item: String) -> usize { self.items.push(item); 1 } }
+/// async fn forget(node: &ordu::Node, user: &str) -> Result<(), ordu::EntityError> {
+///     let cart = node.entity::<Cart>(user);
+///     if cart.as_handle().delete().await? {
+///         println!("deleted the cart of {user}");
+///     }
+///     Ok(())
+/// }
+/// ```
 pub struct EntityHandle<E> {
     node: Node,
     key: Result<Name, NameError>,

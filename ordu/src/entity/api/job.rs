@@ -36,6 +36,30 @@ use crate::process::context::Clock;
 /// **A job can run more than once.** After an error, a panic, a crash or a deploy, it starts again
 /// from the beginning. Put each effect into a [step](Self::step), which later attempts skip. A job
 /// with a single effect can simply pass its [id](Self::id) to the service as an idempotency key.
+///
+/// # Example
+///
+/// ```
+/// use ordu::{Job, JobId, JobResult, Turn};
+///
+/// # async fn charge(_: u64, _: JobId) -> std::io::Result<u64> { Ok(1) }
+/// # async fn send_receipt(_: u64, _: JobId) -> std::io::Result<()> { Ok(()) }
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Order;
+/// #[ordu::entity(kind = "order")]
+/// impl Order {
+///     fn pay(&mut self, cents: u64, cx: &mut Turn<Self>) {
+///         cx.start_job("pay", cx.handle().settle(cents), None);
+///     }
+///
+///     #[ordu(job)]
+///     async fn settle(cents: u64, job: &Job<Self>) -> JobResult<()> {
+///         // If the receipt cannot be sent, the next attempt skips the charge.
+///         let payment = job.step("charge", async |key| Ok(charge(cents, key).await?)).await?;
+///         job.step("receipt", async |key| Ok(send_receipt(payment, key).await?)).await
+///     }
+/// }
+/// ```
 pub struct Job<E> {
     scope: JobScope,
     entity: PhantomData<fn() -> E>,
@@ -136,7 +160,9 @@ impl<E: Entity> Job<E> {
     ///
     /// # Cancel safety
     ///
-    /// A step that is dropped during its work is not recorded, and can be run again.
+    /// A step that is dropped during its work is not recorded, and can be run again with the same
+    /// key. If it is dropped after its work, its result may still be recorded, and using its name
+    /// again fails the attempt. So put a timeout inside `work`, rather than around the step.
     pub async fn step<T: Data, X: Data, F: Future<Output = JobResult<T, X>>>(
         &self,
         name: impl AsRef<str>,
@@ -214,6 +240,10 @@ impl<E: Entity> Job<E> {
 
     /// Waits for `duration`, which counts as [progress](Self::progress). The entity keeps handling
     /// calls in the meantime.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future only ends the wait. A new call waits for the whole `duration` again.
     pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         let clock = self.clock();
         let fence = Arc::clone(&self.scope.fence);
@@ -239,6 +269,10 @@ impl<E: Entity> Job<E> {
     }
 
     /// Completes once [`is_cancelled`](Self::is_cancelled) returns `true`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The job stays cancelled, so a later call completes at once.
     pub async fn cancelled(&self) {
         self.scope.notices.cancellation.wait().await;
     }
@@ -251,6 +285,10 @@ impl<E: Entity> Job<E> {
     }
 
     /// Completes once [`is_node_leaving`](Self::is_node_leaving) returns `true`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The notice stays in place, so a later call sees it too.
     pub async fn node_leaving(&self) {
         self.scope.notices.leave.wait().await;
     }

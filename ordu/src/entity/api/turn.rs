@@ -37,6 +37,34 @@ use crate::util::locks::lock;
 /// that request has still happened, so put work with outside effects in a [job](Self::start_job).
 /// For the same reason, a turn can await only the read-only methods of other entities. To change
 /// them, use [`send`](Self::send) or [`ask`](Self::ask).
+///
+/// # Example
+///
+/// ```
+/// use ordu::Turn;
+///
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Account {
+///     cents: u64,
+/// }
+///
+/// #[ordu::entity(kind = "account")]
+/// impl Account {
+///     fn transfer(&mut self, to: String, cents: u64, cx: &mut Turn<Self>) -> Result<(), String> {
+///         if self.cents < cents {
+///             return Err("the balance is too low".into());
+///         }
+///         // The new balance and the message commit together.
+///         self.cents -= cents;
+///         cx.send(cx.entity::<Account>(to.as_str()).deposit(cents));
+///         Ok(())
+///     }
+///
+///     fn deposit(&mut self, cents: u64) {
+///         self.cents += cents;
+///     }
+/// }
+/// ```
 pub struct Turn<E> {
     node: Node,
     /// Holds the environment.
@@ -124,6 +152,10 @@ impl<E: Entity> Turn<E> {
     }
 
     /// Waits for `duration`. The entity handles no other call while its turn waits.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future only ends the wait. A new call waits for the whole `duration` again.
     pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         self.clock().sleep(duration)
     }

@@ -48,6 +48,26 @@ const ONLY_READS_ARE_STALE: &str =
 /// most once. An [`EntityError`] says whether it has not run, was rolled back, or may have run.
 ///
 /// The encoded arguments and the encoded reply can each have 3,068 KiB.
+///
+/// # Example
+///
+/// ```
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Cart { items: Vec<String> }
+/// # #[ordu::entity(kind = "cart")]
+/// # impl Cart { fn add(&mut self, item: String) -> usize { self.items.push(item); 1 } }
+/// async fn add_tea(cart: CartHandle, request_id: &str) -> Result<usize, ordu::EntityError> {
+///     // If the client repeats its request, the tea is still added only once.
+///     cart.add("tea".into()).idempotency_key(request_id).await
+/// }
+/// ```
+///
+/// # Cancel safety
+///
+/// Dropping the future ends the retries and discards the reply, but does not roll the turn back.
+/// The call may still take effect, at most once, and so may a [`send`](Self::send). To repeat it
+/// safely, give it an [idempotency key](Self::idempotency_key) from the start. A
+/// [`step`](Self::step) must not be dropped.
 #[must_use = "nothing happens before it is awaited, or passed to `Turn::send`"]
 pub struct EntityCall<E, R> {
     call: PlainCall<R>,
@@ -246,6 +266,10 @@ impl<E, T: Data, X: Data> EntityCall<E, Result<T, X>> {
 
 impl<R: Data> PlainCall<R> {
     /// Like [`EntityCall::step`], for a method that returns no `Result`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As with [`EntityCall::step`], dropping a call that has begun fails the attempt.
     ///
     /// # Errors
     ///

@@ -40,6 +40,33 @@ use crate::telemetry::spans;
 ///
 /// A subscriber holds one page and reads only while it is polled, so a slow one delays neither the
 /// entity nor other subscribers. If many begin at once, they wait for each other.
+///
+/// # Example
+///
+/// ```
+/// use ordu::{Log, Position, SubscribeError};
+///
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Room {
+///     messages: Log<String>,
+/// }
+///
+/// #[ordu::entity(kind = "room")]
+/// impl Room {
+///     fn messages(&self) -> &Log<String> {
+///         &self.messages
+///     }
+/// }
+///
+/// async fn follow(room: RoomHandle, seen: Option<Position>) -> Result<(), SubscribeError> {
+///     let mut messages = room.messages().after(seen);
+///     while let Some(entry) = messages.next().await {
+///         let (position, message) = entry?;
+///         println!("{position}: {message}");
+///     }
+///     Ok(())
+/// }
+/// ```
 #[must_use = "a subscriber does nothing unless it is polled"]
 pub struct LogSubscriber<T> {
     state: State,
@@ -108,8 +135,11 @@ impl LogSubscriber<Blob> {
 }
 
 impl<T: Data> LogSubscriber<T> {
-    /// Waits for the next entry. Returns `None` after an error that ends the stream. This method is
-    /// cancel safe: dropping its future loses no entry.
+    /// Waits for the next entry. Returns `None` after an error that ends the stream.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If its future is dropped, as in `select!`, no entry is lost.
     pub async fn next(&mut self) -> Option<Result<(Position, T), SubscribeError>> {
         StreamExt::next(self).await
     }
@@ -143,6 +173,11 @@ impl<T: Data> LogSubscriber<T> {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe: dropping its future loses no entry that matches. The subscriber
+    /// continues after the entries that `matches` has already rejected.
     ///
     /// # Errors
     ///

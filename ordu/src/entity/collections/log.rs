@@ -71,6 +71,11 @@ const WRITERS_MAX: usize = 32;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Cancel safety
+///
+/// [`read`](Self::read) and [`latest`](Self::latest) are cancel safe, because they change nothing.
+/// The methods that change the log do not wait.
 pub struct Log<T> {
     table: EntryTable,
     /// The log has the entries above `truncated`, up to `last`.

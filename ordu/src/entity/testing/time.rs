@@ -61,6 +61,10 @@ const SECOND: Duration = Duration::from_secs(1);
 /// # }
 /// ```
 ///
+/// # Cancel safety
+///
+/// If the future is dropped, the clock may have advanced by only a part of `duration`.
+///
 /// # Panics
 ///
 /// Panics unless `node` is a running [test node](crate::test::node) with a store and without peers.

@@ -49,6 +49,10 @@ use crate::process::kind_of;
 /// # }
 /// ```
 ///
+/// # Cancel safety
+///
+/// This function is cancel safe. If its future is dropped, no node is left running.
+///
 /// # Panics
 ///
 /// Panics if the key is invalid, and outside a tokio runtime.

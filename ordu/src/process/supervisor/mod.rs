@@ -23,6 +23,21 @@ pub(crate) use crate::process::supervisor::start::checked_precedence;
 ///
 /// Every node can start and terminate children. The cluster decides on which node each child runs.
 /// Synchronous methods read the node's local view, and never wait for other nodes.
+///
+/// # Example
+///
+/// ```
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Cart { items: Vec<String> }
+/// # #[ordu::child(kind = "cart")]
+/// # impl Cart { fn add(&mut self, item: String) -> usize { self.items.push(item); 1 } }
+/// async fn add_tea(node: &ordu::Node) -> Result<(), Box<dyn std::error::Error>> {
+///     // Whichever node runs this, it reaches the same cart.
+///     let cart = node.supervisor().ensure::<Cart>("cart/ann", ()).await?;
+///     cart.add("tea".into()).await?;
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Supervisor {
     node: Node,
@@ -204,6 +219,10 @@ impl Supervisor {
 
 operation! {
     /// Computes the moves of a rebalance, from [`Supervisor::plan_moves`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This operation is cancel safe, because it changes nothing.
     pub struct PlanMoves { settings: Option<NodeId> } -> Result<MovePlan, QueryError>
 }
 

@@ -25,6 +25,13 @@ use crate::process::supervisor::{Supervisor, arguments};
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The start of a child. Its methods set how the child is supervised. Await it for the handle `H`.
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the child may still be created, and then runs like any other. It is
+/// safe to repeat [`Supervisor::ensure`], which finds the child by its name, but repeating
+/// [`Supervisor::start`] can create a second child. The retries of
+/// [`keep_trying`](Self::keep_trying) end with the future.
 #[must_use = "nothing happens before it is awaited"]
 pub struct StartChild<H> {
     supervisor: Supervisor,

@@ -70,6 +70,12 @@ const READS_MAX: usize = 128;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Cancel safety
+///
+/// Reads are cancel safe, and a dropped `insert`, `remove` or `discard` has changed no entry. A
+/// dropped [`extend`](Self::extend) may have inserted some of its entries, which then commit with
+/// the turn. [`move_from`](Self::move_from) is not cancel safe, so always await it to the end.
 pub struct Map<K: OrderedKey, V> {
     table: EntryTable,
     len: u64,

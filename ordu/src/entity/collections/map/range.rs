@@ -65,6 +65,10 @@ impl<'a, K: OrderedKey + Data, V: Data> Range<'a, K, V> {
     }
 
     /// Returns the next entry; `None` at the end.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If its future is dropped, the range skips no entry.
     pub async fn next(&mut self) -> Option<(K, V)> {
         let length = self.page_length;
         if self.page.is_empty() {
@@ -74,6 +78,10 @@ impl<'a, K: OrderedKey + Data, V: Data> Range<'a, K, V> {
     }
 
     /// Returns the next entries, up to a [`Limit`] on their number or their bytes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future also drops the range. The map is not affected.
     pub async fn take(mut self, limit: impl Into<Limit>) -> Vec<(K, V)> {
         let mut limit = limit.into();
         let mut entries = Vec::new();

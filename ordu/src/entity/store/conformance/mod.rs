@@ -20,6 +20,10 @@ type Checked<T = ()> = Result<T, StoreError>;
 
 /// Runs all tests. `a` and `b` lead to the same empty store, as they would on two nodes.
 ///
+/// # Cancel safety
+///
+/// If the future is dropped, the rows that the tests have written stay in the store.
+///
 /// # Errors
 ///
 /// Returns the first error of an operation.
@@ -48,6 +52,10 @@ pub async fn check(a: &dyn Store, b: &dyn Store) -> Result<(), StoreError> {
 
 /// Tests that `store` refuses a commit whose [expected](Commit::expected) row is missing. Run it
 /// after [`check`], unless your store can never lose a commit under running nodes.
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the rows that the tests have written stay in the store.
 ///
 /// # Errors
 ///
