@@ -25,7 +25,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Command, arg, value_parser};
 use ordu::config::Voters;
-use ordu::{Context, Node, StartChildError, SupervisorConfig};
+use ordu::error::StartChildError;
+use ordu::{Context, Node, SupervisorConfig};
 
 /// The voters, which grant the leases. Each node must be started with one of these names.
 const VOTERS: [&str; 3] = ["a", "b", "c"];

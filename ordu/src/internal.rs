@@ -20,6 +20,7 @@ pub use crate::entity::{
     api::reply::OptionalReplyTo,
     api::reply_method::{ReplyOutput, check_reply_output},
     setup::with_shard_bounds,
+    store,
     store::memory::has_committed,
     testing::rows::stored_entities,
     testing::sandbox::entity_sandbox,
@@ -37,6 +38,105 @@ use crate::telemetry::entity_reports::EntityStats;
 pub use crate::telemetry::observer::{
     Activity, Blame, Cause, Fact, FailedCall, Observer, Reading, StagedCommit, TurnSeed, Work,
 };
+
+/// What the code of the attributes implements. By hand, a child would look like this:
+///
+/// ```
+/// use ordu::internal::manual::{Handler, Method, State};
+/// use ordu::{Actor, Child, Context, Handle, Later, StartError};
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Serialize, Deserialize)]
+/// struct Counter(u64);
+///
+/// impl Actor for Counter {
+///     const KIND: &'static str = "counter";
+///     const STATE: Option<State<Self>> = Some(State::new());
+///     const METHODS: &'static [Handler<Self>] = &[Handler::of::<Add>()];
+///     type Env = ();
+///     type Args = u64;
+///     type Context = Context<Self>;
+///     type Handle = Handle<Self>;
+/// }
+///
+/// impl Child for Counter {
+///     async fn create(first: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
+///         Ok(Self(first))
+///     }
+/// }
+///
+/// #[derive(Serialize, Deserialize)]
+/// struct Add {
+///     more: u64,
+/// }
+///
+/// impl Method<Counter> for Add {
+///     const NAME: &'static str = "add";
+///     type Reply = u64;
+///
+///     async fn run(self, counter: &mut Counter, _: &mut Context<Counter>) -> Later<u64> {
+///         counter.0 += self.more;
+///         Later::now(counter.0)
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let counter = ordu::test::child::<Counter>((), 40).await;
+/// assert_eq!(counter.call(Add { more: 2 }).await, Ok(42));
+/// # }
+/// ```
+pub mod manual {
+    pub use crate::encoding::versions::value::Versioned;
+    pub use crate::encoding::versions::{Stored, Versions};
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::feed::LogMethod;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::job::{JobHandler, JobMethod};
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::job_call::{AwaitedJob, JobOutput};
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::reply_method::ReplyMethod;
+    pub use crate::process::Termination;
+    pub use crate::process::method::{Handler, Method};
+    pub use crate::process::runner::FunctionBody;
+    pub use crate::process::state::State;
+}
+
+/// The raw rows, imports and plans behind the console.
+pub mod admin {
+    pub use ordu_core::placement::{Exclusion, Fitness, Move, MovePlan};
+
+    #[cfg(feature = "entities")]
+    pub use crate::entity::{
+        admin::{
+            Backlog, BacklogQueue, EntityImport, EntryKey, EntrySelection, KindDeletion,
+            PublicMethod, StoredEntry, StoredStep, StoredTimer,
+        },
+        collections::stored::StoredCollection,
+    };
+    pub use crate::process::supervisor::PlanMoves;
+}
+
+/// The details behind health, metrics and the console's views.
+pub mod inspect {
+    pub use ordu_core::resolution::Precedence;
+    pub use ordu_core::{
+        BootstrapProgress, CandidateView, ChildMove, ClaimKey, ClaimView, Duty, GivenUp,
+        Incarnation, LinkStatus, LinkView, Stamp,
+    };
+
+    pub use crate::api::admin::survey::MemberReport;
+    pub use crate::api::admin::tools::Inspection;
+    pub use crate::api::stats::{ChildCounts, ProcessStats};
+    pub use crate::instance::inspection::NoState;
+    pub use crate::telemetry::counters::{Histogram, MachineStats, Traffic};
+    pub use crate::telemetry::entity_reports::{EntityStats, KindStats};
+    pub use crate::telemetry::problem::{Problem, Seed, SeedFailure};
+    pub use crate::telemetry::queues::QueueView;
+    #[cfg(feature = "entities")]
+    pub use {crate::entity::protocol::EntityLocation, ordu_shards::EntityStatus};
+}
 
 /// The attributes mention this at each `Vec<u8>` in a signature, to cause a warning.
 #[deprecated(

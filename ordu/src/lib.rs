@@ -12,9 +12,9 @@
 //!
 //! When a node shuts down gracefully, its children continue on other nodes with their state. When a
 //! node crashes, other nodes restart its children from their arguments, whereas entities keep their
-//! state even then. A [`Mode`] defines what happens to children during a network partition. If two
-//! processes claim the same child or name, a [conflict rule](NodeBuilder::conflict_rule) decides
-//! which one continues.
+//! state even then. A [`Mode`](config::Mode) defines what happens to children during a network
+//! partition. If two processes claim the same child or name, a
+//! [conflict rule](NodeBuilder::conflict_rule) decides which one continues.
 //!
 //! ```
 //! use ordu::Node;
@@ -59,8 +59,9 @@
 //! [`Registry::lookup`] takes no lock. Other methods, such as [`Supervisor::children`] and
 //! [`Node::members`], lock the view, and block the state machine while they read.
 //!
-//! Most asynchronous methods return an [`Operation`], which ends within its timeout with a result
-//! or a typed error. [`RequestError`] contains the errors that are common to all operations.
+//! Most asynchronous methods return an [`Operation`](operations::Operation), which ends within its
+//! timeout with a result or a typed error. [`RequestError`](error::RequestError) contains the
+//! errors that are common to all operations.
 //!
 //! A [`config::Runtime`] provides the clock and the tasks. A [`config::Transport`] provides the
 //! sessions between nodes. By default, nodes use tokio and TCP.
@@ -102,7 +103,6 @@ pub mod fuzz {
 
 /// What operators do to a cluster: joins, drains, evictions, voters, rollouts and credentials.
 pub mod admin {
-    pub use ordu_core::transport::RejectionKind;
     pub use ordu_core::{ChangeVotersError, EvictError, JoinError, JoinFailure, VoterSet};
     #[cfg(feature = "entities")]
     pub use ordu_shards::{CallRole, CallState};
@@ -114,12 +114,9 @@ pub mod admin {
     pub use crate::entity::admin::copy::{CopyError, CopyReport, copy_store};
     #[cfg(feature = "entities")]
     pub use crate::entity::admin::{
-        Backlog, BacklogQueue, EntityAdmin, EntityAdminError, EntityFilter, EntityImport,
-        EntityList, EntryKey, EntrySelection, KindDeletion, MethodCall, PublicMethod, StoredCall,
-        StoredEntity, StoredEntry, StoredState, StoredStep, StoredTimer, VersionReport,
+        EntityAdmin, EntityAdminError, EntityFilter, EntityList, MethodCall, StoredCall,
+        StoredEntity, StoredState, VersionReport,
     };
-    #[cfg(feature = "entities")]
-    pub use crate::entity::collections::stored::StoredCollection;
 
     /// What has happened to an entity. A kind keeps a history if its attribute has the option
     /// `history`, and [`EntityAdmin::history`] reads it.
@@ -204,21 +201,64 @@ pub mod test {
     pub use crate::samples::{SampleError, Samples};
 }
 
-/// Operations with more settings than the timeout of an [`Operation`]. Each starts when it is
-/// awaited. [`StartChild`], [`admin::Evict`] and [`registry::Register`] work in the same way.
+/// What a method returns before you await it or pass it on. Each type has the options of its
+/// operation, such as a timeout. You rarely need to name one.
 pub mod operations {
     pub use crate::api::groups::{JoinGroup, Subscribe};
-    pub use crate::node::operation::Write;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::job_call::JobCall;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::reply::ReplyTo;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::call::entity_call::PlainCall;
+    pub use crate::node::operation::{Operation, Write};
     pub use crate::process::spawn::Spawn;
-    pub use crate::process::supervisor::PlanMoves;
+    pub use crate::process::supervisor::StartChild;
 }
 
-/// Where children run: strategies, requirements, weights and moves.
+/// The subscribers and the members of [`Groups`].
+pub mod groups {
+    pub use crate::api::groups::presence::{GroupEvent, Presence};
+    pub use crate::api::groups::subscription::{Gap, Subscription};
+}
+
+/// The causes within [`CallError`] and [`EntityError`], and the errors of other operations.
+pub mod error {
+    pub use ordu_core::{
+        CallFailure, ChildError, LeaveError, RequestError, StartChildError, WaitError, WriteError,
+    };
+    #[cfg(feature = "entities")]
+    pub use ordu_shards::{NotRunCause, RollbackCause, UnknownCause};
+
+    pub use crate::builder::StartNodeError;
+    pub use crate::encoding::EncodingError;
+    #[cfg(feature = "cron")]
+    pub use crate::entity::api::schedule::ScheduleError;
+    pub use crate::node::operation::QueryError;
+    pub use crate::node::scopes::UnknownName;
+}
+
+/// Where entities are kept. The crates `ordu-store-raft` and `ordu-store-postgres` have the stores
+/// for production, and [`MemoryStore`](store::MemoryStore) is for tests.
+///
+/// To write a store of your own, enable the feature `unstable-store`. It adds the methods of
+/// [`Store`](store::Store), their types, and a conformance suite. **Any release can change those.**
+#[cfg(feature = "entities")]
+pub mod store {
+    #[cfg(feature = "unstable-store")]
+    pub use crate::entity::store::{
+        Commit, CommitId, Due, DueQuery, DueRow, Embedded, Fence, HeartbeatUpdate, Key, Manifest,
+        PAGE_BYTES, PEER_BYTES_MAX, Page, Partitioned, Payload, Peers, ROW_KEY_BYTES_MAX, Read,
+        Row, RowId, RowRange, Selection, Shard, conformance,
+    };
+    pub use crate::entity::store::{Fault, MemoryStore, Store, StoreError, StoreErrorKind};
+}
+
+/// Where children run: strategies, requirements and weights.
 pub mod placement {
     pub use ordu_core::ChildSpec;
     pub use ordu_core::placement::{
-        Candidate, Choice, Cordon, CordonView, Exclusion, Fitness, Move, MovePlan, Placement,
-        PlacementStrategy, Rebalance, Requirement,
+        Candidate, Choice, Cordon, CordonView, Placement, PlacementStrategy, Rebalance, Requirement,
     };
     pub use ordu_core::ring::Weight;
 }
@@ -226,13 +266,13 @@ pub mod placement {
 /// What a [`NodeBuilder`] takes beyond the basics: credentials, discovery, voters and runtimes.
 pub mod config {
     pub use ordu_core::quorum::Quorum;
-    pub use ordu_core::resolution::{ConflictRule, Contender, Rule};
+    pub use ordu_core::resolution::{ConflictRule, Contender, Origin, Rank, Rule};
     pub use ordu_core::transport::{
-        BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent,
+        BoxFuture, Lane, RejectionKind, Runtime, SendError, Transport, TransportEvent,
     };
     pub use ordu_core::{
-        ConfigError, IdError, LabelError, Labels, Namespace, Role, VoterRecordError, Voters,
-        VotersError,
+        Budget, Config, ConfigError, IdError, LabelError, Labels, Mode, Namespace, Role,
+        VoterRecordError, Voters, VotersError,
     };
     pub use ordu_core::{Credentials, CredentialsError, SecretError};
 
@@ -246,114 +286,25 @@ pub mod config {
 
 /// What a node shows: views of the cluster, health, numbers, and the details of events.
 pub mod inspect {
-    pub use crate::node::operation::QueryError;
-    pub use ordu_core::resolution::{Origin, Precedence, Rank};
+    pub use ordu_core::messages::EndReason;
     pub use ordu_core::{
-        BootstrapProgress, CandidateView, ChildMove, ChildOutcome, ChildView, ClaimKey, ClaimView,
-        Conflict, DeletionReason, Duty, Explanation, GivenUp, Incarnation, LinkStatus, LinkView,
-        MemberId, MemberStatus, MemberView, Published, Quarantined, QuorumView, Scope, Stamp,
-        StartDelay, StateLoss,
+        ChildOutcome, ChildView, Conflict, DeletionReason, ExitReason, Explanation, MemberId,
+        MemberStatus, MemberView, Published, Quarantined, QuorumView, Scope, StartDelay, StateLoss,
     };
-    #[cfg(feature = "entities")]
-    pub use ordu_shards::EntityStatus;
 
-    pub use crate::api::admin::survey::MemberReport;
-    pub use crate::api::admin::tools::Inspection;
     pub use crate::api::groups::GroupMember;
     pub use crate::api::health::{Finding, Health};
-    pub use crate::api::stats::{
-        ChildCounts, Metric, MetricKind, MetricUnit, ProcessStats, Sample, Stats,
-    };
+    pub use crate::api::stats::{Metric, MetricKind, MetricUnit, Sample, Stats};
     pub use crate::call::monitor::ProcessEnd;
-    #[cfg(feature = "entities")]
-    pub use crate::entity::protocol::EntityLocation;
-    pub use crate::instance::inspection::NoState;
     pub use crate::telemetry::alert::Subject;
-    pub use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
-    pub use crate::telemetry::entity_reports::EntityStats;
-    pub use crate::telemetry::entity_reports::KindStats;
+    pub use crate::telemetry::counters::Totals;
     pub use crate::telemetry::entity_reports::StuckCall;
     pub use crate::telemetry::events::{Events, Missed};
-    pub use crate::telemetry::problem::{Problem, Seed, SeedFailure};
-    pub use crate::telemetry::queues::QueueView;
 }
 
-/// The traits behind [`macro@child`] and [`macro@entity`], which you can implement by hand, for
-/// example for a generic type. An entity differs from the child below in three ways: it
-/// implements [`Entity`], and has a [`Turn`] and an [`EntityHandle`].
-///
-/// ```
-/// use ordu::manual::{Actor, Handler, Method, State};
-/// use ordu::{Child, Context, Handle, Later, StartError};
-/// use serde::{Deserialize, Serialize};
-///
-/// #[derive(Serialize, Deserialize)]
-/// struct Counter(u64);
-///
-/// impl Actor for Counter {
-///     const KIND: &'static str = "counter";
-///     const STATE: Option<State<Self>> = Some(State::new());
-///     const METHODS: &'static [Handler<Self>] = &[Handler::of::<Add>()];
-///     type Env = ();
-///     type Args = u64;
-///     type Context = Context<Self>;
-///     type Handle = Handle<Self>;
-/// }
-///
-/// impl Child for Counter {
-///     async fn create(first: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
-///         Ok(Self(first))
-///     }
-/// }
-///
-/// #[derive(Serialize, Deserialize)]
-/// struct Add {
-///     more: u64,
-/// }
-///
-/// impl Method<Counter> for Add {
-///     const NAME: &'static str = "add";
-///     type Reply = u64;
-///
-///     async fn run(self, counter: &mut Counter, _: &mut Context<Counter>) -> Later<u64> {
-///         counter.0 += self.more;
-///         Later::now(counter.0)
-///     }
-/// }
-///
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() {
-/// let counter = ordu::test::child::<Counter>((), 40).await;
-/// assert_eq!(counter.call(Add { more: 2 }).await, Ok(42));
-/// # }
-/// ```
-pub mod manual {
-
-    pub use crate::encoding::versions::value::Versioned;
-    pub use crate::encoding::versions::{Stored, Versions};
-    pub use crate::encoding::{Data, EncodingError};
-    #[cfg(feature = "entities")]
-    pub use crate::entity::api::feed::LogMethod;
-    #[cfg(feature = "entities")]
-    pub use crate::entity::api::job::{JobHandler, JobMethod};
-    #[cfg(feature = "entities")]
-    pub use crate::entity::api::job_call::JobOutput;
-    #[cfg(feature = "entities")]
-    pub use crate::entity::api::reply_method::ReplyMethod;
-    #[cfg(feature = "entities")]
-    pub use crate::entity::call::entity_call::PlainCall;
-    pub use crate::process::method::{Handler, Method};
-    pub use crate::process::runner::FunctionBody;
-    pub use crate::process::state::State;
-    pub use crate::process::{Actor, Termination};
-}
-
-pub use ordu_core::Secret;
-pub use ordu_core::messages::EndReason;
 pub use ordu_core::{
-    Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config, Event,
-    ExitReason, FencingToken, LeaveError, Mode, Name, NodeId, ProcessId, Replicas, RequestError,
-    Restart, StartChildError, StartReason, StopReason, Time, WaitError, WallTime, WriteError,
+    Address, Blob, CallError, CausalToken, ChildId, Event, FencingToken, Name, NodeId, ProcessId,
+    Replicas, Restart, Secret, StartReason, StopReason, Time, WallTime,
 };
 /// Implements `Serialize` and `Deserialize` for a type that has versions or removed fields. Use it
 /// for any value other than a whole state: an entry of a map or log, a field of a state, or an
@@ -421,7 +372,8 @@ pub use ordu_macros::Versioned;
 /// ```
 ///
 /// A function has no state, so it starts from its arguments on each node, and rebalancing
-/// [leaves it where it is](StartChild::movable). With the option `env`, it takes a `Context<Self>`.
+/// [leaves it where it is](operations::StartChild::movable). With the option `env`, it takes a
+/// `Context<Self>`.
 ///
 /// # A struct with methods
 ///
@@ -468,9 +420,9 @@ pub use ordu_macros::Versioned;
 ///
 /// | option | meaning |
 /// |---|---|
-/// | `kind = "cart"` | Its [name](manual::Actor::KIND) in the cluster. Default: that in the code. |
+/// | `kind = "cart"` | Its [name](Actor::KIND) in the cluster. Default: that in the code. |
 /// | `env = Shop` | The type of the [environment](Context::env). Default: `()`. |
-/// | `stateless` | The value is no [state](manual::Actor::STATE), and needs no serde. |
+/// | `stateless` | The value is no state, and needs no serde. |
 /// | `version`, `oldest`, `removed` | The [earlier forms](macro@entity#versions) of the state. |
 ///
 /// If you rename a type or function that a cluster already runs, keep its old name with `kind`.
@@ -541,7 +493,7 @@ pub use ordu_macros::child;
 ///
 /// | option | meaning |
 /// |---|---|
-/// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the store. Required. |
+/// | `kind = "cart"` | The [name of the type](Actor::KIND) in the store. Required. |
 /// | `env = Shop` | The type of the [environment](Turn::env). Default: `()`. |
 /// | `history`, `history = 500` | Keeps a [history](admin::history) of 100 or 500 entries. |
 /// | `redact = ["card"]` | The history leaves out the values of these top-level fields. |
@@ -566,8 +518,8 @@ pub use ordu_macros::child;
 ///
 /// | function | the handle returns |
 /// |---|---|
-/// | `#[ordu(reply)] fn(&mut self, .., reply: R)` | A [`ReplyTo`] for [`Turn::ask`]. |
-/// | `#[ordu(job)] async fn(.., job: &Job<Self>) -> JobResult<T, E>` | A [`JobCall`]. |
+/// | `#[ordu(reply)] fn(&mut self, .., reply: R)` | A callback for [`Turn::ask`]. |
+/// | `#[ordu(job)] async fn(.., job: &Job<Self>) -> JobResult<T, E>` | A job to start. |
 ///
 /// # Versions
 ///
@@ -611,17 +563,16 @@ pub use ordu_macros::entity_without_feature as entity;
 #[cfg(feature = "entities")]
 pub use ordu_macros::ordered_key;
 #[cfg(feature = "entities")]
-pub use ordu_shards::{EntityError, JobEnd, JobId, NotRunCause, RollbackCause, UnknownCause};
+pub use ordu_shards::{EntityError, JobEnd, JobId};
 
 pub use crate::api::groups::Groups;
-pub use crate::api::groups::presence::{GroupEvent, Presence};
-pub use crate::api::groups::subscription::{Gap, Subscription};
 pub use crate::api::registry;
 #[doc(inline)]
 pub use crate::api::registry::Registry;
-pub use crate::builder::{NodeBuilder, StartNodeError, SupervisorConfig};
+pub use crate::builder::{NodeBuilder, SupervisorConfig};
 pub use crate::call::Call;
 pub use crate::call::recipient::Recipient;
+pub use crate::encoding::Data;
 pub use crate::encoding::unknown_fields::UnknownFields;
 pub use crate::encoding::versions::Upgrade;
 #[cfg(feature = "entities")]
@@ -635,11 +586,9 @@ pub use crate::entity::api::handle::EntityHandle;
 #[cfg(feature = "entities")]
 pub use crate::entity::api::job::Job;
 #[cfg(feature = "entities")]
-pub use crate::entity::api::job_call::{JobCall, JobOutcome};
-#[cfg(feature = "entities")]
-pub use crate::entity::api::reply::ReplyTo;
+pub use crate::entity::api::job_call::JobOutcome;
 #[cfg(feature = "cron")]
-pub use crate::entity::api::schedule::{Schedule, ScheduleError};
+pub use crate::entity::api::schedule::Schedule;
 #[cfg(feature = "entities")]
 pub use crate::entity::api::turn::Turn;
 #[cfg(feature = "entities")]
@@ -650,19 +599,17 @@ pub use crate::entity::call::job_error::{JobError, JobResult, OrFail};
 pub use crate::entity::call::log_source::SubscribeError;
 #[cfg(feature = "entities")]
 pub use crate::entity::call::subscriber::LogSubscriber;
+#[cfg(feature = "entities")]
+pub use crate::entity::collections;
 #[doc(inline)]
 #[cfg(feature = "entities")]
 pub use crate::entity::collections::{Log, Map, Position};
-#[cfg(feature = "entities")]
-pub use crate::entity::{collections, store};
 pub use crate::node::Node;
-pub use crate::node::operation::Operation;
-pub use crate::node::scopes::UnknownName;
 pub use crate::process::context::{Clock, Context, Timer};
 pub use crate::process::handle::Handle;
 pub use crate::process::method::Later;
-pub use crate::process::supervisor::{StartChild, Supervisor};
-pub use crate::process::{Child, StartError};
+pub use crate::process::supervisor::Supervisor;
+pub use crate::process::{Actor, Child, StartError};
 
 // Lets the unit tests use the attribute, which names this crate.
 #[cfg(test)]

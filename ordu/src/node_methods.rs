@@ -109,11 +109,11 @@ impl Node {
     /// The reason is [`EndReason::NodeDown`] if this node considers the node of the process down.
     /// After a network partition, the process can still run. The reason is also `NodeDown` if this
     /// node has stopped, because it then learns nothing of other nodes. If the process had ended
-    /// before the call, the reason is [`EndReason::Unknown`](crate::EndReason::Unknown).
+    /// before the call, the reason is [`EndReason::Unknown`](crate::inspect::EndReason::Unknown).
     ///
     /// ```no_run
     /// # async fn example(node: ordu::Node, worker: ordu::ProcessId) {
-    /// use ordu::EndReason;
+    /// use ordu::inspect::EndReason;
     ///
     /// let end = node.monitor(&worker).await;
     /// if end.reason == EndReason::NodeDown {
@@ -122,7 +122,7 @@ impl Node {
     /// # }
     /// ```
     ///
-    /// [`EndReason::NodeDown`]: crate::EndReason::NodeDown
+    /// [`EndReason::NodeDown`]: crate::inspect::EndReason::NodeDown
     ///
     /// # Cancel safety
     ///
@@ -136,7 +136,7 @@ impl Node {
     /// Waits until the node is ready: a member of the cluster, with a copy of the state that the
     /// other members had when it joined. Reads on a ready node include all names, children and
     /// metadata of this state. Default timeout: 60 s, which is longer than the default of
-    /// [`Config::min_members_wait`](crate::Config::min_members_wait).
+    /// [`Config::min_members_wait`](crate::config::Config::min_members_wait).
     ///
     /// Operations wait automatically until the node is ready, up to their timeout. Reads of the
     /// local view do not wait. If no seed answers within the failure timeout, the node creates a
@@ -146,7 +146,7 @@ impl Node {
     /// A node that has met a member creates no cluster. It waits for the state however long the
     /// copy takes, even if all members seem down ([`WaitError::Bootstrapping`]).
     ///
-    /// With an [embedded store](crate::store::Embedded), the node is ready only when the store
+    /// With an embedded store, the node is ready only when the store
     /// answers, and counts the replica of this node. A restarted
     /// [voter](crate::NodeBuilder::voters) is ready only when it grants leases again, about 5 s
     /// after its start. So a rolling restart that waits here keeps the majority. Operations do not
@@ -231,13 +231,13 @@ impl Node {
     /// so a leave with many children can take longer.
     ///
     /// Each child stops on this node, and then starts on another node with its
-    /// [state](crate::manual::Actor::STATE). Up to
-    /// [`max_concurrent_moves`](crate::Config::max_concurrent_moves) children move at a time, and
-    /// the others keep running. The node runs until all states have arrived, until all connected
-    /// members know that it leaves, and until another member has a copy of all data that this node
-    /// stores for stopped nodes. The leave returns an error if a state is lost, even on the last
-    /// member of a cluster. A voter also waits until the other voters can renew the leases without
-    /// it.
+    /// [state](crate::Child). Up to
+    /// [`max_concurrent_moves`](crate::config::Config::max_concurrent_moves) children move at a
+    /// time, and the others keep running. The node runs until all states have arrived, until all
+    /// connected members know that it leaves, and until another member has a copy of all data that
+    /// this node stores for stopped nodes. The leave returns an error if a state is lost, even on
+    /// the last member of a cluster. A voter also waits until the other voters can renew the leases
+    /// without it.
     ///
     /// A child first finishes its current method, and a transient or temporary function may run to
     /// its end. If 90 % of the timeout passes without any child moving, work that is still running
@@ -360,7 +360,7 @@ impl Node {
 
     /// Reports what is wrong with the node, as far as the node itself can tell. Sends nothing to
     /// other nodes. Default timeout: 5 s, after which the report contains
-    /// [`Problem::Unresponsive`](crate::inspect::Problem::Unresponsive).
+    /// the code `unresponsive`.
     ///
     /// A problem is cleared automatically once its cause is gone. A rejected connection is cleared
     /// at most 30 s after the last attempt, and clocks are compared every 20 heartbeats.

@@ -41,6 +41,7 @@ use crate::node::shard_kind::{SHARDS, ShardKind};
 use crate::node::testing::{SECOND, process};
 use crate::process::Actor;
 use crate::process::handle::Handle;
+use crate::process::handle::pack_spec;
 use crate::process::state::UNFINISHED_IMPORT;
 use crate::telemetry::alert::Subject;
 
@@ -330,6 +331,8 @@ fn each_variant_has_a_golden_message() {
     let mut samples = Samples::default();
     samples.add_variants("request", frame::<ShardRequest>);
     samples.add_variants("reply", frame::<ShardReply>);
+    samples.add_variants("cause of a rollback", ordu_core::wire::encode::<RollbackCause>);
+    samples.add_variants("cause of a refusal", ordu_core::wire::encode::<ordu_shards::NotRunCause>);
     samples.add_variants("place", bytes::<EntityLocation>);
     samples.add_variants("edit", bytes::<Edit>);
     samples.add_variants("verdict", bytes::<Verdict>);
@@ -362,7 +365,7 @@ fn golden_stored_values_keep_their_bytes() {
 
     let mut samples = Samples::default();
     samples.add_variants("recipient of a handle", bytes::<To>);
-    samples.add_variants("specification in a handle", bytes::<ChildSpec>);
+    samples.add_variants("specification in a handle", |spec: &ChildSpec| bytes(&pack_spec(spec)));
     samples.add_variants("outcome of a job", bytes::<JobOutcome<u8>>);
     samples.add_variants("entry of a history", bytes::<ordu::admin::history::Entry>);
     samples.add("value in version 2", &bytes(&Price { cents: 5 }));

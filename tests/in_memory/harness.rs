@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu::config::{BoxFuture, Runtime};
-use ordu::inspect::{Incarnation, MemberId, Problem};
-use ordu::store::{Fault, MemoryStore, Row, RowId, Store};
+use ordu::inspect::MemberId;
+use ordu::internal::inspect::{Incarnation, Problem};
+use ordu::internal::store::{Row, RowId};
+use ordu::store::{Fault, MemoryStore, Store};
 use ordu::test::Network;
 use ordu::{Address, Context, Node, NodeBuilder, NodeId, ProcessId, StartReason, Time, WallTime};
 use ordu_transport_mem::{Config, Hub, Mem};

@@ -61,7 +61,7 @@ fn kit_is_light() {
     let words =
         BTreeSet::from_iter(str::from_utf8(&output.stdout).unwrap().split([' ', ',', '\n']));
     assert!(words.contains("ordu_sim"), "{}", String::from_utf8_lossy(&output.stderr));
-    let features = ["embedding", "conformance"];
+    let features = ["embedding", "unstable-store"];
     for heavy in
         features.into_iter().chain(["ordu_console", "ordu_world", "clap", "criterion", "plotters"])
     {

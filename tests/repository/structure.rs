@@ -121,12 +121,13 @@ fn only_the_entity_layer_and_its_exports_know_the_feature_entities() {
     }
 }
 
+/// A method, a field or an implementation cannot leave its type, so those are hidden in place.
 #[test]
 fn hidden_items_are_in_the_module_internal() {
     for package in ["console", "core/conformance", "ordu", "sim"] {
         for (file, code) in product(package) {
-            for item in code.split("#[doc(hidden)]").skip(1) {
-                let is_internal = item.trim_start().starts_with("pub mod internal");
+            for item in code.split("\n#[doc(hidden)]\n").skip(1) {
+                let is_internal = item.starts_with("pub mod internal") || item.starts_with("impl");
                 assert!(is_internal, "move the hidden item of {package}/src/{file} to `internal`");
             }
         }

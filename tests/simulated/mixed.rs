@@ -229,7 +229,7 @@ fn names_groups_and_monitors_are_shared() {
             mix.command(Command::Leave).await
         };
         let (ended, left) = tokio::join!(node.monitor(&process), leave);
-        assert_eq!((ended.reason, left), (ordu::EndReason::Stopped, Reply::Leave(Ok(()))));
+        assert_eq!((ended.reason, left), (ordu::inspect::EndReason::Stopped, Reply::Leave(Ok(()))));
         assert_eq!(host.greet("a".to_owned()).await.unwrap().guests.len(), 4);
     });
 }

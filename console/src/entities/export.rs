@@ -5,10 +5,8 @@ use std::mem;
 use axum::extract::State;
 use axum::http::Uri;
 use ordu::Name;
-use ordu::admin::{
-    CallRole, EntityAdmin, EntityFilter, EntrySelection, StoredCall, StoredCollection,
-    StoredEntity, StoredState,
-};
+use ordu::admin::{CallRole, EntityAdmin, EntityFilter, StoredCall, StoredEntity, StoredState};
+use ordu::internal::admin::{EntrySelection, StoredCollection};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::convert::text::key_text;

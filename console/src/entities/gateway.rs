@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use ordu::admin::{Admin, EntityAdmin, EntityAdminError};
-use ordu::{CallError, EntityError, Name, NotRunCause, RequestError};
+use ordu::error::{NotRunCause, RequestError};
+use ordu::{CallError, EntityError, Name};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::access::{AccessLevel, Holder};

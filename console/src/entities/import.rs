@@ -10,9 +10,8 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use futures_util::StreamExt;
 use ordu::WallTime;
-use ordu::admin::{
-    EntityAdmin, EntityAdminError, EntityImport, EntryKey, MethodCall, PublicMethod, StoredTimer,
-};
+use ordu::admin::{EntityAdmin, EntityAdminError, MethodCall};
+use ordu::internal::admin::{EntityImport, EntryKey, PublicMethod, StoredTimer};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

@@ -8,9 +8,8 @@ use axum::http::Uri;
 use axum::http::header::{CONTENT_TYPE, ETAG};
 use axum::response::IntoResponse;
 use futures_util::future::{OptionFuture, try_join_all};
-use ordu::admin::{
-    BacklogQueue, CallRole, EntityAdmin, EntrySelection, StoredCollection, StoredState,
-};
+use ordu::admin::{CallRole, EntityAdmin, StoredState};
+use ordu::internal::admin::{BacklogQueue, EntrySelection, StoredCollection};
 use ordu::{Name, WallTime};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};

@@ -1,7 +1,8 @@
 //! Turns the parts of a stored entity into the model.
 
-use ordu::admin::{self, StoredCollection, StoredEntry, StoredStep, StoredTimer};
-use ordu::inspect::EntityLocation;
+use ordu::admin;
+use ordu::internal::admin::{StoredCollection, StoredEntry, StoredStep, StoredTimer};
+use ordu::internal::inspect::EntityLocation;
 use ordu::{JobId, WallTime};
 
 use crate::convert::text::millis;

@@ -4,9 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use ordu::admin::{CallState, PublicMethod};
-use ordu::inspect::{self, EntityStats, KindStats};
+use ordu::admin::CallState;
+use ordu::inspect;
 use ordu::internal::ShardKind;
+use ordu::internal::admin::PublicMethod;
+use ordu::internal::inspect::{EntityStats, KindStats};
 use ordu::{Blob, Node};
 use tokio::time::Instant;
 

@@ -12,8 +12,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ordu::admin::{DrainError, EvictError};
-use ordu::inspect::Events;
-use ordu::{ChildId, ExitReason, Node, NodeId, Supervisor};
+use ordu::inspect::{Events, ExitReason};
+use ordu::{ChildId, Node, NodeId, Supervisor};
 use ordu_core::MemberStatus;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -357,7 +357,7 @@ fn state_json(text: String) -> serde_json::Value {
 /// Fails if `check` does not end in time. Probes are open to all clients, so a check must be cheap.
 async fn probe(check: impl Future<Output = Result<(), ApiError>>) -> Result<(), ApiError> {
     let unresponsive =
-        |_| ApiError::new(ErrorCode::Unavailable, ordu::inspect::Problem::Unresponsive);
+        |_| ApiError::new(ErrorCode::Unavailable, ordu::internal::inspect::Problem::Unresponsive);
     timeout(PROBE_TIMEOUT, check).await.map_err(unresponsive)?
 }
 
@@ -385,6 +385,6 @@ async fn record(live: Weak<Live>, mut events: Events) -> Option<()> {
     }
 }
 
-fn not_found(error: ordu::UnknownName) -> ApiError {
+fn not_found(error: ordu::error::UnknownName) -> ApiError {
     ApiError::new(ErrorCode::NotFound, error)
 }

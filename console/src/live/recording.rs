@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use ordu::inspect::{Missed, QueryError};
-use ordu::{Event, Node, RequestError};
+use ordu::error::{QueryError, RequestError};
+use ordu::inspect::Missed;
+use ordu::{Event, Node};
 use ordu_core::Scope;
 
 use crate::convert::text::millis;
@@ -108,7 +109,9 @@ pub(super) async fn read<T: Send + 'static>(
     match ordu::internal::with_machine(&node.admin(), read).timeout(READ_TIMEOUT).await {
         Ok(answer) => Ok(answer),
         Err(QueryError::Stopped) => Err(RequestError::NotReady.into()),
-        Err(_) => Err(ApiError::new(ErrorCode::TimedOut, ordu::inspect::Problem::Unresponsive)),
+        Err(_) => {
+            Err(ApiError::new(ErrorCode::TimedOut, ordu::internal::inspect::Problem::Unresponsive))
+        }
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::inspect::{self, Finding, MemberReport};
+use ordu::inspect::{self, Finding};
+use ordu::internal::inspect::MemberReport;
 use ordu::{Node, NodeId};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};

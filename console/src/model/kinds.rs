@@ -16,7 +16,7 @@ pub struct Entities {
     pub batch_size: Option<f64>,
 }
 
-/// One kind on all members that have responded. [`KindStats`](ordu::inspect::KindStats) has the
+/// One kind on all members that have responded. `KindStats` has the
 /// exact meaning of each number. A snapshot has no keys, and neither does `AccessLevel::Monitor`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -56,7 +56,7 @@ pub struct Health {
 /// One finding of a [`Health`] report.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Problem {
-    /// The kind of problem, for programs: one of the [codes](ordu::inspect::Problem::code) of a
+    /// The kind of problem, for programs: one of the health codes of a
     /// node.
     pub code: String,
     /// How urgent the problem is.

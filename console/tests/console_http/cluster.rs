@@ -3,8 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ordu::config::Budget;
+use ordu::operations::StartChild;
 use ordu::placement::Rebalance;
-use ordu::{Budget, ChildId, Context, Node, NodeBuilder, Restart, StartChild};
+use ordu::{ChildId, Context, Node, NodeBuilder, Restart};
 use ordu_console::{AccessLevel, Console};
 use tokio::time::{Instant, sleep};
 

@@ -158,7 +158,8 @@ async fn runbook_puts_all_victims_right_and_repeats_no_payment() {
         assert_eq!(order(&node, number).price().timeout(TIMEOUT).await, Ok(90 * number));
     }
     let admin = node.admin().entities("order").timeout(TIMEOUT);
-    let jobs = async || admin.backlog(ordu::admin::BacklogQueue::Jobs).await.unwrap().entities;
+    let jobs =
+        async || admin.backlog(ordu::internal::admin::BacklogQueue::Jobs).await.unwrap().entities;
     wait_until("the end of all jobs", async || jobs().await.is_empty()).await;
     let mut totals = BTreeMap::new();
     for (key, cents) in payments() {

@@ -36,7 +36,7 @@ async fn probes_fail_while_the_state_machine_hangs() {
     entered.await.unwrap();
 
     let cordons = node.admin().cordons().timeout(Duration::from_millis(1));
-    assert_eq!(timeout(TIMEOUT, cordons).await, Ok(Err(ordu::inspect::QueryError::TimedOut)));
+    assert_eq!(timeout(TIMEOUT, cordons).await, Ok(Err(ordu::error::QueryError::TimedOut)));
 
     pause();
     let mut router = Console::new(node).without_token(AccessLevel::Monitor).router().unwrap();

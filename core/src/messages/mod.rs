@@ -9,7 +9,7 @@
 //!   no state, so several threads can use different `Peer` values at the same time.
 //! * `routing` decides where a message goes, and how it fails.
 //! * `Deadlines` finds the calls that have timed out.
-//! * [`Router`] is the data plane of a whole node. Simulations use it, and so does the
+//! * `Router` is the data plane of a whole node. Simulations use it, and so does the
 //!   [`Driver`](crate::driver::Driver).
 
 pub(crate) mod bundle;
@@ -28,9 +28,11 @@ mod slab;
 
 pub(crate) use crate::messages::frame::shorten;
 pub use crate::messages::frame::{AnswerWhen, EndReason, Payload, TraceContext};
+#[doc(hidden)]
 pub use crate::messages::interface::{RouterInput, RouterOutput};
 pub use crate::messages::method_call::MethodCall;
 pub use crate::messages::peer::CallInfo;
 pub use crate::messages::read_view::ReadView;
 pub(crate) use crate::messages::router::CapacityCheck;
+#[doc(hidden)]
 pub use crate::messages::router::Router;

@@ -426,6 +426,7 @@ pub enum Refusal {
 
 /// Why a process did not receive a message, or did not reply.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum CallFailure {
     /// The process does not run on the node. The message was not delivered. Address the child or
     /// its name instead, which stays valid across restarts. Such a call also ends this way if the

@@ -1,7 +1,7 @@
 //! Bytes and hashes that must not change once released, because other versions depend on them.
 //!
 //! `core/tests/golden` has the frames and journal entries of each protocol version. Unit tests
-//! check the files whose types are private. `docs/src/versions.md` names the test of each file.
+//! check the files whose types are private. `docs/contributing/formats.md` names their tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -286,7 +286,7 @@ fn encoding_of_other_variants_is_stable() {
     assert_eq!(hex(&encode(&others)), "02014d00000101");
 }
 
-/// Checks the rules that `docs/src/versions.md` gives for the encoding of values.
+/// Checks the rules that `docs/contributing/formats.md` gives for the encoding of values.
 #[test]
 fn encoding_follows_its_specification() {
     let unsigned = (250_u16, 251_u16, 1_u32 << 16, 1_u64 << 32, 255_u8);

@@ -148,6 +148,14 @@ pub enum RollbackCause {
     /// deletions and turns that add nothing still work.
     #[error("the store is full; delete data or enlarge its disks, and see the health of this node")]
     StoreFull,
+    /// The entity runs on a later release of Ordu, which has a cause that this one lacks.
+    #[error("{reason}")]
+    Other {
+        /// The text of that cause.
+        reason: String,
+        /// See [`EntityError::is_permanent`](crate::EntityError::is_permanent).
+        is_permanent: bool,
+    },
 }
 
 impl RollbackCause {
@@ -171,6 +179,7 @@ impl RollbackCause {
             | Self::Unencodable { .. }
             | Self::Undecodable { .. }
             | Self::Misread { .. } => true,
+            Self::Other { is_permanent, .. } => *is_permanent,
         }
     }
 }

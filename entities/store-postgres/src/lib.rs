@@ -38,10 +38,11 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use futures_util::{FutureExt, TryFutureExt};
 use ordu::Blob;
-use ordu::store::{
+use ordu::internal::store::{
     Commit, DueQuery, DueRow, HeartbeatUpdate, Key, Manifest, Page, Partitioned, Read, Row, RowId,
-    Shard, Store, StoreError, StoreErrorKind,
+    Shard,
 };
+use ordu::store::{Store, StoreError, StoreErrorKind};
 use tokio_postgres::Client;
 
 use crate::connector::Connector;

@@ -1,10 +1,10 @@
 //! Replaces the module `partitions` if the feature `citus` is off.
 
 use ordu::Blob;
-use ordu::store::{
-    Commit, DueQuery, DueRow, Key, Page, Partitioned, Read, Row, RowId, Shard, StoreError,
-    StoreErrorKind,
+use ordu::internal::store::{
+    Commit, DueQuery, DueRow, Key, Page, Partitioned, Read, Row, RowId, Shard,
 };
+use ordu::store::{StoreError, StoreErrorKind};
 
 use crate::Postgres;
 use crate::pool::Pool;
@@ -86,7 +86,8 @@ impl Partitions {
 /// A build of the whole workspace has the feature, so these run with `-p ordu-store-postgres`.
 #[cfg(test)]
 mod tests {
-    use ordu::store::{Manifest, Store};
+    use ordu::internal::store::Manifest;
+    use ordu::store::Store;
 
     use super::*;
 

@@ -2,10 +2,11 @@
 //!
 //! Each operation of the store is one call of a procedure.
 
-use ordu::store::{
+use ordu::internal::store::{
     Commit, CommitId, Due, DueQuery, DueRow, HeartbeatUpdate, Key, Manifest, PAGE_BYTES, Page,
-    Read, Row, RowId, Selection, Shard, StoreError,
+    Read, Row, RowId, Selection, Shard,
 };
+use ordu::store::StoreError;
 use ordu::{Blob, WallTime};
 
 use crate::call::{OutParameters, ProcedureCall};

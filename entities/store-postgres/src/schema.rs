@@ -138,7 +138,8 @@ pub(crate) async fn select(client: &Client, query: &str) -> Result<Option<String
 #[cfg(all(test, unix))]
 pub(crate) mod tests {
     use futures_util::future::try_join_all;
-    use ordu::store::{Manifest, Shard, Store};
+    use ordu::internal::store::{Manifest, Shard};
+    use ordu::store::Store;
 
     use super::*;
     use crate::{Postgres, TestServer};

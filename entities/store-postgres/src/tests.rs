@@ -1,6 +1,7 @@
 //! The contract of a store, on a real PostgreSQL.
 
-use ordu::store::{Manifest, Store, StoreErrorKind, conformance};
+use ordu::internal::store::Manifest;
+use ordu::store::{Store, StoreErrorKind, conformance};
 use tokio_postgres::Client;
 
 use crate::{Postgres, TestServer};

@@ -8,8 +8,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use ordu::NodeId;
 use ordu::config::Runtime;
+use ordu::internal::store::Peers;
 use ordu::internal::{Backoff, Random};
-use ordu::store::{Peers, StoreError};
+use ordu::store::StoreError;
 
 use crate::host::{PROBE_TIMEOUT, ReplicaHost};
 use crate::locks::lock;

@@ -21,8 +21,9 @@ use std::time::Duration;
 use futures_util::future::{join_all, join3};
 use ordu::NodeId;
 use ordu::config::Runtime;
+use ordu::internal::store::Manifest;
 use ordu::internal::{Backoff, Random};
-use ordu::store::{Manifest, StoreError, StoreErrorKind};
+use ordu::store::{StoreError, StoreErrorKind};
 use tokio::sync::SetOnce;
 
 use crate::bootstrap::{BootstrapStep, next_step};

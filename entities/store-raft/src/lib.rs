@@ -68,7 +68,8 @@ use async_trait::async_trait;
 use futures_util::future::join;
 use ordu::NodeId;
 use ordu::config::Runtime;
-use ordu::store::{Embedded, Manifest, Peers, StoreError};
+use ordu::internal::store::{Embedded, Manifest, Peers};
+use ordu::store::StoreError;
 
 pub use crate::backup::{Backup, Recovery};
 use crate::client::Client;

@@ -15,7 +15,8 @@ use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{RaftSnapshotBuilder, SnapshotMeta};
-use ordu::store::{Commit, Fence, Page, Read, RowId, StoreError};
+use ordu::internal::store::{Commit, Fence, Page, Read, RowId};
+use ordu::store::StoreError;
 
 use crate::disk::{Directory, Disk, Worker};
 use crate::locks::lock;

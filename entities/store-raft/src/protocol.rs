@@ -1,5 +1,7 @@
 //! The messages between replicas and clients, and the commands in the log.
 
+pub(crate) mod own_form;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -11,9 +13,10 @@ use openraft::raft::{
 use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, EntryPayload};
 use ordu::NodeId;
-use ordu::store::{
-    Commit, DueQuery, DueRow, Fence, Key, Manifest, Page, Read, Row, RowId, Shard, StoreError,
+use ordu::internal::store::{
+    Commit, DueQuery, DueRow, Fence, Key, Manifest, Page, Read, Row, RowId, Shard,
 };
+use ordu::store::StoreError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -158,20 +161,22 @@ impl Request {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Rpc {
-    Append(AppendEntriesRequest<Types>),
+    Append(#[serde(with = "own_form")] AppendEntriesRequest<Types>),
     Vote(Candidacy),
     PreVote(Candidacy),
-    Transfer(TransferLeaderRequest<Types>),
+    Transfer(#[serde(with = "own_form")] TransferLeaderRequest<Types>),
     /// A page of a snapshot. The `u32` is the number of shards.
     Stage(TransferProgress, u32, Rows),
     /// Replaces the state by this head and the staged pages.
-    Install(TransferProgress, Vote, Box<Head>),
+    Install(TransferProgress, #[serde(with = "own_form")] Vote, Box<Head>),
 }
 
-/// A [`VoteRequest`], with an encoding that does not change with openraft.
+/// The content of a [`VoteRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Candidacy {
+    #[serde(with = "own_form")]
     vote: Vote,
+    #[serde(with = "own_form")]
     last_log_id: Option<LogId>,
     /// Whether the leader of the previous term has asked for this election.
     is_transfer: bool,
@@ -219,9 +224,9 @@ pub(crate) enum Response {
     Head(Box<Head>),
     Status(Status),
     Appended(Appended),
-    Voted(VoteResponse<Types>),
-    Transferred(TransferLeaderResponse<Types>),
-    Installed(SnapshotResponse<Types>),
+    Voted(#[serde(with = "own_form")] VoteResponse<Types>),
+    Transferred(#[serde(with = "own_form")] TransferLeaderResponse<Types>),
+    Installed(#[serde(with = "own_form")] SnapshotResponse<Types>),
     Kinds(Vec<String>),
     /// Like `Accepted`, from a store that is full.
     AcceptedWhileFull(Vec<bool>),
@@ -234,17 +239,18 @@ pub(crate) fn wrong_response() -> StoreError {
     StoreError::new("its leader sent an unexpected response; run the same release on all nodes")
 }
 
-/// The answer of a follower to [`Rpc::Append`]. Openraft has no encoding for it.
+/// The answer of a follower to [`Rpc::Append`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Appended {
     Success {
         /// The log matches that of the leader up to this entry.
+        #[serde(with = "own_form")]
         matching: Option<LogId>,
         disk: DiskReport,
     },
     /// The log lacks the entry that precedes the request.
     Conflict,
-    HigherVote(Vote),
+    HigherVote(#[serde(with = "own_form")] Vote),
 }
 
 /// What a replica tells its leader about its disk.
@@ -294,8 +300,10 @@ pub(crate) enum DiskState {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
     /// The last entry that this state contains.
+    #[serde(with = "own_form")]
     pub(crate) applied: Option<LogId>,
     /// The voters and the learners as of that entry.
+    #[serde(with = "own_form")]
     pub(crate) membership: Membership,
     /// The nodes that should have a replica. Empty until the store has formed.
     pub(crate) wanted: NodeNames,

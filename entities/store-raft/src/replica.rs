@@ -10,7 +10,8 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::{AsyncRuntime, BasicNode, Config, RaftMetrics, ReadPolicy, SnapshotPolicy};
 use ordu::config::Runtime;
-use ordu::store::{Commit, StoreError};
+use ordu::internal::store::Commit;
+use ordu::store::StoreError;
 use ordu::{NodeId, Time};
 
 use crate::health::{DiskSpeed, RaftRole, ReplicaPolicy};

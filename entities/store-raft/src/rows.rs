@@ -15,7 +15,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use ordu::store::{Due, DueQuery, DueRow, Key, Read, Row, RowId, Selection};
+use ordu::internal::store::{Due, DueQuery, DueRow, Key, Read, Row, RowId, Selection};
 use ordu::{Blob, WallTime};
 
 use crate::engine::{Cursor, Pairs, ScanOrder, Tree};

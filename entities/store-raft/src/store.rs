@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ordu::Blob;
-use ordu::store::{
+use ordu::internal::store::{
     self, Commit, DueQuery, DueRow, Embedded, HeartbeatUpdate, Key, Manifest, Page,
-    ROW_KEY_BYTES_MAX, Row, RowId, Shard, Store, StoreError,
+    ROW_KEY_BYTES_MAX, Row, RowId, Shard,
 };
+use ordu::store::{Store, StoreError};
 
 use crate::Raft;
 use crate::backup::Backup;

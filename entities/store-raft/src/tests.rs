@@ -11,7 +11,7 @@ use openraft::storage::RaftLogStorage;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, StorageError};
 use ordu::config::{BoxFuture, Runtime};
-use ordu::store::{Commit, Key, Row, Shard};
+use ordu::internal::store::{Commit, Key, Row, Shard};
 use ordu::{Time, WallTime};
 use ordu_fixtures::golden;
 use ordu_transport_tcp::TokioNet;

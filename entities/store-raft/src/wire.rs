@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu::config::Runtime;
-use ordu::store::{PEER_BYTES_MAX, Peers};
+use ordu::internal::store::{PEER_BYTES_MAX, Peers};
 use ordu::{NodeId, Time};
 use serde::Serialize;
 
@@ -146,7 +146,7 @@ impl Wire {
 mod tests {
     use async_trait::async_trait;
     use ordu::Blob;
-    use ordu::store::Payload;
+    use ordu::internal::store::Payload;
     use ordu_transport_tcp::TokioNet;
 
     use super::*;

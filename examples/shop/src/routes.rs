@@ -7,9 +7,9 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::routing::{get, post};
 use axum::{BoxError, Json, Router};
 use futures_util::stream;
+use ordu::error::{NotRunCause, RequestError};
 use ordu::{
-    CallError, EntityCall, EntityError, LogSubscriber, Name, Node, NotRunCause, Position,
-    RequestError, SubscribeError,
+    CallError, EntityCall, EntityError, LogSubscriber, Name, Node, Position, SubscribeError,
 };
 use serde::Deserialize;
 

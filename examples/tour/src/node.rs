@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use ordu::error::WaitError;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
-use ordu::{Context, Node, NodeId, Secret, Turn, WaitError};
+use ordu::{Context, Node, NodeId, Secret, Turn};
 use ordu_console::{AccessLevel, Console};
 use ordu_store_raft::Raft;
 use ordu_transport_mem::{FaultControl, Faulty};

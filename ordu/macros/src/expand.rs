@@ -34,7 +34,7 @@ pub(crate) fn all(actor: &Actor) -> TokenStream {
             #hooks_impl
             #(#messages)*
 
-            #[allow(dead_code, missing_docs, unreachable_pub)]
+            #[allow(dead_code, missing_docs, private_bounds, unreachable_pub)]
             impl #handle {
                 #(#calls)*
             }
@@ -133,14 +133,17 @@ fn actor_impl(actor: &Actor, handle: &Ident) -> TokenStream {
             (_, Some(_)) => quote!(of_log),
             (_, None) => quote!(of),
         };
-        quote!(#(#cfgs)* ::ordu::manual::Handler::#constructor::<#message>())
+        let handler = quote_spanned! {place(method)=>
+            ::ordu::internal::manual::Handler::#constructor::<#message>()
+        };
+        quote!(#(#cfgs)* #handler)
     });
     quote! {
-        impl ::ordu::manual::Actor for #ty {
+        impl ::ordu::Actor for #ty {
             const KIND: &'static str = #kind;
             const VERSION: u32 = #version;
-            const STATE: Option<::ordu::manual::State<Self>> = #state;
-            const METHODS: &'static [::ordu::manual::Handler<Self>] = &[#(#handlers),*];
+            const STATE: Option<::ordu::internal::manual::State<Self>> = #state;
+            const METHODS: &'static [::ordu::internal::manual::Handler<Self>] = &[#(#handlers),*];
             type Env = #env;
             #args
             type Context = #context;
@@ -170,7 +173,7 @@ fn entity_impl(actor: &Actor) -> TokenStream {
     let jobs = jobs(actor).map(|job| {
         let cfgs = &job.cfgs;
         let message = message_name(job);
-        quote!(#(#cfgs)* ::ordu::manual::JobHandler::of::<#message>())
+        quote!(#(#cfgs)* ::ordu::internal::manual::JobHandler::of::<#message>())
     });
     let Options { history, redacted, .. } = &actor.options;
     quote! {
@@ -179,7 +182,7 @@ fn entity_impl(actor: &Actor) -> TokenStream {
             const REDACTED: &'static [&'static str] = &[#(#redacted),*];
             const HAS_START_HOOK: bool = #has_start_hook;
             const HAS_STOP_HOOK: bool = #has_stop_hook;
-            const JOBS: &'static [::ordu::manual::JobHandler<Self>] = &[#(#jobs),*];
+            const JOBS: &'static [::ordu::internal::manual::JobHandler<Self>] = &[#(#jobs),*];
             #(#hooks)*
         }
     }
@@ -223,7 +226,7 @@ fn state(Actor { ty, options, functions, .. }: &Actor) -> TokenStream {
     let merge = functions.iter().filter(|hook| hook.role == Role::Merge).map(|hook| &hook.name);
     quote_spanned! {ty.span()=>
         Some(
-            ::ordu::manual::State::<#ty>::new()
+            ::ordu::internal::manual::State::<#ty>::new()
                 .with_versions(#versions)
                 #(.with_merge(<#ty>::#merge))*
         )
@@ -304,6 +307,19 @@ fn reply_type(Function { output, .. }: &Function) -> TokenStream {
     later(output).map_or_else(|| output.to_token_stream(), ToTokens::to_token_stream)
 }
 
+/// Returns the condition that the arguments and the reply of `method` can be encoded.
+///
+/// All code for the method assumes it, so a missing derive causes one error, where the kind lists
+/// its methods, instead of one for each use. `for<'any>` keeps the compiler from checking it early.
+fn data_bounds(method: &Function) -> TokenStream {
+    // With an attribute such as `with`, a type needs no traits of its own.
+    let parameters = method.parameters.iter().filter(|parameter| parameter.serde.is_empty());
+    let has_reply = matches!(method.role, Role::Method(_)) && method.log_entry.is_none();
+    let types = parameters.map(|parameter| parameter.ty.to_token_stream());
+    let types = types.chain(has_reply.then(|| reply_type(method)));
+    quote!(where #(for<'any> #types: ::ordu::Data),*)
+}
+
 fn message(actor: &Actor, method: &Function) -> TokenStream {
     let cfgs = &method.cfgs;
     let message = message_name(method);
@@ -321,11 +337,12 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
     let derive = needs_derive.then(|| quote!(::ordu::internal::serde::Deserialize));
     let deserialize_impl = (!needs_derive).then(|| deserialize_impl(method));
     let method_impl = method_impl(actor, method);
+    let bounds = data_bounds(method);
     quote_spanned! {place(method)=>
         #(#cfgs)*
         #[derive(::ordu::internal::serde::Serialize, #derive)]
         #[serde(crate = "::ordu::internal::serde", #transparent)]
-        struct #message { #(#fields),* #none }
+        struct #message #bounds { #(#fields),* #none }
 
         #deserialize_impl
 
@@ -343,10 +360,11 @@ fn deserialize_impl(method: &Function) -> TokenStream {
     let fields = given.iter().filter_map(Parameter::field);
     let names = given.iter().map(|parameter| &parameter.name);
     let pairs = names.clone().rfold(quote!(()), |rest, name| quote!((#name, #rest)));
+    let bounds = data_bounds(method);
     let read = quote_spanned!(place(method)=> ::ordu::internal::deserialize_parameters);
     quote_spanned! {place(method)=>
         #(#cfgs)*
-        impl<'de> ::ordu::internal::serde::Deserialize<'de> for #message {
+        impl<'de> ::ordu::internal::serde::Deserialize<'de> for #message #bounds {
             fn deserialize<__D: ::ordu::internal::serde::Deserializer<'de>>(
                 __from: __D,
             ) -> ::core::result::Result<Self, __D::Error> {
@@ -369,11 +387,12 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     let (given, reply) = split_parameters(method);
     let arguments = given.iter().map(|Parameter { name, .. }| quote!(self.#name));
     let redacted = redacted_parameters(method);
+    let bounds = data_bounds(method);
     if let Role::Job(_) = method.role {
         let output = &method.output;
         let body = call(actor, method, arguments);
         return quote_spanned! {place(method)=>
-            impl ::ordu::manual::JobMethod<#ty> for #message {
+            impl ::ordu::internal::manual::JobMethod<#ty> for #message #bounds {
                 const NAME: &'static str = #name;
                 #redacted
                 type Output = #output;
@@ -393,7 +412,7 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
         let arguments = [quote!(actor)].into_iter().chain(arguments).chain([quote!(value)]);
         let body = call(actor, method, arguments);
         return quote_spanned! {place(method)=>
-            impl ::ordu::manual::ReplyMethod<#ty> for #message {
+            impl ::ordu::internal::manual::ReplyMethod<#ty> for #message #bounds {
                 const NAME: &'static str = #name;
                 #redacted
                 type Value = #value;
@@ -417,7 +436,7 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     let parameters = public_parameters(method);
     if let Some(entry) = &method.log_entry {
         return quote_spanned! {place(method)=>
-            impl ::ordu::manual::LogMethod<#ty> for #message {
+            impl ::ordu::internal::manual::LogMethod<#ty> for #message #bounds {
                 const NAME: &'static str = #name;
                 const EXPOSED_PARAMETERS: Option<&'static [(&'static str, &'static str)]> =
                     #parameters;
@@ -436,7 +455,7 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     let only_reads = method.only_reads;
     let context = context_type(actor);
     quote_spanned! {place(method)=>
-        impl ::ordu::manual::Method<#ty> for #message {
+        impl ::ordu::internal::manual::Method<#ty> for #message #bounds {
             const NAME: &'static str = #name;
             const ONLY_READS: bool = #only_reads;
             const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = #parameters;
@@ -502,22 +521,24 @@ fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenSt
     let reply = reply_type(method);
     let (call, begin) = match (flavor, &method.log_entry) {
         _ if matches!(method.role, Role::Job(_)) => {
-            let outcome =
-                quote_spanned!(output.span()=> <#output as ::ordu::manual::JobOutput>::Outcome);
-            (quote!(::ordu::JobCall<#ty, #outcome>), quote!(job))
+            let outcome = quote_spanned! {output.span()=>
+                <#output as ::ordu::internal::manual::JobOutput>::Outcome
+            };
+            (quote!(::ordu::operations::JobCall<#ty, #outcome>), quote!(job))
         }
         _ if filled.is_some() => {
             let value = filled.map(|parameter| &parameter.ty);
-            (quote!(::ordu::ReplyTo<#ty, #value>), quote!(reply_to))
+            (quote!(::ordu::operations::ReplyTo<#ty, #value>), quote!(reply_to))
         }
         (Flavor::Child, _) => (quote!(::ordu::Call<#reply>), quote!(call)),
         (Flavor::Entity, None) => (quote!(::ordu::EntityCall<#ty, #reply>), quote!(call)),
         (Flavor::Entity, Some(entry)) => (quote!(::ordu::LogSubscriber<#entry>), quote!(subscribe)),
     };
+    let bounds = data_bounds(method);
     quote! {
         #(#docs)*
         #(#cfgs)*
-        #visibility fn #name(&self, #(#parameters),*) -> #call {
+        #visibility fn #name(&self, #(#parameters),*) -> #call #bounds {
             self.0.#begin(#message { #(#names),* #none })
         }
     }

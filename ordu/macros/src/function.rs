@@ -68,14 +68,15 @@ fn traits(arguments: TokenStream, ItemFn { sig, .. }: &ItemFn) -> Result<TokenSt
     let env = env.map_or(quote!(()), Type::into_token_stream);
     let version = versions.current();
     let call = quote!(#name(#(#values,)* #context).await);
-    let result =
-        quote_spanned!(sig.output.span()=> ::ordu::manual::Termination::into_result(#call));
+    let result = quote_spanned! {sig.output.span()=>
+        ::ordu::internal::manual::Termination::into_result(#call)
+    };
     Ok(quote! {
-        impl ::ordu::manual::Actor for #name {
+        impl ::ordu::Actor for #name {
             const KIND: &'static str = #kind;
             const VERSION: u32 = #version;
-            const STATE: ::core::option::Option<::ordu::manual::State<Self>> = None;
-            const METHODS: &'static [::ordu::manual::Handler<Self>] = &[];
+            const STATE: ::core::option::Option<::ordu::internal::manual::State<Self>> = None;
+            const METHODS: &'static [::ordu::internal::manual::Handler<Self>] = &[];
             type Env = #env;
             type Args = #args;
             type Context = ::ordu::Context<Self>;
@@ -84,7 +85,7 @@ fn traits(arguments: TokenStream, ItemFn { sig, .. }: &ItemFn) -> Result<TokenSt
 
         #[allow(unused_mut, unused_variables, clippy::all)]
         impl ::ordu::Child for #name {
-            const FUNCTION: ::core::option::Option<::ordu::manual::FunctionBody<Self>> =
+            const FUNCTION: ::core::option::Option<::ordu::internal::manual::FunctionBody<Self>> =
                 Some(|args, mut cx| ::std::boxed::Box::pin(async move { #result }));
 
             async fn create(

@@ -7,6 +7,7 @@ mod expand;
 mod function;
 mod ordered_key;
 mod parse;
+mod reply_methods;
 mod versioned;
 mod versions;
 

@@ -14,8 +14,8 @@ use syn::{
     Visibility, bracketed, parse_quote,
 };
 
-use crate::early_exit;
 use crate::versions::Versions;
+use crate::{early_exit, reply_methods};
 
 /// How many entries a history keeps if the option gives no number.
 const HISTORY_ENTRIES: u64 = 100;
@@ -157,7 +157,7 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
         );
     }
     if !block.generics.params.is_empty() {
-        let advice = "a kind is one type: remove the parameters, or see `ordu::manual`";
+        let advice = "a kind is one type: remove the parameters, or wrap each instance in a type";
         return refuse(&block.generics, advice);
     }
     let Some(name) = last_segment(&ty).map(|segment| segment.ident.clone()) else {
@@ -166,11 +166,29 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
     options.kind.get_or_insert_with(|| default_kind(&name));
     let mut functions = Vec::<Function>::new();
     let mut mistakes = Vec::new();
+    let replies = if flavor == Flavor::Entity { reply_methods::used_in(block) } else { Vec::new() };
     for item in &block.items {
         let ImplItem::Fn(item) = item else { continue };
-        let Some(role) = role(flavor, item)? else { continue };
+        let Some(mut role) = role(flavor, item)? else { continue };
+        if let Role::Method(name) = &role
+            && replies.contains(&item.sig.ident)
+        {
+            let advice = "this method receives a reply, or the outcome of a job; put \
+                          `#[ordu(reply)]` on it";
+            mistakes.push(Error::new_spanned(&item.sig.ident, advice));
+            role = Role::Reply(name.clone());
+        }
         check_role(flavor, &role, &item.sig.ident)?;
-        let next = function(flavor, role, item.clone(), &ty)?;
+        let is_plain = matches!(role, Role::Method(_));
+        let next = match function(flavor, role, item.clone(), &ty) {
+            Ok(next) => next,
+            // This is usually a helper. Without the kind, each use of it would be an error too.
+            Err(mistake) if is_plain => {
+                mistakes.push(mistake);
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
         let is_method = matches!(next.role, Role::Method(_) | Role::Reply(_));
         let returns_option = argument_of("Option", &next.output).is_some();
         if flavor == Flavor::Entity && is_method && !next.only_reads && returns_option {

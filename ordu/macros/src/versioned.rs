@@ -32,9 +32,9 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
             #copy
             #checks
 
-            impl ::ordu::manual::Versioned for #name {
+            impl ::ordu::internal::manual::Versioned for #name {
                 const NAME: &'static str = #text;
-                const VERSIONS: ::ordu::manual::Versions<Self> = #constant;
+                const VERSIONS: ::ordu::internal::manual::Versions<Self> = #constant;
 
                 fn serialize_plain<S: __serde::Serializer>(
                     &self,
@@ -52,13 +52,13 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
 
             impl __serde::Serialize for #name {
                 fn serialize<S: __serde::Serializer>(&self, to: S) -> __Result<S::Ok, S::Error> {
-                    ::ordu::manual::Versioned::#serialize(self, to)
+                    ::ordu::internal::manual::Versioned::#serialize(self, to)
                 }
             }
 
             impl<'de> __serde::Deserialize<'de> for #name {
                 fn deserialize<D: __serde::Deserializer<'de>>(from: D) -> __Result<Self, D::Error> {
-                    ::ordu::manual::Versioned::deserialize_versioned(from)
+                    ::ordu::internal::manual::Versioned::deserialize_versioned(from)
                 }
             }
         };
@@ -81,7 +81,8 @@ fn options(input: &DeriveInput) -> Result<Versions> {
 
 fn check_shape(input: &DeriveInput) -> Result<()> {
     if !input.generics.params.is_empty() {
-        let advice = "a version is one type: remove the parameters, or see `ordu::manual`";
+        let advice =
+            "a version is one type: remove the parameters, or wrap each instance in a type";
         return Err(Error::new_spanned(&input.generics, advice));
     }
     let is_newtype = match &input.data {

@@ -82,12 +82,14 @@ impl Versions {
         self.current() - self.oldest()
     }
 
-    /// Returns a constant of the type `ordu::manual::Versions<ty>`.
+    /// Returns a constant of the type `ordu::internal::manual::Versions<ty>`.
     pub(crate) fn expand(&self, ty: &TokenStream) -> TokenStream {
         let oldest = self.oldest();
         let removed = &self.removed;
         let Some(version) = self.version.as_ref().filter(|_| 0 < self.conversions()) else {
-            return quote!(::ordu::manual::Versions::only(#oldest).with_removed(&[#(#removed),*]));
+            return quote! {
+                ::ordu::internal::manual::Versions::only(#oldest).with_removed(&[#(#removed),*])
+            };
         };
         // A missing conversion shows at the number.
         let span = version.literal.span();
@@ -99,7 +101,7 @@ impl Versions {
             quote_spanned!(span=> |stored| ::core::result::Result::Ok(#value))
         });
         quote_spanned! {span=>
-            ::ordu::manual::Versions::<#ty>::since(#oldest, &[#(#conversions),*])
+            ::ordu::internal::manual::Versions::<#ty>::since(#oldest, &[#(#conversions),*])
                 .with_removed(&[#(#removed),*])
         }
     }

@@ -46,3 +46,8 @@ fn ranges_of_keys_with_another_stored_order_do_not_compile() {
 fn list_of_bytes_gets_a_warning_that_names_a_better_type() {
     trybuild::TestCases::new().compile_fail("tests/ui/byte_lists.rs");
 }
+
+#[test]
+fn first_mistakes_name_their_fix() {
+    trybuild::TestCases::new().compile_fail("tests/ui/first_mistakes.rs");
+}

@@ -44,9 +44,8 @@ pub enum SetCredentialsError {
 /// The node reads the files at an interval, on the blocking threads of tokio. It applies a change
 /// like [`Admin::set_credentials`](crate::admin::Admin::set_credentials) once two reads have
 /// returned the same content. While a file is missing or invalid, the node keeps its credentials,
-/// logs a warning, and reports
-/// [`Problem::InvalidCredentials`](crate::inspect::Problem::InvalidCredentials). The same applies
-/// once the certificate in the files has expired. A file can have 1 MiB.
+/// logs a warning, and reports `invalid-credentials`. The same applies once the certificate in the
+/// files has expired. A file can have 1 MiB.
 #[derive(Clone, Debug)]
 #[must_use = "it takes effect only in a `NodeBuilder`"]
 pub struct CredentialFiles {

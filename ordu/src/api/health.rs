@@ -54,17 +54,19 @@ pub struct Health {
     /// for a readiness probe. A ready node can have problems.
     pub is_ready: bool,
     /// The current problems; empty if the node is healthy.
+    #[doc(hidden)]
     pub problems: Vec<Problem>,
     /// The latest 32 incoming connections that this node has rejected, with one entry per IP
     /// address and code. Anyone who can reach the port can cause these, so they are only warnings.
+    #[doc(hidden)]
     pub rejected_peers: Vec<Problem>,
 }
 
-/// A [`Problem`] as text, which also a node of another release can read.
+/// A problem as text, which also a node of another release can read.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// See [`Problem::code`].
+    /// Names the sort of problem for your alerts, such as `alone`. The guide lists the codes.
     pub code: String,
     /// What is wrong in a few words, for the headline of an alert.
     pub title: String,

@@ -323,7 +323,7 @@ impl NodeBuilder {
     /// ```
     ///
     /// In this example, each game is started with `.precedence(players.to_be_bytes())`; see
-    /// [`StartChild::precedence`](crate::StartChild::precedence).
+    /// [`StartChild::precedence`](crate::operations::StartChild::precedence).
     pub fn conflict_rule(self, rule: impl Into<Rule>) -> Self {
         self.configure(|config| config.rule = rule.into())
     }
@@ -334,7 +334,7 @@ impl NodeBuilder {
     /// A child also counts while it starts, stops, or waits for a restart. If all nodes are full,
     /// further children are [stranded](crate::Supervisor::stranded) until a slot is free. To keep
     /// a child that always fails from holding its slot forever, give it a
-    /// [restart budget](crate::StartChild::budget).
+    /// [restart budget](crate::operations::StartChild::budget).
     pub fn max_children(self, children: usize) -> Self {
         self.configure(|config| config.max_children = Some(children))
     }
@@ -361,9 +361,10 @@ impl NodeBuilder {
 
     /// Sets how many messages can wait in the mailbox of a process. Default: 1,024.
     ///
-    /// When a mailbox is full, a call fails with [`Overloaded`](crate::CallFailure::Overloaded),
-    /// and a [send](crate::Call::send_at_most_once) waits. The mailbox still accepts the one-way
-    /// messages that are already in flight, up to 768 for each peer.
+    /// When a mailbox is full, a call fails with
+    /// [`Overloaded`](crate::error::CallFailure::Overloaded), and a
+    /// [send](crate::Call::send_at_most_once) waits. The mailbox still accepts the one-way messages
+    /// that are already in flight, up to 768 for each peer.
     ///
     /// A call also fails as overloaded if it waits so long that its reply would come too late.
     pub fn mailbox_capacity(mut self, messages: usize) -> Self {

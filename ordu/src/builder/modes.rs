@@ -75,7 +75,8 @@ impl SupervisorConfig {
     ///
     /// ```
     /// use ordu::config::Quorum;
-    /// use ordu::{Node, StartChildError, SupervisorConfig};
+    /// use ordu::error::StartChildError;
+    /// use ordu::{Node, SupervisorConfig};
     ///
     /// # #[ordu::child]
     /// # async fn cart() {}

@@ -68,5 +68,6 @@ pub(crate) fn reason_of(failure: &CallFailure) -> &'static str {
         | CallFailure::UnknownMethod { .. }
         | CallFailure::OtherKind { .. } => "wrong_type",
         CallFailure::UnencodableReply { .. } | CallFailure::ReplyTooLarge { .. } => "other",
+        _ => "other",
     }
 }

@@ -145,8 +145,8 @@ impl<R: Data> Call<R> {
     /// Sends the call as a one-way message, without waiting for the method to run. The message is
     /// delivered at most once, and a child that moves takes its unread messages along in order. If
     /// the mailbox is full, the sender waits, and at the timeout gets
-    /// [`Overloaded`](crate::CallFailure::Overloaded), or `TimedOut` if the connection itself is
-    /// congested.
+    /// [`Overloaded`](crate::error::CallFailure::Overloaded), or `TimedOut` if the connection
+    /// itself is congested.
     ///
     /// For a process on this node, `Ok` means that the message is in its mailbox. For another node,
     /// it means that the message is queued for sending. That message is lost if the session or the

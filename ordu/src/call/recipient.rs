@@ -8,7 +8,7 @@ use ordu_core::{
     CausalToken, ChildId, Command, Name, ProcessId, RequestError, Scope, Target, Time, WriteError,
     wire,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer, ser};
 
 use crate::instance::current::current_process;
 use crate::instance::gate::Receiver;
@@ -18,7 +18,7 @@ use crate::node::Node;
 /// [`Handle`](crate::Handle) convert into it.
 ///
 /// An address can be compared, and stored outside the cluster. [`Node::handle`] turns it into a
-/// handle.
+/// handle. An address that was made from an invalid name cannot be encoded, nor can its handle.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Recipient(pub(crate) To);
 
@@ -30,7 +30,13 @@ pub(crate) enum To {
     Child(Scope, ChildId),
     NamedChild(Scope, Name),
     /// Each use reports why the address is invalid.
+    #[serde(serialize_with = "refuse_invalid", skip_deserializing)]
     Invalid(Box<RequestError>),
+}
+
+/// Nobody could ever call it, and its reason would become a part of the stored format.
+fn refuse_invalid<S: Serializer>(error: &RequestError, _: S) -> Result<S::Ok, S::Error> {
+    Err(ser::Error::custom(format!("its recipient is invalid: {error}")))
 }
 
 impl From<ProcessId> for Recipient {
@@ -159,6 +165,9 @@ impl To {
 
     /// A child is one receiver under its name and under its id.
     pub(crate) fn receiver(&self) -> Receiver {
+        if let Self::Invalid(_) = self {
+            return Receiver(0);
+        }
         let child = self.child().map(|(scope, child)| Self::Child(scope, child));
         Receiver(hash64(&wire::encode(child.as_ref().unwrap_or(self))))
     }

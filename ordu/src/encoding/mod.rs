@@ -56,8 +56,10 @@ const REASON_CHARS_MAX: usize = 400;
 /// The encoding contains the names of fields and variants. A value can be nested 128 levels deep.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot travel between nodes",
-    label = "add `#[derive(Serialize, Deserialize)]` to this type",
-    note = "a process that keeps no state needs `stateless` in `#[ordu::child(..)]` instead"
+    label = "each type in it needs `#[derive(Serialize, Deserialize)]`",
+    note = "an error such as `anyhow::Error` has no encoding; return `Result<T, String>`, or an \
+            error type of your own with these derives",
+    note = "a child that keeps no state needs `stateless` in `#[ordu::child(..)]` instead"
 )]
 pub trait Data: Serialize + DeserializeOwned + Send + 'static {}
 

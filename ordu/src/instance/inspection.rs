@@ -24,7 +24,7 @@ pub(crate) type MailboxLoad = (usize, Duration);
 
 const SHOWN_BYTES_MAX: usize = 64 << 10;
 
-/// Why an [`Inspection`](crate::inspect::Inspection) contains no state.
+/// Why an `Inspection` contains no state.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]

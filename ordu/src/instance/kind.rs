@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ordu_core::CallFailure;
 
@@ -12,6 +13,8 @@ pub(crate) struct Kind {
     name: String,
     methods: Vec<&'static str>,
     env: Contained<Box<dyn Any + Send + Sync>>,
+    /// Only a kind of entity has one.
+    turn_timeout: Option<Duration>,
 }
 
 /// The environment of the process behind a subscription.
@@ -26,7 +29,17 @@ impl Kind {
         methods: Vec<&'static str>,
         env: impl Any + Send + Sync,
     ) -> Arc<Self> {
-        Arc::new(Self { name: name.to_owned(), methods, env: Contained::new(Box::new(env)) })
+        let env = Contained::new(Box::new(env) as Box<dyn Any + Send + Sync>);
+        Arc::new(Self { name: name.to_owned(), methods, env, turn_timeout: None })
+    }
+
+    pub(crate) fn with_turn_timeout(mut self: Arc<Self>, timeout: Duration) -> Arc<Self> {
+        Arc::get_mut(&mut self).expect("the kind is new").turn_timeout = Some(timeout);
+        self
+    }
+
+    pub(crate) fn turn_timeout(&self) -> Option<Duration> {
+        self.turn_timeout
     }
 
     pub(crate) fn subscriber() -> Arc<Self> {

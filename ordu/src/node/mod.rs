@@ -55,8 +55,8 @@ use crate::util::scheduler::Scheduler;
 /// the same name. Dropping all handles does not stop the node or its children.
 ///
 /// After the node has stopped, most operations fail at once with
-/// [`NotReady`](crate::RequestError::NotReady). An operation that was in progress can fail with
-/// [`Interrupted`](crate::RequestError::Interrupted).
+/// [`NotReady`](crate::error::RequestError::NotReady). An operation that was in progress can fail
+/// with [`Interrupted`](crate::error::RequestError::Interrupted).
 ///
 /// # Example
 ///

@@ -4,7 +4,10 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use ordu_core::{CausalToken, ChildError, ChildId, Command, ProcessId, Scope, StartedChild};
+use ordu_core::{
+    Blob, CausalToken, ChildError, ChildId, ChildSpec, Command, ProcessId, Scope, StartedChild,
+    wire,
+};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -30,7 +33,7 @@ use crate::node::operation::{CHILD_TIMEOUT, Operation};
 /// # struct Cart { items: Vec<String> }
 /// # #[ordu::child(kind = "cart")]
 /// # impl Cart { fn add(&mut self, item: String) -> usize { self.items.push(item); 1 } }
-/// async fn discard(cart: CartHandle) -> Result<(), ordu::ChildError> {
+/// async fn discard(cart: CartHandle) -> Result<(), ordu::error::ChildError> {
 ///     let handle = cart.as_handle();
 ///     if let Some(process) = handle.process_id() {
 ///         println!("the cart runs as {process}");
@@ -83,7 +86,7 @@ impl<P> Handle<P> {
     }
 
     /// Returns whether the `ensure` that returned this handle found an existing child with
-    /// different arguments. See [`replace_args`](crate::StartChild::replace_args).
+    /// different arguments. See [`replace_args`](crate::operations::StartChild::replace_args).
     pub fn has_other_args(&self) -> bool {
         self.started.as_ref().is_some_and(|started| started.has_other_args)
     }
@@ -102,7 +105,7 @@ impl<P> Handle<P> {
 
     /// Ends the child and discards its state, wherever it runs. Default timeout: 10 s.
     ///
-    /// What `Ok` promises depends on the [`Mode`](crate::Mode) of the supervisor:
+    /// What `Ok` promises depends on the [`Mode`](crate::config::Mode) of the supervisor:
     ///
     /// * Eventual: a second member stores the end, unless no other member is up. Nodes on the other
     ///   side of a partition run the child until they hear of it.
@@ -147,9 +150,25 @@ impl<P> From<&Handle<P>> for Recipient {
     }
 }
 
+/// The version of [`pack_spec`]'s format.
+const SPEC_FORMAT: u8 = 1;
+
+/// Handles are stored in users' data, where a new field of the specification would change that
+/// data, and an older release would refuse to drop it. So it is stored as bytes with a version.
+pub(crate) fn pack_spec(spec: &ChildSpec) -> Blob {
+    wire::encode(&(SPEC_FORMAT, spec)).into()
+}
+
+fn unpack_spec(bytes: &[u8]) -> Result<Arc<ChildSpec>, String> {
+    match bytes.split_first() {
+        Some((&SPEC_FORMAT, spec)) => wire::decode(spec).map_err(|error| error.to_string()),
+        _ => Err("a later release of Ordu has written this handle; upgrade this node".into()),
+    }
+}
+
 impl<P> Serialize for Handle<P> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (self.route.to(), self.route.spec()).serialize(serializer)
+        (self.route.to(), self.route.spec().map(pack_spec)).serialize(serializer)
     }
 }
 
@@ -158,7 +177,8 @@ impl<'de, P> Deserialize<'de> for Handle<P> {
         let advice = "a handle can only be decoded on a node; outside the cluster, store a `Recipient` \
              instead";
         let node = decoding_node().ok_or_else(|| D::Error::custom(advice))?;
-        let (to, spec) = Deserialize::deserialize(deserializer)?;
+        let (to, spec) = <(To, Option<Blob>)>::deserialize(deserializer)?;
+        let spec = spec.map(|spec| unpack_spec(&spec)).transpose().map_err(D::Error::custom)?;
         Ok(Self::new(Route::new(node, to, spec), None))
     }
 }

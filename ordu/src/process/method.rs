@@ -57,7 +57,8 @@ pub trait Method<P: Actor>: Data {
 }
 
 impl<P: Child> Handle<P> {
-    /// Calls a method that is [written by hand](crate::manual).
+    /// Calls a method that is [written by hand](crate::internal::manual).
+    #[doc(hidden)]
     pub fn call<M: Method<P>>(&self, arguments: M) -> Call<M::Reply> {
         let message = Message::Moved(const { &(P::KIND, M::NAME) }, Box::new(arguments));
         Call::new(Arc::clone(self.route()), message)

@@ -47,18 +47,11 @@ pub trait Actor: Sized + Send + 'static {
 
     /// How the value is encoded; `None` if each start of a process creates a new value. An entity
     /// must have a state, which its store keeps.
-    ///
-    /// The state of a child follows it when its node leaves, and when it moves. If the next node
-    /// cannot decode it, the start fails, and the previous node keeps it for the next attempt.
-    /// The state is lost if the process or its node fails, or if the current message outlasts the
-    /// timeout of a leave.
-    ///
-    /// The encoded state of a child can have 16 MiB. A child with a larger state stays on its node,
-    /// and [health](crate::inspect::Problem::StateTooLarge) names it. A leave or a conflict loses
-    /// such a state, and reports [`Event::StateLost`](crate::Event::StateLost).
+    #[doc(hidden)]
     const STATE: Option<State<Self>>;
 
     /// The methods that other tasks can call.
+    #[doc(hidden)]
     const METHODS: &'static [Handler<Self>];
 
     /// What all actors of this kind on one node share, such as a pool. It is never encoded.
@@ -77,11 +70,19 @@ pub trait Actor: Sized + Send + 'static {
 }
 
 /// The code of a child: an `async fn`, or a struct that handles one call of its methods at a time.
-/// The attribute [`child`](macro@crate::child) implements this trait, and
-/// [`manual`](crate::manual) shows how to do that by hand.
+/// The attribute [`child`](macro@crate::child) implements this trait.
 ///
 /// A *process* is one run of a child, as a task on one node. A restart or a move ends the process,
 /// and begins another one.
+///
+/// The *state* of a struct follows it when its node leaves, and when it moves. If the next node
+/// cannot decode it, the start fails, and the previous node keeps it for the next attempt. The
+/// state is lost if the process or its node fails, or if the current message outlasts the timeout
+/// of a leave.
+///
+/// The encoded state can have 16 MiB. A child with a larger state stays on its node, and health
+/// names it. A leave or a conflict loses such a state, and reports
+/// [`Event::StateLost`](crate::Event::StateLost).
 ///
 /// An error, a panic or an endless wait in one process affects neither other processes nor the
 /// node. Panics of destructors are caught too, with one exception: if the destructor of a local
@@ -98,6 +99,7 @@ pub trait Actor: Sized + Send + 'static {
 )]
 pub trait Child: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
     /// The body, if the child is an `async fn`. It then runs in place of the functions below.
+    #[doc(hidden)]
     const FUNCTION: Option<FunctionBody<Self>> = None;
 
     /// Creates the value of a process that receives no state.
@@ -113,9 +115,10 @@ pub trait Child: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
     /// Runs at each start, with the created value or the received state. This is the place to fill
     /// caches, to set timers, and to join groups.
     ///
-    /// The start must finish within [`start_timeout`](crate::Config::start_timeout). If the child
-    /// is told to stop before that, this future is dropped. Calls to the child wait meanwhile. If
-    /// this method calls a process that may be calling the child, use a short timeout.
+    /// The start must finish within [`start_timeout`](crate::config::Config::start_timeout). If the
+    /// child is told to stop before that, this future is dropped. Calls to the child wait
+    /// meanwhile. If this method calls a process that may be calling the child, use a short
+    /// timeout.
     ///
     /// # Errors
     ///
@@ -143,8 +146,7 @@ pub trait Child: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
         async {}
     }
 
-    /// Returns JSON text that shows the process to operators, in
-    /// [`Admin::inspect_process`](crate::admin::Admin::inspect_process). By default, a process
+    /// Returns JSON text that shows the process to operators, in the console. By default, a process
     /// shows nothing.
     ///
     /// Every member of the cluster can read the text, so leave out secrets. The method runs between
@@ -216,7 +218,7 @@ impl StartError {
 
     /// Creates an error for a start function that has nothing to run. The child ends without a
     /// failure, and is not restarted, regardless of its restart policy. The caller that started the
-    /// child receives [`StartChildError::Ignored`](crate::StartChildError::Ignored).
+    /// child receives [`StartChildError::Ignored`](crate::error::StartChildError::Ignored).
     pub fn ignore() -> Self {
         Self { reason: "there is nothing to run".into(), is_ignored: true }
     }

@@ -203,8 +203,9 @@ pub enum Problem {
         delay: StartDelay,
     },
     /// Some children of one kind have failed on this node at least three times in a row, with or
-    /// without a [budget](crate::Budget). A child has recovered once it has run for
-    /// [`Config::max_backoff`](crate::Config::max_backoff). The child that failed last comes first.
+    /// without a [budget](crate::config::Budget). A child has recovered once it has run for
+    /// [`Config::max_backoff`](crate::config::Config::max_backoff). The child that failed last
+    /// comes first.
     #[error(
         "{count} of the children of kind {kind:?} of supervisor {supervisor:?} keep failing on \
          this node, most recently {} ({reason}); fix the cause",
@@ -343,8 +344,8 @@ pub enum Problem {
     /// This node is a restarted voter, and waits until the leases that it granted have expired.
     #[error("this voter has restarted, and grants no leases yet; wait a few seconds")]
     Abstaining,
-    /// The store needs attention, although calls may still succeed. For example, an [embedded
-    /// store](crate::store::Embedded) is missing a replica or has a failing disk, or one of a
+    /// The store needs attention, although calls may still succeed. For example, an embedded
+    /// store is missing a replica or has a failing disk, or one of a
     /// partitioned store's servers is unreachable.
     #[error("the store is degraded: {reason}")]
     StoreDegraded {
@@ -414,8 +415,8 @@ pub enum Problem {
         queues: Vec<QueueView>,
     },
     /// A wall clock is off by more than
-    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). Skew can change which process
-    /// wins a conflict, and when timers fire.
+    /// [`Config::clock_tolerance`](crate::config::Config::clock_tolerance). Skew can change which
+    /// process wins a conflict, and when timers fire.
     #[error(
         "the clock of node {node} differs by {ahead_ms:+} ms from {}; synchronise the clocks, for \
          example with NTP",

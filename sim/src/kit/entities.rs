@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::sync::Arc;
 
+use ordu::internal::store::Key;
 use ordu::internal::{Sandbox, entity_sandbox, stored_entities};
-use ordu::store::Key;
 use ordu::{Entity, EntityConfig, Name, Node, NodeBuilder, ProcessId};
 
 use crate::kit::client::Testbed;

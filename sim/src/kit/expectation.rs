@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::manual::Actor;
+use ordu::Actor;
 
 use crate::kit::history::seconds;
 use crate::kit::moment::Moment;
@@ -272,7 +272,7 @@ fn one_per_side(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
 }
 
 /// Expects that no two machines run one child, unless one of them is frozen. It is checked every
-/// 50 ms. Under partitions, it holds only in the [exclusive mode](ordu::Mode::Exclusive).
+/// 50 ms. Under partitions, it holds only in the [exclusive mode](ordu::config::Mode::Exclusive).
 pub fn at_most_one() -> Expectation {
     Expectation::new("at_most_one()", Sort::AtMostOne)
 }

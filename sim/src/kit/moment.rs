@@ -5,8 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use ordu::internal::unpack_state;
-use ordu::manual::Actor;
-use ordu::{Child, Node};
+use ordu::{Actor, Child, Node};
 use ordu_core::{ChildId, Scope, Time};
 
 use crate::base::host::Host;

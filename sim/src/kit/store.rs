@@ -17,11 +17,12 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use ordu::NodeBuilder;
-use ordu::internal::{StagedCommit, has_committed, with_shard_bounds};
-use ordu::store::{
-    Commit, CommitId, DueQuery, DueRow, Embedded, HeartbeatUpdate, Key, Manifest, MemoryStore,
-    Page, Partitioned, Read, Row, RowId, Shard, Store, StoreError,
+use ordu::internal::store::{
+    Commit, CommitId, DueQuery, DueRow, Embedded, HeartbeatUpdate, Key, Manifest, Page,
+    Partitioned, Read, Row, RowId, Shard,
 };
+use ordu::internal::{StagedCommit, has_committed, with_shard_bounds};
+use ordu::store::{MemoryStore, Store, StoreError};
 use ordu_core::Blob;
 use ordu_shards::internal::Bounds;
 use ordu_shards::{CallRole, CallView, EntityName};

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu::{Context, Node, ProcessId, Restart, StartChildError, StartError, StopReason};
+use ordu::error::StartChildError;
+use ordu::{Context, Node, ProcessId, Restart, StartError, StopReason};
 
 use crate::harness::{isolated_node, started};
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use ordu::config::{ConflictRule, Contender};
+use ordu::error::StartChildError;
 use ordu::inspect::DeletionReason;
+use ordu::internal::admin::{Exclusion, MovePlan};
 use ordu::placement::{
-    Candidate, Choice, Exclusion, MovePlan, Placement, PlacementStrategy, Rebalance, Requirement,
-    Weight,
+    Candidate, Choice, Placement, PlacementStrategy, Rebalance, Requirement, Weight,
 };
-use ordu::{Node, NodeBuilder, StartChildError};
+use ordu::{Node, NodeBuilder};
 use tokio::time::Instant;
 
 use crate::harness::{Counter, CounterHandle, Rig, codes, node_id, pass, problems, started};

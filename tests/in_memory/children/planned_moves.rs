@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ordu::error::{LeaveError, WriteError};
 use ordu::test::Network;
-use ordu::{Context, Later, LeaveError, Node, NodeBuilder, Restart, StartError, WriteError};
+use ordu::{Context, Later, Node, NodeBuilder, Restart, StartError};
 use ordu_core::internal::Random;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ordu::config::Budget;
+use ordu::error::{CallFailure, ChildError, StartChildError};
 use ordu::inspect::Quarantined;
-use ordu::{
-    Budget, CallError, CallFailure, ChildError, Context, Event, Node, NodeBuilder, Restart,
-    StartChildError, StartError, StartReason,
-};
+use ordu::{CallError, Context, Event, Node, NodeBuilder, Restart, StartError, StartReason};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use ordu::inspect::{KindStats, Problem};
+use ordu::internal::inspect::{KindStats, Problem};
 use ordu::store::Fault;
 use ordu::{Job, JobResult, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use ordu::error::NotRunCause;
 use ordu::store::MemoryStore;
-use ordu::{EntityConfig, EntityError, NotRunCause, Turn, WallTime};
+use ordu::{EntityConfig, EntityError, Turn, WallTime};
 use serde::{Deserialize, Serialize};
 
 const DAY: Duration = Duration::from_secs(86_400);

@@ -3,11 +3,9 @@
 use std::error::Error;
 use std::time::Duration;
 
+use ordu::error::{NotRunCause, RollbackCause};
 use ordu::store::MemoryStore;
-use ordu::{
-    Context, Entity, EntityConfig, EntityError, Name, Node, NodeBuilder, NotRunCause,
-    RollbackCause, Turn,
-};
+use ordu::{Context, Entity, EntityConfig, EntityError, Name, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{pass, started};
@@ -109,7 +107,8 @@ async fn key_over_the_limit_fails_each_use_of_the_handle() {
     let longest = node.entity::<Note>("k".repeat(512));
     assert_eq!(longest.read().await, Ok(String::new()));
     let invalid = node.entity::<Note>("k".repeat(513));
-    let error = EntityError::from(ordu::RequestError::from(invalid.as_handle().key().unwrap_err()));
+    let error =
+        EntityError::from(ordu::error::RequestError::from(invalid.as_handle().key().unwrap_err()));
     assert_eq!(invalid.read().await, Err(error.clone()));
     assert_eq!(invalid.as_handle().exists().await, Err(error));
     assert!(matches!(

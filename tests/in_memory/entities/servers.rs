@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ordu::admin::copy_store;
-use ordu::store::{Fault, Key, MemoryStore, conformance};
+use ordu::internal::store::Key;
+use ordu::store::{Fault, MemoryStore, conformance};
 use ordu::{EntityConfig, Node, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ordu::config::Role;
-use ordu::placement::Fitness;
+use ordu::error::UnknownCause;
+use ordu::internal::admin::Fitness;
 use ordu::store::{Fault, MemoryStore};
 use ordu::test::Network;
-use ordu::{EntityError, Log, Node, NodeBuilder, Turn, UnknownCause};
+use ordu::{EntityError, Log, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

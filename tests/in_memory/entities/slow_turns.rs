@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use ordu::config::Role;
+use ordu::error::{LeaveError, RollbackCause};
 use ordu::store::{Fault, MemoryStore};
-use ordu::{EntityConfig, EntityError, Later, LeaveError, Node, NodeBuilder, RollbackCause, Turn};
+use ordu::{EntityConfig, EntityError, Later, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -34,7 +35,8 @@ struct Customer {
 impl Customer {
     async fn charge(&mut self, takes: Duration, cx: &mut Turn<Self>) {
         cx.env().fetch_add(1, Relaxed);
-        cx.sleep(takes).await;
+        // Unlike `cx.sleep`, this stands for any work, and so can outlast the turn timeout.
+        cx.clock().sleep(takes).await;
         self.payments += 1;
     }
 
@@ -361,4 +363,33 @@ async fn write_creates_an_entity_even_without_a_change() {
         assert_eq!(customer.as_handle().exists().await, Ok(true));
         assert_eq!(node.entity_keys::<Customer>(None, 9).await.unwrap().len(), 1);
     }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Reminder {
+    is_sent: bool,
+}
+
+#[ordu::entity(kind = "reminder")]
+impl Reminder {
+    async fn send_after(&mut self, delay: Duration, cx: &mut Turn<Self>) {
+        cx.sleep(delay).await;
+        self.is_sent = true;
+    }
+
+    fn reply_after(&self, delay: Duration, cx: &Turn<Self>) -> Later<()> {
+        Later::new(cx.sleep(delay))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sleep_beyond_the_turn_timeout_fails_at_once_and_names_the_timer() {
+    let reminder = ordu::test::entity::<Reminder>(()).await;
+    let began = Instant::now();
+    let error = reminder.send_after(HOUR).await.unwrap_err();
+    assert!(error.to_string().contains("use `cx.set_timer`") && error.is_permanent(), "{error}");
+    assert!(began.elapsed() < SECOND);
+
+    assert_eq!(reminder.send_after(SECOND).await, Ok(()));
+    assert_eq!(reminder.reply_after(HOUR).timeout(2 * HOUR).await, Ok(()));
 }

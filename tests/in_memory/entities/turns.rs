@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use ordu::config::Role;
-use ordu::store::{Commit, Fault, HeartbeatUpdate, Key, MemoryStore, Read, Row, Shard, Store};
-use ordu::{
-    Blob, CallError, EntityError, Later, Node, NodeBuilder, NotRunCause, Turn, UnknownCause,
-};
+use ordu::error::{NotRunCause, UnknownCause};
+use ordu::internal::store::{Commit, HeartbeatUpdate, Key, Read, Row, Shard};
+use ordu::store::{Fault, MemoryStore, Store};
+use ordu::{Blob, CallError, EntityError, Later, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{Rig, codes, pass, started};

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use ordu::config::{Quorum, Role};
+use ordu::error::{ChildError, StartChildError};
 use ordu::test::Network;
-use ordu::{ChildError, Context, Handle, Node, NodeBuilder, StartChildError, SupervisorConfig};
+use ordu::{Context, Handle, Node, NodeBuilder, SupervisorConfig};
 
 use crate::harness::pass;
 

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu::config::Quorum;
-use ordu::inspect::Problem;
-use ordu::{Event, Mode, Node, NodeBuilder, RequestError, StartChildError, SupervisorConfig};
+use ordu::config::{Mode, Quorum};
+use ordu::error::{RequestError, StartChildError};
+use ordu::internal::inspect::Problem;
+use ordu::{Event, Node, NodeBuilder, SupervisorConfig};
 use serde::{Deserialize, Serialize};
 use tokio::select;
 use tokio::time::{Instant, sleep};
@@ -130,7 +131,7 @@ async fn children_run_while_enough_nodes_are_up() {
     wait_until("the child to run again", async || cart.as_handle().process_id().is_some()).await;
     assert_eq!(carts.children().len(), 1, "the same child");
     a.abort().await;
-    assert_eq!(carts.quorum().await, Err(ordu::inspect::QueryError::Stopped));
+    assert_eq!(carts.quorum().await, Err(ordu::error::QueryError::Stopped));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use ordu::admin::{EvictError, JoinError, JoinFailure, RejectionKind};
-use ordu::config::{Role, Rule};
+use ordu::admin::{EvictError, JoinError, JoinFailure};
+use ordu::config::{RejectionKind, Role, Rule};
+use ordu::error::RequestError;
 use ordu::inspect::MemberStatus;
-use ordu::{Address, Node, NodeId, RequestError};
+use ordu::{Address, Node, NodeId};
 use ordu_tests::rotation::{Generations, NEW, OLD};
 
 use crate::harness::{Counter, Rig, node_id, pass, started};

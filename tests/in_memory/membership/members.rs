@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use ordu::Address;
 use ordu::admin::EvictError;
 use ordu::config::Role;
-use ordu::inspect::LinkStatus;
-use ordu::{Address, ExitReason, RequestError, WriteError};
+use ordu::error::{RequestError, WriteError};
+use ordu::inspect::ExitReason;
+use ordu::internal::inspect::LinkStatus;
 
 use crate::harness::{Counter, Rig, lone_node, node_id, pass};
 

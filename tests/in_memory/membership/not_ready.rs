@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ordu::inspect::QueryError;
-use ordu::{ChildId, RequestError, WaitError};
+use ordu::ChildId;
+use ordu::error::{QueryError, RequestError, WaitError};
 
 use crate::harness::{Counter, Rig, codes, isolated_node, node_id, some_process, started, waiter};
 use crate::names::registration::assert_name_is_refused;

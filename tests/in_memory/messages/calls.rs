@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ordu::{CallError, CallFailure, Context, EndReason, Node, ProcessId};
+use ordu::error::CallFailure;
+use ordu::inspect::EndReason;
+use ordu::{CallError, Context, Node, ProcessId};
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
 
 use crate::harness::{Counter, Rig, cluster, isolated_node, started, wait_until};

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
+use ordu::error::CallFailure;
 use ordu::test::Network;
-use ordu::{CallError, CallFailure, Context, Node};
+use ordu::{CallError, Context, Node};
 use tokio::time::{Instant, interval};
 
 use crate::harness::pass;

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use ordu::error::LeaveError;
+use ordu::inspect::EndReason;
 use ordu::placement::Rebalance;
-use ordu::{Address, Context, EndReason, LeaveError, Node, NodeId};
+use ordu::{Address, Context, Node, NodeId};
 use ordu_core::Blob;
 use ordu_core::transport::{Lane, SendError, Transport, TransportEvent};
 use ordu_core::wire::{Plane, plane_of};

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ordu::config::{Quorum, Rule, SeedFile};
-use ordu::inspect::{Problem, SeedFailure, StartDelay};
-use ordu::{
-    Budget, ExitReason, LeaveError, Node, NodeBuilder, Secret, SupervisorConfig, WaitError,
-};
+use ordu::config::{Budget, Quorum, Rule, SeedFile};
+use ordu::error::{LeaveError, WaitError};
+use ordu::inspect::{ExitReason, StartDelay};
+use ordu::internal::inspect::{Problem, SeedFailure};
+use ordu::{Node, NodeBuilder, Secret, SupervisorConfig};
 use ordu_tests::rotation::{Generations, NEW, OLD};
 
 use crate::harness::{Counter, Puppet, Rig, codes, pass, problems, started, wait_until};
@@ -295,7 +295,7 @@ async fn children_wait_and_are_reported_while_too_few_members_are_up() {
     let a = started(node("a")).await;
     let start = a.supervisor().ensure::<Puppet>("early", ());
     let early = start.timeout(Duration::from_secs(1)).await;
-    assert!(matches!(early, Err(ordu::StartChildError::TimedOut { .. })), "{early:?}");
+    assert!(matches!(early, Err(ordu::error::StartChildError::TimedOut { .. })), "{early:?}");
     let found = problems(&a).await;
     let [Problem::Delayed { count: 1, delay: StartDelay::TooFewMembers, .. }] = found[..] else {
         panic!("{found:?}")

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use ordu::inspect::NoState;
-use ordu::{CallFailure, Mode, NodeBuilder};
+use ordu::NodeBuilder;
+use ordu::config::Mode;
+use ordu::error::CallFailure;
+use ordu::internal::inspect::NoState;
 
 use crate::harness::{Puppet, Rig, idle, pass};
 

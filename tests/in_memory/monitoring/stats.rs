@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Recorder, SharedString, Unit};
-use ordu::inspect::Problem;
+use ordu::internal::inspect::Problem;
 use ordu::placement::{Candidate, Choice, Placement, PlacementStrategy};
 use ordu::{Node, NodeBuilder, SupervisorConfig};
 use tokio::runtime::Handle;

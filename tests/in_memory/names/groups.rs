@@ -1,6 +1,7 @@
 //! Process groups.
 
-use ordu::{Blob, Context, Groups, Name, Node, ProcessId, RequestError, WriteError};
+use ordu::error::{RequestError, WriteError};
+use ordu::{Blob, Context, Groups, Name, Node, ProcessId};
 use tokio::sync::mpsc;
 
 use crate::harness::{Counter, Rig, idle, lone_node, pass, some_process};

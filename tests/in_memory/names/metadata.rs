@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu::{Blob, Replicas, RequestError, WriteError};
+use ordu::error::{RequestError, WriteError};
+use ordu::{Blob, Replicas};
 
 use crate::harness::lone_node;
 

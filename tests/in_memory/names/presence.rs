@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu::{Gap, GroupEvent, Node, Presence};
+use ordu::Node;
+use ordu::groups::{Gap, GroupEvent, Presence};
 use tokio::time::{Instant, timeout};
 
 use crate::harness::{Rig, codes, pass};

@@ -1,7 +1,8 @@
 //! Invalid names and registries, and causal tokens. `tests/simulated` tests valid names.
 
+use ordu::error::RequestError;
 use ordu::registry::NameError;
-use ordu::{Node, NodeBuilder, ProcessId, RequestError};
+use ordu::{Node, NodeBuilder, ProcessId};
 
 use crate::harness::{Counter, Rig, idle, lone_node};
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu::{Context, Gap, Subscription};
+use ordu::Context;
+use ordu::groups::{Gap, Subscription};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -19,7 +20,7 @@ impl Ticker {
     }
 }
 
-async fn read<T: ordu::manual::Data>(ticks: &mut Subscription<T>) -> Vec<Result<T, Gap>> {
+async fn read<T: ordu::Data>(ticks: &mut Subscription<T>) -> Vec<Result<T, Gap>> {
     let mut all = Vec::new();
     while let Ok(Some(next)) = timeout(Duration::from_secs(10), ticks.next()).await {
         all.push(next);

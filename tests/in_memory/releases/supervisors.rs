@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use ordu::config::Quorum;
+use ordu::inspect::ExitReason;
 use ordu::test::Network;
-use ordu::{Context, ExitReason, Node, NodeBuilder, StartError, SupervisorConfig};
+use ordu::{Context, Node, NodeBuilder, StartError, SupervisorConfig};
 use tokio::time::sleep;
 
 const SECOND: Duration = Duration::from_secs(1);

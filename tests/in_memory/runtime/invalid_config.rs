@@ -8,7 +8,8 @@ use std::time::Duration;
 use ordu::config::{
     ConfigError, IdError, LabelError, OnLeaseExpiry, Quorum, Role, Voters, VotersError,
 };
-use ordu::{Node, NodeBuilder, StartNodeError, SupervisorConfig};
+use ordu::error::StartNodeError;
+use ordu::{Node, NodeBuilder, SupervisorConfig};
 
 use crate::harness::{isolated_node, node_id, waiter};
 

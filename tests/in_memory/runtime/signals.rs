@@ -1,6 +1,8 @@
 //! A node leaves when its program receives a signal.
 
-use ordu::{ExitReason, LeaveError, Node};
+use ordu::Node;
+use ordu::error::LeaveError;
+use ordu::inspect::ExitReason;
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::harness::started;

@@ -1,6 +1,6 @@
 //! The network of `ordu::test`. The guide tests a split and a heal.
 
-use ordu::StartNodeError;
+use ordu::error::StartNodeError;
 use ordu::test::Network;
 
 use crate::harness::{Counter, started};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use ordu::inspect::Problem;
+use ordu::internal::inspect::Problem;
 use ordu::placement::Rebalance;
 use ordu::store::MemoryStore;
 use ordu::{CallError, Clock, Context, Node, NodeBuilder, Replicas, Turn};

@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs};
 
+use ordu::Node;
 use ordu::admin::SetCredentialsError;
 use ordu::config::{Credentials, CredentialsError};
-use ordu::{Node, StartNodeError};
+use ordu::error::StartNodeError;
 use ordu_core::transport::RejectionKind;
 use ordu_fixtures::authority::Authority;
 use ordu_tests::rotation::{Generations, NEW, OLD, probe, rotate, watching};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use ordu::store::Key;
+use ordu::internal::store::Key;
 use ordu_launcher::NodeProcess;
 use ordu_tests::workloads::alarms::ALARMS;
 

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use std::{process, thread};
 
 use futures_util::future::OptionFuture;
-use ordu::inspect::{MemberStatus, Problem};
+use ordu::inspect::MemberStatus;
+use ordu::internal::inspect::Problem;
 use ordu_launcher::wait_for;
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;

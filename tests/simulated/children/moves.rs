@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::admin::{DrainError, EvictError};
+use ordu::error::LeaveError;
 use ordu::placement::Rebalance;
-use ordu::{Context, LeaveError, Node, NodeBuilder, StopReason};
+use ordu::{Context, Node, NodeBuilder, StopReason};
 use ordu_sim::shell::{Cluster, Log, Medium, spawn};
 use ordu_sim::{N1, N2};
 use serde::{Deserialize, Serialize};

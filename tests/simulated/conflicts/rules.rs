@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use ordu::config::{ConflictRule, Contender, Rule};
-use ordu::inspect::ClaimKey;
+use ordu::internal::inspect::ClaimKey;
 use ordu::{Node, NodeBuilder, ProcessId};
 use ordu_sim::{N1, N2, N3};
 

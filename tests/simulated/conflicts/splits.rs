@@ -4,9 +4,11 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu::inspect::{ClaimKey, DeletionReason};
+use ordu::error::CallFailure;
+use ordu::inspect::DeletionReason;
+use ordu::internal::inspect::ClaimKey;
 use ordu::registry::NameEvent;
-use ordu::{CallFailure, Context, Node, ProcessId, StopReason};
+use ordu::{Context, Node, ProcessId, StopReason};
 use ordu_sim::shell::Cluster;
 use ordu_sim::{N1, N2};
 

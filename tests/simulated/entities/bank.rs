@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
 use ordu::admin::copy_store;
-use ordu::store::{MemoryStore, Row, RowId, Store};
+use ordu::internal::store::{Row, RowId};
+use ordu::store::{MemoryStore, Store};
 use ordu_shards::{CallRole, JobId, Step};
 use ordu_sim::seeds;
 use ordu_sim::shell::{Cluster, Log, simulate};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::inspect::Problem;
+use ordu::internal::inspect::Problem;
 use ordu::store::MemoryStore;
 use ordu_sim::Host;
 use ordu_sim::shell::{Cluster, Log, Medium};

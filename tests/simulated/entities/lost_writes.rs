@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use ordu::EntityError;
 use ordu::admin::copy_store;
-use ordu::inspect::Problem;
-use ordu::store::{Key, MemoryStore, Shard};
-use ordu::{EntityError, NotRunCause};
+use ordu::error::NotRunCause;
+use ordu::internal::inspect::Problem;
+use ordu::internal::store::{Key, Shard};
+use ordu::store::MemoryStore;
 use ordu_sim::Host;
 use ordu_sim::shell::{Cluster, Log, Medium};
 use ordu_tests::workloads::alarms::{ALARMS, Alarm, alarm};

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ordu::{EntityError, Turn, UnknownCause};
+use ordu::error::UnknownCause;
+use ordu::{EntityError, Turn};
 use ordu_sim::kit::{RandomFault, Simulation};
 use serde::{Deserialize, Serialize};
 

@@ -6,8 +6,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use ordu::inspect::MemberStatus;
-use ordu::{ChildId, Event, ExitReason};
+use ordu::inspect::{ExitReason, MemberStatus};
+use ordu::{ChildId, Event};
 use ordu_sim::shell::{Cluster, Log, Medium, replay};
 use ordu_sim::{N1, N2, N3, N4, seeds};
 

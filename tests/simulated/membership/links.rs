@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu::inspect::{MemberStatus, Problem};
+use ordu::inspect::MemberStatus;
+use ordu::internal::inspect::Problem;
 use ordu::store::MemoryStore;
 use ordu::{Context, Node};
 use ordu_sim::shell::{Cluster, Medium, spawn};
@@ -257,7 +258,7 @@ fn messages_publications_and_monitors_cross_a_broken_link() {
             tape.push(number, padding).send_at_most_once().await.unwrap();
         }
         assert_eq!(tape.end().await, Ok(Vec::from_iter(0..48)));
-        assert_eq!(ended.await.unwrap().reason, ordu::EndReason::Finished);
+        assert_eq!(ended.await.unwrap().reason, ordu::inspect::EndReason::Finished);
     });
 }
 

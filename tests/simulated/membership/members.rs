@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ordu::Replicas;
 use ordu::admin::EvictError;
-use ordu::{ExitReason, Replicas};
+use ordu::inspect::ExitReason;
 use ordu_sim::N3;
 
 use crate::transports::{Clerk, TIMEOUT, id, members, on_all_transports, on_machines, spawn_idle};

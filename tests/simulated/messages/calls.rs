@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::manual::{Actor, Handler, Method, State};
-use ordu::{CallError, CallFailure, Child, Context, Handle, Later, StartError, Timer};
+use ordu::error::CallFailure;
+use ordu::internal::manual::{Handler, Method, State};
+use ordu::{Actor, CallError, Child, Context, Handle, Later, StartError, Timer};
 use tokio::sync::{Barrier, oneshot};
 
 use crate::transports::{Clerk, on_all_transports};

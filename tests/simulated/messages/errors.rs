@@ -4,7 +4,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu::{CallError, Context, Node, RequestError};
+use ordu::error::RequestError;
+use ordu::{CallError, Context, Node};
 use ordu_sim::shell::{Cluster, Log, Medium, spawn};
 use ordu_sim::{Host, N1, N2, N3};
 

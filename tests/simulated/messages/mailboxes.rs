@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu::{CallError, CallFailure, Context, LeaveError, Node, Restart, StopReason};
+use ordu::error::{CallFailure, LeaveError};
+use ordu::{CallError, Context, Node, Restart, StopReason};
 use ordu_sim::shell::{Cluster, Log, Medium, spawn};
 use ordu_sim::{Host, N1, N2};
 use serde::{Deserialize, Serialize};

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use ordu::error::{RequestError, WriteError};
 use ordu::inspect::DeletionReason;
 use ordu::registry::{NameEvent, ValueChange};
-use ordu::{Blob, CallError, Name, Recipient, Replicas, RequestError, WriteError};
+use ordu::{Blob, CallError, Name, Recipient, Replicas};
 
 use crate::transports::{Clerk, on_all_transports, spawn_idle};
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ordu::{Budget, NodeBuilder};
+use ordu::NodeBuilder;
+use ordu::config::Budget;
 use ordu_sim::shell::{Cluster, Log, Medium};
 use ordu_sim::{N1, N2, N3};
 use serde::{Deserialize, Serialize};

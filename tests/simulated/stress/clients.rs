@@ -4,9 +4,11 @@ use std::error::Error;
 use std::time::Duration;
 
 use madsim::time::Instant;
+use ordu::config::Budget;
+use ordu::error::StartChildError;
 use ordu::internal::start_kind;
 use ordu::placement::Placement;
-use ordu::{Budget, CallError, ChildId, Handle, ProcessId, Replicas, Restart, StartChildError};
+use ordu::{CallError, ChildId, Handle, ProcessId, Replicas, Restart};
 use ordu_sim::kit::Client;
 
 use super::history::{AcceptedChild, SharedHistory};

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ordu::{CallError, ChildId, EndReason, Node, ProcessId, Restart, StartReason};
+use ordu::inspect::EndReason;
+use ordu::{CallError, ChildId, Node, ProcessId, Restart, StartReason};
 use ordu_sim::Host;
 
 /// The history of one run.

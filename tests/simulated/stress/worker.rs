@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::manual::{Actor, Handler, Method, State};
-use ordu::{Child, Context, Handle, Later, ProcessId, StartError, StopReason};
+use ordu::internal::manual::{Handler, Method, State};
+use ordu::{Actor, Child, Context, Handle, Later, ProcessId, StartError, StopReason};
 use ordu_sim::Host;
 use ordu_sim::kit::{Simulation, Testbed};
 use serde::{Deserialize, Serialize};

@@ -143,6 +143,14 @@ pub enum NotRunCause {
     /// node has stopped.
     #[error(transparent)]
     Undelivered(Box<CallError>),
+    /// The entity runs on a later release of Ordu, which has a cause that this one lacks.
+    #[error("{reason}")]
+    Other {
+        /// The text of that cause.
+        reason: String,
+        /// See [`EntityError::is_permanent`](crate::EntityError::is_permanent).
+        is_permanent: bool,
+    },
 }
 
 /// Why the outcome of a call is [unknown](EntityError::Unknown).
@@ -210,7 +218,7 @@ impl EntityError {
 }
 
 impl NotRunCause {
-    fn is_permanent(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         match self {
             Self::NoShard { .. } | Self::DeletionBlocked { .. } => false,
             Self::Refused { failure, .. } => failure.is_permanent(),
@@ -222,6 +230,7 @@ impl NotRunCause {
             | Self::JobSuperseded
             | Self::WritesLost { .. }
             | Self::Invalid { .. } => true,
+            Self::Other { is_permanent, .. } => *is_permanent,
         }
     }
 }

@@ -8,3 +8,4 @@ pub(crate) mod error;
 pub(crate) mod fair_queue;
 pub(crate) mod idempotency;
 pub(crate) mod protocol;
+mod wire_cause;

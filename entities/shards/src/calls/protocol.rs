@@ -8,6 +8,7 @@ use ordu_core::{Blob, CallFailure, Name, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::calls::error::NotRunCause;
+use crate::calls::wire_cause;
 use crate::rollback::RollbackCause;
 use crate::rows::FeedCursor;
 use crate::store::CommitId;
@@ -182,7 +183,7 @@ pub enum Response {
     /// Whether the entity or the stored call of the request exists.
     Exists(bool),
     /// The turn was rolled back.
-    RolledBack(RollbackCause),
+    RolledBack(#[serde(with = "wire_cause")] RollbackCause),
     /// The entity cannot read the message. Nothing has run.
     Refused(CallFailure),
     /// An earlier call had this idempotency key, and another message. Nothing has run.
@@ -214,5 +215,5 @@ pub enum Response {
     /// The shard with this name is halted, because its store has lost commits. Nothing has run.
     WritesLost(String),
     /// Nothing has run, for another reason.
-    NotRun(NotRunCause),
+    NotRun(#[serde(with = "wire_cause")] NotRunCause),
 }

@@ -25,7 +25,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use ordu::Blob;
-use ordu::store::{Shard, StoreError};
+use ordu::internal::store::Shard;
+use ordu::store::StoreError;
 
 use crate::call::ProcedureCall;
 use crate::partitions::outbox_entry::Writes;

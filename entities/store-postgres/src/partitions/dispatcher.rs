@@ -15,8 +15,9 @@ use futures_util::StreamExt;
 use futures_util::future::select;
 use futures_util::stream::FuturesUnordered;
 use ordu::Blob;
+use ordu::internal::store::{Commit, RowId};
 use ordu::internal::{Backoff, Random};
-use ordu::store::{Commit, RowId, StoreError};
+use ordu::store::StoreError;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 

@@ -25,10 +25,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::join3;
 use ordu::Blob;
-use ordu::store::{
-    Commit, DueQuery, DueRow, Key, Page, Partitioned, Read, Row, RowId, Shard, StoreError,
-    StoreErrorKind,
+use ordu::internal::store::{
+    Commit, DueQuery, DueRow, Key, Page, Partitioned, Read, Row, RowId, Shard,
 };
+use ordu::store::{StoreError, StoreErrorKind};
 use tokio::time::{sleep, timeout};
 
 use crate::Postgres;

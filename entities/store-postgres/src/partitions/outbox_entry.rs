@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ordu::Blob;
-use ordu::store::{Commit, Row, RowId};
+use ordu::internal::store::{Commit, Row, RowId};
 
 use crate::procedures::OutboxEntry;
 

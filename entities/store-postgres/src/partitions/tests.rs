@@ -1,6 +1,7 @@
 //! The routines and the outbox on a plain server, and the contract of a store on real Citus.
 
-use ordu::store::{Manifest, Store, conformance};
+use ordu::internal::store::Manifest;
+use ordu::store::{Store, conformance};
 
 use super::*;
 use crate::procedures::OutboxEntry;
@@ -48,6 +49,17 @@ async fn arrived(store: &Postgres) -> String {
 #[test]
 fn each_table_and_routine_is_named_with_its_schema() {
     assert_names_have_schema(STEPS);
+}
+
+/// A database never runs a migration twice, so an edit of this one would reach only new databases.
+/// Comments and layout may change.
+#[test]
+fn golden_first_migration_keeps_its_statements() {
+    let words = |script: &'static str| {
+        let code = script.lines().map(|line| line.split("--").next().unwrap_or_default());
+        Vec::from_iter(code.flat_map(str::split_whitespace))
+    };
+    assert!(words(STEPS[0]) == words(include_str!("../../tests/golden/citus-schema-1.sql")));
 }
 
 #[tokio::test]

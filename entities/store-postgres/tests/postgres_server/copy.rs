@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::admin::{CopyError, CopyReport, copy_store};
-use ordu::store::{Commit, Due, DueQuery, Key, Manifest, MemoryStore, Read, Row, Shard, Store};
+use ordu::internal::store::{Commit, Due, DueQuery, Key, Read, Row, Shard};
+use ordu::store::{MemoryStore, Store};
 use ordu::{Node, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 
@@ -49,7 +50,7 @@ async fn assert_whole(store: impl Store, shards: u32) -> Node {
             Ok(key)
         );
         let other = tally(&node, key).add(key + 1).idempotency_key("first").timeout(TIMEOUT);
-        assert_eq!(other.await, Err(ordu::NotRunCause::IdempotencyKeyReused.into()));
+        assert_eq!(other.await, Err(ordu::error::NotRunCause::IdempotencyKeyReused.into()));
         assert_eq!(tally(&node, key).add(0).timeout(TIMEOUT).await, Ok(key));
         assert_eq!(tally(&node, key).last_notes().timeout(TIMEOUT).await, Ok(vec![key]));
     }
@@ -115,8 +116,7 @@ async fn idle_service_and_interruption_leave_a_target_that_no_node_serves() {
     assert_eq!(copy_now(&from, &to, 0).await, Err(CopyError::InvalidShards(0)));
     let differs = CopyError::TargetDiffers { cluster: "ordu".into(), shards: 4 };
     assert_eq!(copy_now(&from, &to, 5).await, Err(differs));
-    let Manifest { shards, .. } =
-        copy_store(&from, &to, None, |_| ready(())).await.unwrap().manifest;
+    let shards = copy_store(&from, &to, None, |_| ready(())).await.unwrap().shards;
     assert_eq!(copy_now(&from, &to, 4).await, Err(CopyError::TargetNotEmpty));
     assert_whole(to, shards).await;
 }

@@ -2,7 +2,8 @@
 
 use std::convert::Infallible;
 
-use ordu::store::{Commit, Due, DueQuery, Key, Read, Row, RowRange, Selection, Shard, Store};
+use ordu::internal::store::{Commit, Due, DueQuery, Key, Read, Row, RowRange, Selection, Shard};
+use ordu::store::Store;
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};

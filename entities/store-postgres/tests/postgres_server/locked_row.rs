@@ -1,7 +1,7 @@
 //! Another session holds a row of `ordu_shards`, as a forgotten transaction does.
 
 use futures_util::future::join_all;
-use ordu::store::Key;
+use ordu::internal::store::Key;
 use ordu_store_postgres::{Postgres, TestServer};
 
 use crate::{NO_FSYNC, TIMEOUT, Tally, node};

@@ -15,8 +15,10 @@ mod urls;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use ordu::store::{Commit, Due, DueQuery, Key, Manifest, Read, Row, Shard, Store, StoreError};
-use ordu::{EntityError, Log, Node, NodeBuilder, StartNodeError, Turn, UnknownCause, WallTime};
+use ordu::error::{StartNodeError, UnknownCause};
+use ordu::internal::store::{Commit, Due, DueQuery, Key, Manifest, Read, Row, Shard};
+use ordu::store::{Store, StoreError};
+use ordu::{EntityError, Log, Node, NodeBuilder, Turn, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::time::{sleep, timeout};
 

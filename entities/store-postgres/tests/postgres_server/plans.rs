@@ -1,9 +1,10 @@
 //! A session keeps its plans, also those that it has made for empty tables.
 
 use ordu::WallTime;
-use ordu::store::{
-    Commit, Due, DueQuery, DueRow, Key, Read, Row, RowId, RowRange, Selection, Shard, Store,
+use ordu::internal::store::{
+    Commit, Due, DueQuery, DueRow, Key, Read, Row, RowId, RowRange, Selection, Shard,
 };
+use ordu::store::Store;
 use ordu_store_postgres::{Postgres, TestServer};
 
 use crate::{NO_FSYNC, opened, shard};

@@ -1,7 +1,8 @@
 //! Several stores in one database.
 
 use futures_util::future::try_join_all;
-use ordu::store::{Key, Store, conformance};
+use ordu::internal::store::Key;
+use ordu::store::{Store, conformance};
 use ordu_store_postgres::{Postgres, TestServer};
 
 use crate::{NO_FSYNC, assert_refused, commit, manifest, node, opened};

@@ -1,7 +1,8 @@
 //! A primary that has lost the link to its synchronous standby.
 
 use futures_util::future::join_all;
-use ordu::store::{Key, Store};
+use ordu::internal::store::Key;
+use ordu::store::Store;
 use ordu_store_postgres::{Postgres, TestServer};
 
 use crate::{NO_FSYNC, commit, errors_of_all_operations, eventually, manifest, opened};

@@ -114,7 +114,7 @@ async fn copy(arguments: &ArgMatches) -> Outcome {
     let to = open(text(arguments, "TO"), true).await?;
     let shards = arguments.get_one("shards").copied();
     let copied = copy_store(&*from, &*to, shards, tokio::time::sleep).await?;
-    Ok(format!("copied {} entities into {} shards\n", copied.entities, copied.manifest.shards))
+    Ok(format!("copied {} entities into {} shards\n", copied.entities, copied.shards))
 }
 
 /// Joins the cluster as a client.

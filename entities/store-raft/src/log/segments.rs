@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk::Directory;
 use crate::engine::{File, Volume, damage};
 use crate::frame::{self, HEADER_BYTES, parse, read_small_file, small_file};
+use crate::protocol::own_form::{self, HasForm};
 use crate::protocol::{Entry, LogId, Vote, encode_onto, weight};
 
 const MANIFEST: &str = "log";
@@ -33,8 +34,10 @@ const PADDING_BYTES: u64 = 256 << 10;
 
 #[derive(Default, Serialize, Deserialize)]
 struct LogManifest {
+    #[serde(with = "own_form")]
     vote: Option<Vote>,
     /// The last entry that was removed from the beginning.
+    #[serde(with = "own_form")]
     purged: Option<LogId>,
     /// The oldest comes first.
     segments: VecDeque<Segment>,
@@ -220,7 +223,8 @@ impl Segments {
                 };
                 frames.require(position + 1)?;
                 let content = self.cache.insert(frames).content(position as usize);
-                let entry: Entry = parse(content)?;
+                let entry = Entry::from_form(parse(content)?);
+                let entry = entry.ok_or_else(|| damage("an entry is invalid"))?;
                 if entry.log_id.index != index {
                     return Err(damage(format!("entry {index} is out of place")));
                 }
@@ -244,7 +248,7 @@ impl Segments {
         let mut bytes = Vec::with_capacity(entries.iter().map(weight).sum());
         for entry in entries {
             assert_eq!(entry.log_id.index, segment.entries.end, "a segment has no gap");
-            frame::push(&mut bytes, segment.number, |bytes| encode_onto(entry, bytes));
+            frame::push(&mut bytes, segment.number, |bytes| encode_onto(&entry.to_form(), bytes));
             segment.entries.end += 1;
         }
         let offset = segment.bytes;

@@ -4,7 +4,7 @@
 use std::sync::{Arc, RwLock};
 
 use openraft::EntryPayload;
-use ordu::store::Commit;
+use ordu::internal::store::Commit;
 
 use crate::engine::Tree;
 use crate::protocol::{Command, Entry, Head, Membership, Response, weight};

@@ -12,7 +12,7 @@ use std::io;
 use std::ops::Range;
 
 use ordu::WallTime;
-use ordu::store::{Due, DueRow, Key, Row, RowId};
+use ordu::internal::store::{Due, DueRow, Key, Row, RowId};
 
 use crate::engine::damage;
 

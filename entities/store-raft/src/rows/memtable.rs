@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use ordu::Blob;
-use ordu::store::{Row, RowId};
+use ordu::internal::store::{Row, RowId};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use crate::engine::{Batch, ScanOrder, Tree};

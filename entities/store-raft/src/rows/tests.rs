@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use ordu::store::{RowRange, Shard};
+use ordu::internal::store::{RowRange, Shard};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use ordu::config::{BoxFuture, Runtime};
-use ordu::store::{Commit, Due, Key, Payload, Peers, Row, Shard};
+use ordu::internal::store::{Commit, Due, Key, Payload, Peers, Row, Shard};
 use ordu::{NodeId, Time, WallTime};
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::config::{BoxFuture, Runtime};
-use ordu::inspect::Problem;
+use ordu::error::UnknownCause;
+use ordu::internal::inspect::Problem;
 use ordu::store::Store;
-use ordu::{
-    Address, Blob, EntityError, Node, NodeBuilder, NodeId, Time, Turn, UnknownCause, WallTime,
-};
+use ordu::{Address, Blob, EntityError, Node, NodeBuilder, NodeId, Time, Turn, WallTime};
 use ordu_store_raft::{Raft, SimulatedDisk};
 use ordu_transport_mem::{Config, Hub, Mem};
 use ordu_transport_tcp::TokioNet;

@@ -7,10 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use ordu::store::{
-    Due, DueQuery, Embedded, Read, Row, RowId, RowRange, Selection, Store, StoreError,
-    StoreErrorKind,
-};
+use ordu::internal::store::{Due, DueQuery, Embedded, Read, Row, RowId, RowRange, Selection};
+use ordu::store::{Store, StoreError, StoreErrorKind};
 use ordu::{Blob, Node, WallTime};
 use ordu_store_raft::{Backup, Raft};
 use tempfile::TempDir;

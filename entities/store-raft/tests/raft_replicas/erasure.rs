@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use ordu::store::{Row, RowId};
+use ordu::internal::store::{Row, RowId};
 use ordu_store_raft::{Raft, SimulatedDisk};
 use tempfile::TempDir;
 

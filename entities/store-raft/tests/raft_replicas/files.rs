@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ordu::admin::copy_store;
-use ordu::store::{
-    Commit, Embedded, Manifest, MemoryStore, ROW_KEY_BYTES_MAX, Row, Store, StoreErrorKind,
-    conformance,
-};
-use ordu::{Node, NodeBuilder, StartNodeError};
+use ordu::error::StartNodeError;
+use ordu::internal::store::{Commit, Embedded, Manifest, ROW_KEY_BYTES_MAX, Row};
+use ordu::store::{MemoryStore, Store, StoreErrorKind, conformance};
+use ordu::{Node, NodeBuilder};
 use ordu_store_raft::{Backup, Raft};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ordu::Node;
-use ordu::store::{Row, RowId};
+use ordu::internal::store::{Row, RowId};
 use ordu_store_raft::Raft;
 use tempfile::TempDir;
 

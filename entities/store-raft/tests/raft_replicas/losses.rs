@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu::store::{Row, Store};
+use ordu::internal::store::Row;
+use ordu::store::Store;
 use ordu_store_raft::ReplicaState;
 use tokio::time::{sleep, timeout};
 

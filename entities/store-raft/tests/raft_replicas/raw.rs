@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ordu::store::{Commit, Key, Manifest, Row, RowId, Shard, Store, StoreError};
+use ordu::internal::store::{Commit, Key, Manifest, Row, RowId, Shard};
+use ordu::store::{Store, StoreError};
 
 pub(crate) type Writes = Vec<(RowId, Option<Row>)>;
 

@@ -1,7 +1,9 @@
 //! A store on small disks refuses to grow, and stays usable.
 
-use ordu::store::{Commit, Row, Store};
-use ordu::{EntityError, RollbackCause};
+use ordu::EntityError;
+use ordu::error::RollbackCause;
+use ordu::internal::store::{Commit, Row};
+use ordu::store::Store;
 use ordu_store_raft::ReplicaState;
 
 use crate::cluster::{Cluster, Counter, NAMES, add, degradation, pass};

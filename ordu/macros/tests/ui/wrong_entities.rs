@@ -38,6 +38,8 @@ impl WithReason {
     fn stop(&mut self, _reason: ordu::StopReason) {}
 }
 
+#[derive(Default, Serialize, Deserialize)]
+#[serde(crate = "ordu::internal::serde")]
 struct WithContext;
 
 #[ordu::entity(kind = "cart")]
@@ -45,6 +47,8 @@ impl WithContext {
     fn add(&mut self, _cx: &mut ordu::Context<Self>) {}
 }
 
+#[derive(Default, Serialize, Deserialize)]
+#[serde(crate = "ordu::internal::serde")]
 struct WithTurn;
 
 #[ordu::child(kind = "cart")]

@@ -1,8 +1,11 @@
 #[ordu::child(kind = "cart")]
 struct Cart;
 
-#[ordu::child(kind = "cart")]
-impl Cart {
+#[derive(Default)]
+struct Borrower;
+
+#[ordu::child(kind = "cart", stateless)]
+impl Borrower {
     fn borrows(&self, _item: &str) {}
 }
 

@@ -79,7 +79,7 @@ impl Admin {
     /// timeout: 30 s.
     ///
     /// If the evicted member is down, the cluster forgets it, as if it had left. An evicted node
-    /// stops with [`ExitReason::Evicted`](crate::ExitReason::Evicted) once it hears of the
+    /// stops with [`ExitReason::Evicted`](crate::inspect::ExitReason::Evicted) once it hears of the
     /// eviction. The node can join again after a restart, unless the list of members excludes it
     /// ([`Admin::set_members`]). A node can evict itself. The last live member cannot be evicted.
     ///
@@ -100,8 +100,9 @@ impl Admin {
     /// Restricts the membership to `nodes`. Default timeout: 5 s.
     ///
     /// Members that are not on the list leave the cluster, and stop with
-    /// [`ExitReason::NotListed`](crate::ExitReason::NotListed). Nodes that are not on the list also
-    /// stop when they try to join. If two lists are set concurrently, the later one applies.
+    /// [`ExitReason::NotListed`](crate::inspect::ExitReason::NotListed). Nodes that are not on the
+    /// list also stop when they try to join. If two lists are set concurrently, the later one
+    /// applies.
     ///
     /// When the operation completes, the list applies on this node. Other members receive the list
     /// after a network delay, and can [wait](Node::wait_for) for it with the returned causal token.
@@ -193,6 +194,7 @@ impl Admin {
     /// }
     /// # }
     /// ```
+    #[doc(hidden)]
     pub fn links(&self) -> Operation<Result<Vec<LinkView>, QueryError>> {
         Operation::query(&self.node, ordu_core::Node::links)
     }
@@ -246,7 +248,7 @@ impl Admin {
     }
 
     /// Runs `percent` percent of the children of `kind` on the members with its highest
-    /// [version](crate::manual::Actor::VERSION), and the others on the remaining members. Default
+    /// [version](crate::Actor::VERSION), and the others on the remaining members. Default
     /// timeout: 5 s.
     ///
     /// The children move with their states. A higher percentage only adds children, and 0 moves all
@@ -292,10 +294,10 @@ impl Admin {
     /// [Cordons](Admin::cordon) the member `node`, and moves all its children to other members,
     /// with their states. Completes when the member runs no children. Default timeout: 5 min.
     ///
-    /// Up to [`max_concurrent_moves`](crate::Config::max_concurrent_moves) children move at a time,
-    /// even while rebalancing is off or paused. [`plan_moves`](crate::Supervisor::plan_moves) shows
-    /// the moves in advance, [`Admin::cordons`] shows the progress, and [`Admin::uncordon`] cancels
-    /// the drain.
+    /// Up to [`max_concurrent_moves`](crate::config::Config::max_concurrent_moves) children move at
+    /// a time, even while rebalancing is off or paused.
+    /// The command `ordu plan --without` shows the moves in advance, [`Admin::cordons`]
+    /// shows the progress, and [`Admin::uncordon`] cancels the drain.
     ///
     /// Returns an error if the member loses a state, or stops before it is empty.
     ///

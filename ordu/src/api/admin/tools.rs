@@ -45,6 +45,7 @@ impl Admin {
     ///
     /// Fails like a [call](crate::Call) if the process has ended, if its node is unreachable, or if
     /// the process itself waits for the caller.
+    #[doc(hidden)]
     pub fn inspect_process(&self, process: &ProcessId) -> Operation<Result<Inspection, CallError>> {
         let node = self.node.clone();
         let process = process.clone();
@@ -61,6 +62,7 @@ impl Admin {
 
     /// Asks this node and each member that is not down for its health and its kinds of entities.
     /// The entry is `None` for a member that did not reply in time. Default timeout: 5 s.
+    #[doc(hidden)]
     pub fn survey(&self) -> Operation<BTreeMap<NodeId, Option<MemberReport>>> {
         let node = self.node.clone();
         Operation::new((), TIMEOUT, |(), timeout| async move { survey::run(&node, timeout).await })
@@ -80,6 +82,7 @@ impl Admin {
     /// If no member declares a supervisor any more, the result has `#` and the 16 digits of a hash
     /// in place of its name. [`Node::supervisor_named`](crate::Node::supervisor_named) accepts this
     /// form.
+    #[doc(hidden)]
     pub fn supervisors(&self) -> Vec<(String, Mode)> {
         let domains = self.node.domains();
         let with_children = self.node.view().supervisors();
@@ -91,6 +94,7 @@ impl Admin {
 
     /// Returns the names of `default` and of the registries that any member
     /// [declares](crate::NodeBuilder::registry), ordered by name.
+    #[doc(hidden)]
     pub fn registries(&self) -> Vec<String> {
         self.node.known_names(Namespace::Registry)
     }

@@ -164,7 +164,8 @@ impl Groups {
     /// timeout: 5 s.
     ///
     /// Waits until the other nodes know of the subscription, but for at most half a second. If one
-    /// stays silent, the stream yields a [`Gap`](crate::Gap) once it has answered or is down.
+    /// stays silent, the stream yields a [`Gap`](crate::groups::Gap) once it has answered or is
+    /// down.
     ///
     /// Each subscription is a member of the group, so it costs a small entry on every node.
     pub fn subscribe<T: Data>(

@@ -37,7 +37,7 @@ use crate::node::operation::{Operation, TIMEOUT};
 /// events in all. For a large audience, give only the speakers a presence.
 ///
 /// ```
-/// use ordu::GroupEvent;
+/// use ordu::groups::GroupEvent;
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {

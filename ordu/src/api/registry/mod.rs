@@ -40,7 +40,9 @@ pub use crate::api::registry::subscription::{NameEvent, NameEvents};
 /// # Example
 ///
 /// ```
-/// async fn announce(node: &ordu::Node, worker: ordu::ProcessId) -> Result<(), ordu::WriteError> {
+/// use ordu::error::WriteError;
+///
+/// async fn announce(node: &ordu::Node, worker: ordu::ProcessId) -> Result<(), WriteError> {
 ///     let registry = node.registry();
 ///     registry.register("printer", &worker).value("second floor").await?;
 ///     if let Some(holder) = registry.lookup("printer") {

@@ -35,12 +35,15 @@ pub struct Stats {
     /// The members that the node knows, including itself. Omits each status without a member.
     pub members: BTreeMap<MemberStatus, usize>,
     /// The children of the whole cluster, by kind. After 64 kinds, the rest counts as `(other)`.
+    #[doc(hidden)]
     pub children: BTreeMap<String, ChildCounts>,
     /// The processes of this node, by kind, with the same limit. The kind of a spawned function is
     /// `function`. A kind of entity has its queues here, and no processes.
+    #[doc(hidden)]
     pub processes: BTreeMap<String, ProcessStats>,
     /// Up to 8 queues of the processes and entities on this node, the longest first. Queues in
     /// which a message has waited for 1 s precede all others.
+    #[doc(hidden)]
     pub longest_queues: Vec<QueueView>,
     /// The names in all registries of the cluster.
     pub names: usize,
@@ -49,6 +52,7 @@ pub struct Stats {
     /// The calls of this node that have returned a reply or an error.
     pub calls: u64,
     /// The latencies of one in 16 of these calls.
+    #[doc(hidden)]
     pub call_latency: Histogram,
     /// How many one-way messages this node has dropped without being able to tell their sender.
     ///
@@ -62,13 +66,16 @@ pub struct Stats {
     /// and publications that a subscription skipped.
     pub dropped_messages: u64,
     /// The frames to and from each member. The numbers end when the cluster forgets the member.
+    #[doc(hidden)]
     pub peers: BTreeMap<NodeId, Traffic>,
     /// The longest time that the state machine took for one input in the last one to two minutes.
     pub longest_input: Duration,
     /// Stranded children, leases and journals, from the last reading of the state machine.
     /// All are zero before the first reading, and after the node has stopped.
+    #[doc(hidden)]
     pub machine: MachineStats,
     /// The shards and entities on this node.
+    #[doc(hidden)]
     pub entities: EntityStats,
 }
 
@@ -92,7 +99,7 @@ pub struct ProcessStats {
     pub messages: usize,
     /// The unread messages in the fullest mailbox.
     pub mailbox_len_max: usize,
-    /// The highest [age](crate::inspect::Inspection::mailbox_age) of a mailbox.
+    /// The highest age of a mailbox.
     pub mailbox_age_max: Duration,
 }
 

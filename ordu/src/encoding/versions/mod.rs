@@ -77,7 +77,7 @@ type Conversion<T> = fn(Stored<'_>) -> Result<T, EncodingError>;
 ///
 /// ```
 /// use ordu::Upgrade;
-/// use ordu::manual::Versions;
+/// use ordu::internal::manual::Versions;
 ///
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct First;
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct Second;

@@ -24,6 +24,7 @@ const RUN_CLOCK_SLACK: Duration = Duration::from_secs(5);
 impl EntityAdmin {
     /// Returns what this node's release lets an operator use: the methods with `pub`, `pub(..)` or
     /// `#[ordu(expose)]`, and the logs with that attribute. Reply methods are never included.
+    #[doc(hidden)]
     pub fn methods(&self) -> Result<Vec<PublicMethod>> {
         let mut methods = self.code()?.public_methods().to_vec();
         methods.retain(|method| self.by.is_operator || method.is_exposed());
@@ -31,11 +32,12 @@ impl EntityAdmin {
     }
 
     /// Fails if [`call`](Self::call) would refuse this method or these arguments. Nothing runs.
+    #[doc(hidden)]
     pub fn check_call(&self, call: &MethodCall) -> Result<()> {
         self.method_for(call, false).map(drop)
     }
 
-    /// Calls one of the [methods](Self::methods), and returns its reply. See
+    /// Calls a method with `pub`, `pub(..)` or `#[ordu(expose)]`, and returns its reply. See
     /// [`EntityCall::idempotency_key`](crate::EntityCall::idempotency_key) for that parameter.
     pub async fn call(
         &self,
@@ -111,6 +113,7 @@ impl EntityAdmin {
     }
 
     /// Fails if [`call_in_run`](Self::call_in_run) would refuse this name now.
+    #[doc(hidden)]
     pub fn check_run(&self, run: &str) -> Result<()> {
         let invalid = |reason: &str| Err(EntityAdminError::invalid("run", reason));
         let plain = run.rsplit_once('-').map_or(run, |(plain, _)| plain);
@@ -140,6 +143,7 @@ impl EntityAdmin {
 
     /// Subscribes to a log with `#[ordu(expose)]`, like a [`LogSubscriber`] that begins `after`
     /// this position. The entries are MessagePack.
+    #[doc(hidden)]
     pub fn subscribe(
         &self,
         key: Name,

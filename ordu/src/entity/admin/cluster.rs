@@ -25,8 +25,8 @@ impl Admin {
         self.node.entity_store().stuck_calls(self.node.cluster_time())
     }
 
-    /// Resumes every shard in the cluster that has halted because the store [lost
-    /// writes](crate::inspect::Problem::WritesLost), and returns their names. Default timeout: 5 s.
+    /// Resumes every shard in the cluster that has halted because the store lost
+    /// writes, and returns their names. Default timeout: 5 s.
     ///
     /// **Entities continue from whatever the store has, so the effects of some acknowledged calls
     /// are gone for good.** Timers, messages and jobs whose completion was lost will run again.

@@ -27,8 +27,10 @@ const WATCH: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct CopyReport {
-    /// The cluster and the number of shards, which the nodes must now use.
-    pub manifest: Manifest,
+    /// The name of the cluster, which the nodes must use.
+    pub cluster: String,
+    /// The number of shards, which the nodes must now use.
+    pub shards: u32,
     /// The number of entities, without the deleted ones.
     pub entities: u64,
 }
@@ -149,7 +151,7 @@ pub async fn copy_store<F: Future<Output = ()>>(
     source.check_epochs().await?;
     target.check_epochs().await?;
     target.set_mark(false).await?;
-    Ok(CopyReport { manifest, entities })
+    Ok(CopyReport { cluster: manifest.cluster, shards: manifest.shards, entities })
 }
 
 /// Returns whether `store` has only a part of the records of a [`copy_store`].

@@ -111,10 +111,9 @@ impl EntityAdmin {
         }
     }
 
-    /// Acts for the client `name` of your application, such as a web tier. [`call`](Self::call) and
-    /// [`methods`](Self::methods) then know only the methods with `#[ordu(expose)]`, and the
-    /// history records an ordinary caller. The other operations are not restricted, so don't offer
-    /// them.
+    /// Acts for the client `name` of your application, such as a web tier. [`call`](Self::call)
+    /// then knows only the methods with `#[ordu(expose)]`, and the history records an ordinary
+    /// caller. The other operations are not restricted, so don't offer them.
     #[must_use]
     pub fn client(mut self, name: &str) -> Self {
         self.by.is_operator = false;
@@ -133,6 +132,7 @@ impl EntityAdmin {
     }
 
     /// Returns whether a member has the kind. One that is down counts too.
+    #[doc(hidden)]
     pub fn is_in_use(&self) -> bool {
         has_kind(&self.node, &self.kind)
     }
@@ -176,6 +176,7 @@ impl EntityAdmin {
     }
 
     /// Asks the owner what the entity does now. It works on any node, and waits for no turn.
+    #[doc(hidden)]
     pub async fn locate(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
@@ -188,6 +189,7 @@ impl EntityAdmin {
     /// The edit is a turn, so it waits for the earlier calls. The entity goes to sleep without its
     /// stop hook. The value must decode on the owner, add no unknown field, and have the maps and
     /// logs of the old state.
+    #[doc(hidden)]
     pub async fn replace(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
@@ -303,6 +305,7 @@ impl EntityAdmin {
 
     /// Prepares the creation of an entity with this state and these timers. Without a `version`,
     /// the state has that of this node. A timer can name a private method. Nothing is written yet.
+    #[doc(hidden)]
     pub fn import(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
@@ -314,6 +317,7 @@ impl EntityAdmin {
     }
 
     /// Prepares the deletion of all entities of a kind that no member has. Nothing is written yet.
+    #[doc(hidden)]
     pub fn delete_kind(&self) -> Result<KindDeletion> {
         KindDeletion::new(self)
     }

@@ -61,6 +61,7 @@ pub struct Backlog {
 impl EntityAdmin {
     /// Returns the keys of up to `limit` entities with a state, and at most 1,000. They follow
     /// `after` in the order of their hashes. An empty page is the end.
+    #[doc(hidden)]
     pub async fn keys(&self, after: Option<&Name>, limit: usize) -> Result<Vec<Name>> {
         let store = self.store()?;
         let after = after.map(|after| Key::new(after.as_bytes()));
@@ -112,6 +113,7 @@ impl EntityAdmin {
     }
 
     /// Like [`read`](Self::read), with one round trip for 32 entities.
+    #[doc(hidden)]
     pub async fn read_many(&self, keys: &[Name]) -> Result<Vec<StoredEntity>> {
         let store = self.store()?;
         let range = RowRange { end: CallRole::Ask.rows().end, ..CallRole::Message.rows() };
@@ -147,6 +149,7 @@ impl EntityAdmin {
 
     /// Returns the stored calls of `entity` with one `role` that follow the id `after`: up to
     /// 1,000, and about 256 KiB. An empty page is the end.
+    #[doc(hidden)]
     pub async fn stored_calls(
         &self,
         entity: &StoredEntity,
@@ -169,6 +172,7 @@ impl EntityAdmin {
 
     /// Returns the steps of a [job](StoredCall::job_id) of the entity `key`, in the order in which
     /// they were first stored. A job that has ended has none. Their results can total 16 MiB.
+    #[doc(hidden)]
     pub async fn steps(&self, key: &Name, job: JobId) -> Result<Vec<StoredStep>> {
         let mut steps = Vec::new();
         let mut rest = Some(Step::rows(job));
@@ -212,6 +216,7 @@ impl EntityAdmin {
     }
 
     /// Returns why the release of this node cannot decode `state`; `None` if it can.
+    #[doc(hidden)]
     pub fn check(&self, state: &StoredState) -> Option<String> {
         self.decode(state).err()
     }
@@ -219,6 +224,7 @@ impl EntityAdmin {
     /// Returns entries of a map or a log in the `state` of the entity `key`, in their order: up to
     /// `limit`, 1,000 and about 256 KiB. An empty page is the end. A later turn can have changed
     /// them.
+    #[doc(hidden)]
     pub async fn entries(
         &self,
         key: &Name,
@@ -261,6 +267,7 @@ impl EntityAdmin {
     }
 
     /// Finds the entities that have messages or jobs, in one round trip. It reads no other entity.
+    #[doc(hidden)]
     pub async fn backlog(&self, pending: BacklogQueue) -> Result<Backlog> {
         let shards = self.shards();
         let limit = BACKLOG_MAX / shards.len();

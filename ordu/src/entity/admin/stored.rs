@@ -109,12 +109,13 @@ pub struct StoredCall {
     /// Why the last attempt has failed, or why it is paused.
     pub last_error: Option<String>,
     /// Set for a timer, unless its row is damaged.
+    #[doc(hidden)]
     pub timer: Option<StoredTimer>,
     /// The id that each attempt of a job sees.
     pub job_id: Option<JobId>,
     /// Whether a job is cancelled or too late, and only waits for its attempt or its writes.
     pub is_ending: bool,
-    /// Whether a job has [steps](super::EntityAdmin::steps).
+    /// Whether a job has finished or waiting steps.
     pub has_steps: bool,
 }
 
@@ -207,17 +208,20 @@ impl StoredState {
 
     /// Returns a hash of the state, by which [an edit](super::EntityAdmin::replace) notices a
     /// change.
+    #[doc(hidden)]
     pub fn tag(&self) -> u64 {
         tag_of(self.generation, &self.packed)
     }
 
     /// Returns its maps and logs.
+    #[doc(hidden)]
     pub fn collections(&self) -> Vec<StoredCollection> {
         collections_in(&self.value)
     }
 
     /// Returns its history as a log, whose [entries](super::EntityAdmin::entries) an export copies
     /// and an [import](super::EntityImport::add) takes.
+    #[doc(hidden)]
     pub fn history(&self) -> StoredCollection {
         StoredCollection::history(&self.history)
     }

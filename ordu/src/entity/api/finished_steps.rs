@@ -23,7 +23,7 @@ use crate::node::decoder::{decode_on, decoding_node};
 /// let steps = ordu::FinishedSteps::default().with("flight", &"LH 400".to_owned())?;
 /// assert!(steps.succeeded("flight") && !steps.succeeded("hotel"));
 /// assert_eq!(steps.value::<String>("flight")?.as_deref(), Some("LH 400"));
-/// # Ok::<(), ordu::manual::EncodingError>(())
+/// # Ok::<(), ordu::error::EncodingError>(())
 /// ```
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -97,7 +97,7 @@ impl<E: Entity> EntityHandle<E> {
     ///
     /// The messages that other senders have already stored run first, so that they cannot create
     /// the entity again. If one of them fails or is too slow, the deletion is refused with
-    /// [`DeletionBlocked`](crate::NotRunCause::DeletionBlocked), which names that message.
+    /// [`DeletionBlocked`](crate::error::NotRunCause::DeletionBlocked), which names that message.
     /// On a store with several servers, such as Citus, the deletion does not wait for a message
     /// that is still in its sender's outbox.
     ///
@@ -112,14 +112,16 @@ impl<E: Entity> EntityHandle<E> {
         )
     }
 
-    /// Calls a method that is [written by hand](crate::manual).
+    /// Calls a method that is [written by hand](crate::internal::manual).
+    #[doc(hidden)]
     pub fn call<M: Method<E>>(&self, arguments: M) -> EntityCall<E, M::Reply> {
         let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
         let guards = Guards { origin: &self.origin, only_reads: M::ONLY_READS, fence: &self.fence };
         EntityCall::new(&self.node, E::KIND, &self.key, message, guards)
     }
 
-    /// Subscribes to the log of a method that is [written by hand](crate::manual).
+    /// Subscribes to the log of a method that is [written by hand](crate::internal::manual).
+    #[doc(hidden)]
     pub fn subscribe<M: LogMethod<E>>(&self, arguments: M) -> LogSubscriber<M::Entry> {
         LogSubscriber::new(
             &self.node,
@@ -129,7 +131,8 @@ impl<E: Entity> EntityHandle<E> {
         )
     }
 
-    /// Names a method that receives a reply, and is [written by hand](crate::manual).
+    /// Names a method that receives a reply, and is [written by hand](crate::internal::manual).
+    #[doc(hidden)]
     pub fn reply_to<M: ReplyMethod<E>>(&self, arguments: M) -> ReplyTo<E, M::Value> {
         ReplyTo::new(self.key.clone(), (E::KIND, M::NAME), &arguments)
     }

@@ -312,7 +312,7 @@ pub trait JobMethod<E: Entity>: Data {
     /// The name in the store, which must differ from those of the other jobs.
     const NAME: &'static str;
 
-    /// Like [`Method::REDACTED`](crate::manual::Method::REDACTED).
+    /// Like [`Method::REDACTED`](crate::internal::manual::Method::REDACTED).
     const REDACTED: &'static [&'static str] = &[];
 
     /// What an attempt returns.
@@ -323,7 +323,8 @@ pub trait JobMethod<E: Entity>: Data {
 }
 
 impl<E: Entity> EntityHandle<E> {
-    /// Names a job that is [written by hand](crate::manual).
+    /// Names a job that is [written by hand](crate::internal::manual).
+    #[doc(hidden)]
     pub fn job<M: JobMethod<E>>(
         &self,
         arguments: M,

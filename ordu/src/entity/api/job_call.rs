@@ -2,6 +2,8 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ordu_core::{Backoff, Name, NameError, WallTime};
@@ -171,6 +173,23 @@ impl<E, O> JobCall<E, O> {
         policy.deadline = self.timeout.map(|timeout| now().saturating_add(timeout));
         let method = self.message.method().into();
         Ok((EncodedCall { method, message, trace: current_trace(), ignores_error: false }, policy))
+    }
+}
+
+/// No type implements this. It only lets the compiler say what to do about an awaited job.
+#[diagnostic::on_unimplemented(
+    message = "a job cannot be awaited, because it runs after the turn that starts it",
+    label = "pass it to `cx.start_job(name, job, reply_to)` in a method of its entity",
+    note = "a method with `#[ordu(reply)]` then gets its outcome"
+)]
+pub trait AwaitedJob {}
+
+#[doc(hidden)]
+impl<E, O: AwaitedJob> Future for JobCall<E, O> {
+    type Output = O;
+
+    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<O> {
+        Poll::Pending
     }
 }
 

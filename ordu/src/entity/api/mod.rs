@@ -19,8 +19,7 @@ use crate::entity::api::turn::Turn;
 use crate::process::{Actor, StartError};
 
 /// A struct with methods and a key, which keeps its state in a [store](crate::store). The attribute
-/// [`entity`](macro@crate::entity) implements this trait, and [`manual`](crate::manual) shows how
-/// to do that by hand.
+/// [`entity`](macro@crate::entity) implements this trait.
 ///
 /// You never start an entity explicitly. A call wakes it, which loads it from the store, and it
 /// goes back to sleep when it is idle. An entity that has never been changed has its `Default`
@@ -34,19 +33,24 @@ pub trait Entity:
     Actor<Args = (), Context = Turn<Self>, Handle: From<EntityHandle<Self>>> + Default
 {
     /// Whether [`start`](Self::start) does anything. With `false`, waking the entity has no span.
+    #[doc(hidden)]
     const HAS_START_HOOK: bool = true;
 
     /// Whether [`stop`](Self::stop) does anything. With `false`, the node may skip that turn.
+    #[doc(hidden)]
     const HAS_STOP_HOOK: bool = true;
 
     /// The jobs that its turns can start. Default: none.
+    #[doc(hidden)]
     const JOBS: &'static [JobHandler<Self>] = &[];
 
     /// How many entries the [history](crate::admin::history) of each entity keeps. Default: 0,
     /// which records nothing.
+    #[doc(hidden)]
     const HISTORY: u64 = 0;
 
     /// The top-level fields whose values the history leaves out. Default: none.
+    #[doc(hidden)]
     const REDACTED: &'static [&'static str] = &[];
 
     /// Runs each time that the entity wakes, before its first method. This is the place to fill

@@ -21,7 +21,7 @@ const MISSED_MAX: u64 = 10_000;
 ///
 /// ```
 /// let six_on_workdays = ordu::Schedule::cron("0 6 * * MON-FRI", "Europe/Berlin")?;
-/// # Ok::<(), ordu::ScheduleError>(())
+/// # Ok::<(), ordu::error::ScheduleError>(())
 /// ```
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(try_from = "String", into = "String")]

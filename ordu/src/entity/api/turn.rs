@@ -1,5 +1,6 @@
 //! The context that an entity runs in.
 
+use std::future::ready;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::{fmt, mem};
 use ordu_core::transport::BoxFuture;
 use ordu_core::wire::PACKED_BYTES_MAX;
 use ordu_core::{Name, NameError, Time, WallTime};
-use ordu_shards::{CallCommand, Message, NewJob, Repeat, Timer};
+use ordu_shards::{CallCommand, Message, NewJob, Repeat, RollbackCause, Timer};
 
 use crate::encoding::loss::Loss;
 use crate::encoding::preserved::Preserved;
@@ -19,6 +20,7 @@ use crate::entity::api::reply::{OptionalReplyTo, ReplyTo};
 #[cfg(feature = "cron")]
 use crate::entity::api::schedule::Schedule;
 use crate::entity::call::entity_call::EntityCall;
+use crate::entity::collections::turn_rows::{TurnRows, or_discard};
 use crate::instance::current::current_call;
 use crate::instance::kind::Kind;
 use crate::node::Node;
@@ -146,18 +148,35 @@ impl<E: Entity> Turn<E> {
 
     /// Returns the cluster's date and time, by which timers fire. This is the wall clock of this
     /// node, unless the other nodes show it to be wrong. If most clocks jump, it jumps with them.
-    /// Nodes can differ from it by [`clock_tolerance`](crate::Config::clock_tolerance).
+    /// Nodes can differ from it by [`clock_tolerance`](crate::config::Config::clock_tolerance).
     pub fn wall_time(&self) -> WallTime {
         self.clock().wall_time()
     }
 
     /// Waits for `duration`. The entity handles no other call while its turn waits.
     ///
+    /// A sleep beyond the [timeout of a turn](crate::EntityConfig::turn_timeout) can never end, so
+    /// a turn that polls one is rolled back at once, even in a `select!`. To act later,
+    /// [set a timer](Self::set_timer).
+    ///
     /// # Cancel safety
     ///
     /// Dropping the future only ends the wait. A new call waits for the whole `duration` again.
     pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        self.clock().sleep(duration)
+        let sleep = self.clock().sleep(duration);
+        let timeout = self.kind.turn_timeout().filter(|timeout| *timeout < duration);
+        let Some(timeout) = timeout else { return sleep };
+        let reason = format!(
+            "a turn must end within {timeout:?}, so it cannot sleep for {duration:?}; to act \
+             later, use `cx.set_timer`, and to limit a wait, choose a shorter time"
+        );
+        Box::pin(async move {
+            // A reply that comes after its turn may wait that long.
+            if TurnRows::current().is_some() {
+                or_discard::<()>(ready(Err(RollbackCause::Failed { reason }))).await;
+            }
+            sleep.await;
+        })
     }
 
     /// Returns when the caller stops waiting for the reply; `None` if the turn has no caller.

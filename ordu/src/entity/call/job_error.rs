@@ -17,8 +17,9 @@ pub enum JobError<E = String> {
     /// The job is retried after a backoff. If it keeps failing, the health report shows this text.
     Retry(String),
     /// The job is retried after this delay, as a `Retry-After` header demands, but no sooner than
-    /// after its [first backoff](crate::JobCall::backoff). The attempt counts towards
-    /// [`max_attempts`](crate::JobCall::max_attempts), but the job is not reported as stuck.
+    /// after its [first backoff](crate::operations::JobCall::backoff). The attempt counts towards
+    /// [`max_attempts`](crate::operations::JobCall::max_attempts), but the job is not reported as
+    /// stuck.
     RetryAfter(Duration, String),
     /// The job ends with [`JobOutcome::Failed`](crate::JobOutcome::Failed).
     Final(E),

@@ -251,7 +251,7 @@ impl TurnRows {
         mem::take(&mut lock(&self.progress).reply)
     }
 
-    pub(super) fn current() -> Option<Arc<Self>> {
+    pub(crate) fn current() -> Option<Arc<Self>> {
         CURRENT.with_borrow(Clone::clone)
     }
 
@@ -340,7 +340,7 @@ pub(super) fn fail(cause: RollbackCause) {
 }
 
 /// Returns the result of `work`. After an error, the code of the turn does not continue.
-pub(super) async fn or_discard<T>(work: impl Future<Output = Result<T, RollbackCause>>) -> T {
+pub(crate) async fn or_discard<T>(work: impl Future<Output = Result<T, RollbackCause>>) -> T {
     match work.await {
         Ok(output) => output,
         Err(cause) => {

@@ -131,7 +131,7 @@ impl EntityKind {
             argument_decoders: E::METHODS.iter().map(|method| method.arguments).collect(),
             job_decoders: E::JOBS.iter().map(|job| (job.name, job.arguments)).collect(),
             meter: Arc::default(),
-            methods: kind_of::<E>(env),
+            methods: kind_of::<E>(env).with_turn_timeout(config.turn_timeout),
             config,
             run: turn::run::<E>,
             has_start_hook: E::HAS_START_HOOK,

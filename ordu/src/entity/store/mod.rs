@@ -4,7 +4,7 @@
 //! [`Store::open`], which raises the epoch of the shard. The store refuses each commit of an older
 //! epoch, so safety needs no lease and no clock. Temporal fences its history shards in this way.
 
-#[cfg(feature = "conformance")]
+#[cfg(feature = "unstable-store")]
 pub mod conformance;
 mod embedded;
 pub(crate) mod memory;
@@ -44,6 +44,7 @@ pub use crate::node::store_error::{StoreError, StoreErrorKind};
 pub trait Store: Send + Sync + 'static {
     /// Creates or migrates the store, and returns its manifest. A new store adopts `proposed`
     /// permanently. Several nodes may call this concurrently.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError>;
 
     /// Raises the epoch of each shard durably by `step`, and returns the new epochs in order. Each
@@ -52,10 +53,12 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// The step is at least 1. Nodes draw it at random, so that a store which has lost an open does
     /// not return that epoch again.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError>;
 
     /// Returns a page for each read, in order. Each page, including its epoch, must come from one
     /// consistent snapshot.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError>;
 
     /// Applies `commits`, and returns for each one, in order, whether it was accepted. A commit is
@@ -77,15 +80,18 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// An idle node checks all its epochs by commits without writes. Such a commit should write
     /// nothing, and wait for no lock.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError>;
 
     /// Returns for each query, in order, the rows of its queue that it
     /// [matches](DueQuery::matches). They are sorted, and fewer than the limit only if no further
     /// row matches.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError>;
 
     /// Returns the first `limit` keys of `kind` that [are listed](Row::is_listed) and follow
     /// `after`, in their order.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     async fn scan(
         &self,
         kind: &str,
@@ -95,6 +101,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns each kind of which a shard has ever been opened, once and in any order. A node asks
     /// this when it starts, to find the stored calls of a kind that its release has dropped.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     async fn kinds(&self) -> Result<Vec<String>, StoreError>;
 
     /// Returns up to `limit` rows of all kinds, in a fixed order of the store's choice. `after` is
@@ -102,6 +109,7 @@ pub trait Store: Send + Sync + 'static {
     /// bytes. Only an empty page marks the end.
     ///
     /// A store that was never prepared returns no rows, and stays unprepared.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     async fn export(
         &self,
         after: Option<&RowId>,
@@ -114,21 +122,25 @@ pub trait Store: Send + Sync + 'static {
     /// The records decide which side of a network partition keeps the shards. A store that only one
     /// side can reach, such as one based on Raft, may keep no records and return none. The call
     /// must still fail or hang while the node cannot reach the store.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     async fn heartbeat(&self, heartbeat: &HeartbeatUpdate) -> Result<Vec<(u64, Blob)>, StoreError>;
 
     /// Returns how many commits one node may have in flight. Reads have the same number again, so
     /// they never wait for a commit. A higher number gives smaller batches. Default: 2.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     fn concurrency(&self) -> NonZeroUsize {
         DEFAULT_CONCURRENCY
     }
 
     /// Returns the part that runs inside the node, for a store without a server. Default: `None`.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     fn embedded(&self) -> Option<Arc<dyn Embedded>> {
         None
     }
 
     /// Returns the additional interface of a store that spans several servers. A store that wraps
     /// another one must forward this method. Default: `None`.
+    #[cfg_attr(not(feature = "unstable-store"), doc(hidden))]
     fn partitioned(&self) -> Option<&dyn Partitioned> {
         None
     }

@@ -141,6 +141,7 @@ impl Supervisor {
     ///
     /// This method moves no children. To configure rebalancing, use
     /// [`NodeBuilder::rebalance`](crate::NodeBuilder::rebalance).
+    #[doc(hidden)]
     pub fn plan_moves(&self) -> PlanMoves {
         let Self { node, scope } = self.clone();
         PlanMoves::new(None, CHILD_TIMEOUT, move |without, timeout| {
@@ -187,9 +188,9 @@ impl Supervisor {
     }
 
     /// Returns whether this node may run children of the supervisor, and how many members or voters
-    /// are up. The [`Mode`](crate::Mode) of the supervisor determines whether members or voters
-    /// count. For an exclusive supervisor, the result also contains the number of leases that this
-    /// node holds, and when the first lease expires. Does not wait for other nodes.
+    /// are up. The [`Mode`](crate::config::Mode) of the supervisor determines whether members or
+    /// voters count. For an exclusive supervisor, the result also contains the number of leases
+    /// that this node holds, and when the first lease expires. Does not wait for other nodes.
     ///
     /// [`Event::Quorum`](crate::Event::Quorum) reports when the node gains or loses the quorum, or
     /// a majority of the voters.

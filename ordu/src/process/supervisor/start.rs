@@ -136,7 +136,8 @@ impl<H> StartChild<H> {
     /// ```
     /// # #[ordu::child]
     /// # async fn cache() {}
-    /// # async fn example(supervisor: ordu::Supervisor) -> Result<(), ordu::StartChildError> {
+    /// # use ordu::error::StartChildError;
+    /// # async fn example(supervisor: ordu::Supervisor) -> Result<(), StartChildError> {
     /// use ordu::placement::Placement;
     ///
     /// for _ in 0..3 {
@@ -184,7 +185,7 @@ impl<H> StartChild<H> {
     /// Sets the restart budget: how often the child may fail before a node gives up the child, and
     /// how many nodes may give up the child before it is quarantined. A quarantine lasts until an
     /// operator ends it. By default a child has no budget: it is retried forever with a backoff of
-    /// up to [`max_backoff`](crate::Config::max_backoff), and its node's health shows it.
+    /// up to [`max_backoff`](crate::config::Config::max_backoff), and its node's health shows it.
     pub fn budget(self, budget: Budget) -> Self {
         self.with(|spec| spec.budget = Some(budget))
     }

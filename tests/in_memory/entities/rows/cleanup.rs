@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::{join_all, try_join_all};
 use ordu::admin::copy_store;
+use ordu::error::{NotRunCause, UnknownCause};
 use ordu::store::{Fault, MemoryStore};
-use ordu::{EntityConfig, EntityError, NodeBuilder, NotRunCause, Position, UnknownCause};
+use ordu::{EntityConfig, EntityError, NodeBuilder, Position};
 
 use crate::entities::rows::{Room, RoomHandle, SECOND, lone_room};
 use crate::harness::{Rig, codes, pass, started};

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use ordu::inspect::Problem;
-use ordu::{EntityError, Log, Map, RollbackCause, Turn};
+use ordu::error::RollbackCause;
+use ordu::internal::inspect::Problem;
+use ordu::{EntityError, Log, Map, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::entities::rows::{Room, lone_room};

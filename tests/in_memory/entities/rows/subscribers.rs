@@ -4,11 +4,10 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use ordu::collections::PositionError;
 use ordu::config::Role;
-use ordu::store::{Commit, Fault, Shard, Store};
-use ordu::{
-    EntityError, LogSubscriber, Node, NotRunCause, Position, RequestError, SubscribeError,
-    UnknownCause,
-};
+use ordu::error::{NotRunCause, RequestError, UnknownCause};
+use ordu::internal::store::{Commit, Shard};
+use ordu::store::{Fault, Store};
+use ordu::{EntityError, LogSubscriber, Node, Position, SubscribeError};
 use tokio::time::{Instant, timeout};
 
 use crate::entities::rows::{Room, SECOND, lone_room, numbered};

@@ -1,6 +1,7 @@
 //! Work that was stored before a deletion does not bring the entity back.
 
-use ordu::{EntityError, Node, NotRunCause, Turn};
+use ordu::error::NotRunCause;
+use ordu::{EntityError, Node, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::entities::stored_calls::{HOUR, SECOND, usual_rig};

@@ -3,10 +3,11 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use ordu::admin::CallState;
+use ordu::error::RollbackCause;
 use ordu::store::Fault;
 use ordu::{
     EntityConfig, EntityError, FinishedSteps, Job, JobEnd, JobError, JobId, JobOutcome, JobResult,
-    Node, NodeBuilder, NodeId, RollbackCause, Turn,
+    Node, NodeBuilder, NodeId, Turn,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};

@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use ordu::inspect::Problem;
+use ordu::error::{NotRunCause, RollbackCause};
+use ordu::internal::inspect::Problem;
 use ordu::store::Fault;
-use ordu::{EntityError, Node, NodeBuilder, NotRunCause, RollbackCause, Turn};
+use ordu::{EntityError, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, interval, sleep};
 

@@ -2,10 +2,9 @@
 
 use std::future::pending;
 
-use ordu::admin::{
-    BacklogQueue, EntityAdmin, EntityAdminError, EntityImport, EntryKey, EntrySelection,
-};
-use ordu::inspect::KindStats;
+use ordu::admin::{EntityAdmin, EntityAdminError};
+use ordu::internal::admin::{BacklogQueue, EntityImport, EntryKey, EntrySelection};
+use ordu::internal::inspect::KindStats;
 use ordu::store::Fault;
 use ordu::{Blob, Log, Node, Turn};
 use serde::{Deserialize, Serialize};

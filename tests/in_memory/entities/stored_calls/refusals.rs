@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu::{EntityError, Job, JobOutcome, JobResult, Later, Node, NotRunCause, Turn};
+use ordu::error::NotRunCause;
+use ordu::{EntityError, Job, JobOutcome, JobResult, Later, Node, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

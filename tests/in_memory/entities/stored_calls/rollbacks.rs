@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use ordu::{EntityError, Log, Map, Node, NotRunCause, RollbackCause, Turn};
+use ordu::error::{NotRunCause, RollbackCause};
+use ordu::{EntityError, Log, Map, Node, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::entities::stored_calls::{SECOND, usual_rig};

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use ordu::store::{Commit, Due, Key, Manifest, Row, Shard, Store};
-use ordu::{RollbackCause, Turn};
+use ordu::Turn;
+use ordu::error::RollbackCause;
+use ordu::internal::store::{Commit, Due, Key, Manifest, Row, Shard};
+use ordu::store::Store;
 use serde::{Deserialize, Serialize};
 
 use crate::harness::pass;

@@ -2,9 +2,11 @@
 
 use std::cmp::Reverse;
 use std::mem;
+use std::task::Poll;
 
 use ordu::collections::OrderedKey;
-use ordu::{Map, RollbackCause, Turn};
+use ordu::error::RollbackCause;
+use ordu::{Map, Turn};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::harness::pass;
@@ -70,6 +72,20 @@ impl Wallet {
         }
     }
 
+    /// Drops a move after so many `waits` for the store, and returns the number of all receipts.
+    async fn abandon_migration(&mut self, mut waits: usize) -> u64 {
+        let mut batch = Box::pin(self.newest_first.move_from(&mut self.receipts, Reverse));
+        std::future::poll_fn(move |cx| match (batch.as_mut().poll(cx), waits.checked_sub(1)) {
+            (Poll::Pending, Some(left)) => {
+                waits = left;
+                Poll::Pending
+            }
+            (_, _) => Poll::Ready(()),
+        })
+        .await;
+        self.newest_first.len() + self.receipts.len()
+    }
+
     async fn newest(&self) -> (Option<(Reverse<u64>, Currency)>, u64) {
         (self.newest_first.iter().next().await, self.newest_first.len())
     }
@@ -108,6 +124,16 @@ async fn large_map_migrates_in_batches_unless_keys_collide() {
     wallet.migrate_receipts(1).await.unwrap();
     pass(1).await;
     assert_eq!(wallet.newest().await, Ok((Some((Reverse(299), Currency::Eur)), 300)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_that_is_dropped_at_any_point_loses_no_entry() {
+    let mut deploys = Deploys::new();
+    let wallet = upgraded(&mut deploys).await;
+    // Only a map with stored entries has to look for collisions, so the first batch finishes.
+    for waits in [usize::MAX, 0, 1, 2, 3] {
+        assert_eq!(wallet.abandon_migration(waits).await, Ok(300));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,8 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use ordu::{EntityError, JobOutcome, JobResult, Log, Map, Node, RollbackCause, Turn, UnknownCause};
+use ordu::error::{RollbackCause, UnknownCause};
+use ordu::{EntityError, JobOutcome, JobResult, Log, Map, Node, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::pass;

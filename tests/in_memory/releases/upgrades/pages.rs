@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use ordu::admin::EntityAdminError;
+use ordu::error::{NotRunCause, RollbackCause};
 use ordu::store::MemoryStore;
-use ordu::{Entity, EntityError, Node, NodeBuilder, NotRunCause, RollbackCause, Upgrade};
+use ordu::{Entity, EntityError, Node, NodeBuilder, Upgrade};
 use ordu_shards::STORED_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 

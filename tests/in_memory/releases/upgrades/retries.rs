@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 
-use ordu::NotRunCause;
+use ordu::error::NotRunCause;
 use ordu::store::Store;
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordu::{JobOutcome, JobResult, Log, Map, RollbackCause, Turn, Upgrade};
+use ordu::error::RollbackCause;
+use ordu::{JobOutcome, JobResult, Log, Map, Turn, Upgrade};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::pass;

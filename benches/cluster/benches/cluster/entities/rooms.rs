@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use ordu::store::Key;
+use ordu::internal::store::Key;
 use tokio::time::sleep;
 
 use super::client::{Connection, LoneCaller, request};

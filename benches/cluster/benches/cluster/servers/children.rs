@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use ordu::inspect::MemberStatus;
-use ordu::manual::Actor;
-use ordu::{Blob, Context, Node, NodeId, ProcessId};
+use ordu::{Actor, Blob, Context, Node, NodeId, ProcessId};
 use ordu_bench::{ROUNDS, Work, median};
 use ordu_transport_mem::FaultControl;
 use serde::{Deserialize, Serialize};

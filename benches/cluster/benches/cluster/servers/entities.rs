@@ -25,7 +25,7 @@ use crate::protocol::{Location, NodeSetup, Options};
 /// Rooms sleep soon, so that a run can wake them many times.
 const ROOM_SLEEPS_AFTER: Duration = Duration::from_millis(300);
 
-const KINDS: usize = 5;
+const KINDS: usize = 6;
 
 #[derive(Default, Deserialize, Serialize)]
 struct Counter {

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use openraft::EntryPayload;
-use ordu::store::Shard;
+use ordu::internal::store::Shard;
 use ordu_fixtures::golden::Samples;
 use proptest::collection::vec;
 use proptest::prelude::*;

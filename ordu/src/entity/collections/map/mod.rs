@@ -73,9 +73,9 @@ const READS_MAX: usize = 128;
 ///
 /// # Cancel safety
 ///
-/// Reads are cancel safe, and a dropped `insert`, `remove` or `discard` has changed no entry. A
-/// dropped [`extend`](Self::extend) may have inserted some of its entries, which then commit with
-/// the turn. [`move_from`](Self::move_from) is not cancel safe, so always await it to the end.
+/// Reads are cancel safe, and a dropped `insert`, `remove`, `discard` or `move_from` has changed no
+/// entry. A dropped [`extend`](Self::extend) may have inserted some of its entries, which then
+/// commit with the turn.
 pub struct Map<K: OrderedKey, V> {
     table: EntryTable,
     len: u64,
@@ -247,16 +247,17 @@ impl<K: OrderedKey + Data, V: Data> Map<K, V> {
                 let key =
                     key::decode_by_names(&old.keys, &raw).map_err(|reason| old.misfit(&reason))?;
                 let key = self.new_key(&convert(key))?;
-                old.set(raw, Some(&bytes), None);
-                if moved.insert(key.clone(), bytes).is_some() {
+                if moved.insert(key.clone(), (raw, bytes)).is_some() {
                     return Err(self.collision(&key));
                 }
             }
             let present = try_join_all(moved.keys().map(|key| self.table.get(key))).await?;
-            for ((key, bytes), present) in moved.into_iter().zip(present) {
+            // Both maps change after the last wait, so that a dropped future loses no entry.
+            for ((key, (raw, bytes)), present) in moved.into_iter().zip(present) {
                 if present.is_some() {
                     return Err(self.collision(&key));
                 }
+                old.set(raw, Some(&bytes), None);
                 self.set(key, None, Some(bytes));
             }
             Ok(old.is_empty())
