@@ -330,7 +330,7 @@ impl Reader {
                 }
                 Found::Unknown => {
                     // The box keeps the future small that a subscriber allocates for each entry.
-                    Box::pin(self.read_own_page(&tail)).await?;
+                    Box::pin(self.read_own_page(Arc::clone(&tail))).await?;
                     // The tail can have taken the subscriber in without a change of its own.
                     if matches!(tail.read(self.after, self.life).1, Found::Entries(..)) {
                         continue;
@@ -344,16 +344,29 @@ impl Reader {
         Ok(())
     }
 
-    async fn read_own_page(&mut self, tail: &Tail) -> Result<(), SubscribeError> {
-        let began = self.source.now();
-        let read = async {
+    /// Reads in a task of its own. Otherwise a subscriber that is no longer polled, for example
+    /// after a timeout, would keep its permit from the other subscribers.
+    async fn read_own_page(&mut self, tail: Arc<Tail>) -> Result<(), SubscribeError> {
+        let (source, after, life) = (self.source.clone(), self.after, self.life);
+        let began = source.now();
+        let read = async move {
             let (_permit, answered_at) = tail.begin_own_read().await;
             // The wait for other subscribers counts against the timeout only if they got no answer.
-            let page = self.source.read(self.after, self.life, began.max(answered_at)).await?;
-            tail.note_own_read(self.source.now());
+            let page = source.read(after, life, began.max(answered_at)).await?;
+            tail.note_own_read(source.now());
             Ok::<_, SubscribeError>(page)
         };
-        let page = while_running(&self.source.node, read).await??;
+        let (mut done, page) = tokio::sync::oneshot::channel();
+        let task = async move {
+            tokio::select! {
+                biased;
+                () = done.closed() => (),
+                page = read => drop(done.send(page)),
+            }
+        };
+        self.source.node.runtime().spawn(Box::pin(task.in_current_span()));
+        let page = while_running(&self.source.node, page).await?;
+        let page = page.map_err(|_| EntityError::from(RequestError::Interrupted))??;
         self.answered_at = self.source.now();
         self.life = Some(page.life);
         self.after = Some(page.after);

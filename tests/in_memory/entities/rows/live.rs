@@ -303,6 +303,19 @@ async fn subscriber_gets_nothing_once_its_method_withholds_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn subscribers_that_are_abandoned_during_a_read_delay_no_other() {
+    let (_rig, _nodes, document) = remote_document().await;
+    document.edit(bytes(1)).await.unwrap();
+    let _follower = caught_up(document.edits()).await;
+    let mut abandoned = Vec::from_iter((0..200).map(|_| document.edits()));
+    for edits in &mut abandoned {
+        timeout(SECOND / 100, edits.next()).await.unwrap_err();
+    }
+    assert_eq!(next(&mut document.edits()).await, Ok(bytes(1)));
+    assert_eq!(next(&mut abandoned[199]).await, Ok(bytes(1)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn ten_thousand_subscribers_connect_at_once_and_delay_no_writer() {
     let (_rig, _nodes, document) = remote_document().await;
     document.edit(bytes(1)).await.unwrap();
