@@ -68,23 +68,23 @@ impl Instance {
                         None => state.rejects_messages = true,
                     }
                 }
-                // A subscriber loses its oldest publication instead of the new one. Make room
-                // before the check for an overload below.
-                if self.mailbox_capacity <= state.messages.len() && self.kind.is_subscriber() {
-                    state.overflow += 1;
-                    state.messages.pop_front();
-                }
                 let excess = state.messages.len().checked_sub(self.mailbox_capacity);
+                // A subscriber loses its oldest publication instead of the new one.
+                let drops_oldest = excess.is_some() && self.kind.is_subscriber();
                 // `NoProcess` takes precedence, because `Overloaded` would suggest that this
                 // process can take the message later.
                 if state.phase == ProcessPhase::Ended || state.rejects_messages || is_rejected {
                     CallFailure::NoProcess
-                } else if excess.is_some_and(|excess| excess_max() <= excess) {
+                } else if !drops_oldest && excess.is_some_and(|excess| excess_max() <= excess) {
                     // A message without a method is a publication, and the gap hook must tell the
                     // process that it has missed one.
                     state.has_gap |= delivery.message.method().is_empty();
                     CallFailure::Overloaded
                 } else {
+                    if drops_oldest {
+                        state.overflow += 1;
+                        state.messages.pop_front();
+                    }
                     let scan_at = state.enqueue(delivery);
                     let is_filling = self.mailbox_capacity / 2 < state.messages.len();
                     let reader = state.reader.take();
