@@ -16,6 +16,9 @@
 //! merges the loser's state, for example if the winner stops. The loser then restarts if it is
 //! supervised. A process that has lost a conflict sends no notices and merges no state, so two
 //! processes never stop each other.
+//!
+//! One loser hands over nothing: a named child that loses a registered name to anything but itself.
+//! Its state belongs to its own name, so it gives up the registered one, and resumes.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -131,6 +134,27 @@ impl LocalState<'_> {
             self.claim(&claim_key, self.me, number)
                 .is_none_or(|own| claimants.first() == Some(&own))
         })
+    }
+
+    /// Returns whether the local process `number` runs a named child, and `rival` does not run it.
+    fn is_other_named_child(&self, number: u64, rival: &ProcessId) -> bool {
+        self.instances.child_of(number).is_some_and(|key| {
+            let is_named = self.instances[number].spec.name.is_some();
+            is_named && self.claim_index.claim(&ClaimKey::Child(key.0, key.1), rival).is_none()
+        })
+    }
+
+    /// Gives up each name for which `winner` beats the local process `number`.
+    fn yield_names(&mut self, number: u64, winner: &ProcessId) {
+        for claim_key in self.registry.claim_keys(number) {
+            if let Some(theirs) = self.claim_index.claim(&claim_key, winner)
+                && let Some(own) = self.claim(&claim_key, self.me, number)
+                && self.claim_index.beats(&claim_key, &theirs, &own)
+                && let ClaimKey::Name(scope, name) = claim_key
+            {
+                self.effects.push_back(Effect::LoseName { number, scope, name });
+            }
+        }
     }
 
     fn claim(&self, claim_key: &ClaimKey, member_id: &MemberId, number: u64) -> Option<Claimant> {
@@ -305,7 +329,7 @@ impl Conflicts {
     }
 
     /// Records that the local process `number` has stopped after losing a conflict. Offers the
-    /// process's `state` to the winner of the conflict.
+    /// process's `state` to the winner of the conflict, unless that is a different child.
     pub(crate) fn handle_frozen(
         &mut self,
         own: &mut LocalState<'_>,
@@ -313,6 +337,14 @@ impl Conflicts {
         mut state: Option<Blob>,
     ) {
         let Some(frozen_loser) = self.frozen.get_mut(&number) else { return };
+        if matches!(frozen_loser.claim_key, ClaimKey::Name(..))
+            && own.is_other_named_child(number, &frozen_loser.winner)
+        {
+            own.yield_names(number, &frozen_loser.winner);
+            self.frozen.remove(&number);
+            own.effects.push_back(Effect::Resume { number });
+            return;
+        }
         let oversized = state.take_if(|state| STATE_BYTES_MAX < state.len());
         // The supervisor keeps the state of a child, in case the loser resumes.
         if let Some(state) = oversized.filter(|_| own.registry.is_unsupervised(number)) {

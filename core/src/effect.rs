@@ -4,7 +4,7 @@ use alloc::string::String;
 
 use crate::api::{Event, NameConflict, Output};
 use crate::spec::ChildOutcome;
-use crate::types::{Blob, ChildKey, Generation, MemberId, Stamp};
+use crate::types::{Blob, ChildKey, Generation, MemberId, Name, Scope, Stamp};
 use crate::wire::entry::{DeletionReason, EndedEntry, Entry, Key, RankInputs};
 use crate::wire::message::Message;
 
@@ -45,6 +45,8 @@ pub(crate) enum Effect {
     /// process lost a conflict over a child or name. The winner or the loser then dropped its
     /// claim, so the winner did not merge that state.
     Resume { number: u64 },
+    /// The stopped process `number` has lost a name to another child, and will resume without it.
+    LoseName { number: u64, scope: Scope, name: Name },
     /// The child has no active generation any more. A start request that waits for it creates it
     /// again.
     Ended { key: ChildKey },

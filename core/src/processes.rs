@@ -163,8 +163,11 @@ impl Registry {
     /// Adds the process of a child that is starting. The process can already register names and
     /// join groups. Messages to the process wait until its start has completed.
     pub(crate) fn handle_starting(&mut self, number: u64, rank_inputs: RankInputs) {
-        if !self.processes.contains_key(&number) {
-            self.insert(number, rank_inputs);
+        match self.processes.get_mut(&number) {
+            // A resumed process still has its names, and its start hook may register them again.
+            Some(local) if !local.names.is_empty() => local.inherited = Some(local.names.clone()),
+            Some(_) => (),
+            None => self.insert(number, rank_inputs),
         }
     }
 
@@ -194,6 +197,12 @@ impl Registry {
         if let Some(local) = self.processes.get_mut(&number) {
             local.is_frozen = is_frozen;
         }
+    }
+
+    /// Takes a name from the process `number`, and returns the deletion of its entry.
+    pub(crate) fn lose_name(&mut self, number: u64, scope: Scope, name: Name) -> Option<Effect> {
+        let was_held = self.processes.get_mut(&number)?.names.remove(&(scope, name.clone()));
+        was_held.then(|| Effect::delete(&Key::Name(scope, name), DeletionReason::LostConflict))
     }
 
     pub(crate) fn claim_keys(&self, number: u64) -> impl Iterator<Item = ClaimKey> {

@@ -133,7 +133,8 @@ pub enum StopReason {
     /// [escalates](crate::ChildSpec::escalates), so this process fails too.
     Escalated,
     /// The process lost a conflict with another process that runs the same child or claims the same
-    /// name. The winner receives the state of this process.
+    /// name. The winner receives the state of this process. But a named child that loses a name to
+    /// a different child keeps its state, and [resumes](StartReason::Resumed) without that name.
     Conflict(NameConflict),
     /// The node has stopped, or has restarted as a new incarnation.
     NodeDown,

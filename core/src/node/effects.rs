@@ -236,6 +236,12 @@ impl Node {
                 self.registry.handle_frozen(number, false);
                 self.with_runs(|runs, context| runs.resume(context, number));
             }
+            Effect::LoseName { number, scope, name } => {
+                // Delete it now, or the resumed process could get another notice about it.
+                if let Some(deletion) = self.registry.lose_name(number, scope, name) {
+                    self.carry_out(deletion);
+                }
+            }
             Effect::Ended { key } => self.create_again(key),
             Effect::Merged { number } => {
                 self.with_runs(|runs, context| runs.handle_merged(context, number));

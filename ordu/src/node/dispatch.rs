@@ -158,6 +158,7 @@ impl Mailboxes for Inbound<'_> {
     fn report_out_of_order(&mut self) {
         let reason = "a message arrived twice or after a later one; the transport is faulty".into();
         let event = Event::Refused { peer: self.link.node.clone(), reason };
-        self.node.reporter().record_event(self.node.runtime().now(), event);
+        let now = self.node.runtime().now();
+        self.node.reporter().record_event(now, event, &|child| child.to_string());
     }
 }

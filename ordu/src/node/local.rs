@@ -133,7 +133,7 @@ impl LocalProcess {
 
     pub(crate) fn report_unmerged(&self) {
         let child = self.instance.child().map(|(_, child)| child);
-        self.node.reporter().record_unmerged_state(child, self.number());
+        self.node.reporter().record_unmerged_state(child, &self.instance.label());
     }
 
     /// See [`Instance::take_excess_message`]. Each message also restarts the timeout of a leave.

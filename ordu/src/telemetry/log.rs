@@ -3,14 +3,22 @@
 use std::collections::BTreeMap;
 
 use ordu_core::internal::hash64;
-use ordu_core::{Conflict, Event, Scope};
+use ordu_core::{ChildId, ClaimKey, Conflict, Event, Scope};
 use tracing::{debug, info, warn};
 
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::log_limiter::{LogLimiter, counted};
 
+/// Returns what the log calls a child: its name, or else its id.
+pub(crate) type ChildLabel<'a> = &'a dyn Fn(ChildId) -> String;
+
 /// `names` has the name of each supervisor that this node declares.
-pub(crate) fn event(log_limiter: &LogLimiter, names: &BTreeMap<Scope, String>, event: &Event) {
+pub(crate) fn event(
+    log_limiter: &LogLimiter,
+    names: &BTreeMap<Scope, String>,
+    label: ChildLabel<'_>,
+    event: &Event,
+) {
     match event {
         Event::Joined { member_id } => info!(parent: None, %member_id, "joined the cluster"),
         Event::Ready { member_id } => {
@@ -29,9 +37,13 @@ pub(crate) fn event(log_limiter: &LogLimiter, names: &BTreeMap<Scope, String>, e
         Event::Conflict(Conflict { claim_key, rule, winner, loser, .. }) => {
             let winner = &winner.process;
             let loser = &loser.process;
+            let (child, name) = match claim_key {
+                ClaimKey::Child(_, child) => (Some(label(*child)), None),
+                ClaimKey::Name(_, name) => (None, Some(name.to_string())),
+            };
             counted!(
                 log_limiter, warn, "two processes claim one child or name",
-                %winner, %loser, ?claim_key, rule
+                %winner, %loser, child, name, rule
             );
         }
         Event::Merged { winner, loser } => {
@@ -41,18 +53,18 @@ pub(crate) fn event(log_limiter: &LogLimiter, names: &BTreeMap<Scope, String>, e
             );
         }
         Event::StateMoved { child, to, bytes, duration, .. } => {
-            debug!(%child, %to, bytes, ?duration, "a child has moved with its state");
+            debug!(child = label(*child), %to, bytes, ?duration, "a child has moved with its state");
         }
         Event::StateLost { child, number, reason } => {
             counted!(
                 log_limiter, warn, "discarded the final state of a process",
-                ?child, number, %reason
+                child = child.map(label), number, %reason
             );
         }
         Event::MoveAborted { child, source, next } => {
             counted!(
                 log_limiter, warn, "the state of a moving child did not arrive",
-                %child, %source, %next
+                child = label(*child), %source, %next
             );
         }
         Event::StateMissing { nodes } => {
@@ -64,14 +76,23 @@ pub(crate) fn event(log_limiter: &LogLimiter, names: &BTreeMap<Scope, String>, e
         }
         Event::ChildFailed { child, reason, backoff } => {
             counted!(
-                log_limiter, warn, "a child failed and will be restarted",
-                %child, reason, ?backoff
+                log_limiter,
+                warn,
+                "a child failed and will be restarted",
+                child = label(*child),
+                reason,
+                ?backoff
             );
         }
         Event::ChildGivenUp { child, reason, given_up_by, quarantined } => {
             counted!(
-                log_limiter, warn, "a child exceeded its restart budget on this node",
-                %child, reason, given_up_by, quarantined
+                log_limiter,
+                warn,
+                "a child exceeded its restart budget on this node",
+                child = label(*child),
+                reason,
+                given_up_by,
+                quarantined
             );
         }
         Event::ChildStranded { child, kind, obstacle } => {
@@ -79,7 +100,14 @@ pub(crate) fn event(log_limiter: &LogLimiter, names: &BTreeMap<Scope, String>, e
                 Some(obstacle) => format!("the best candidate is excluded: {obstacle}"),
                 None => "the placement strategy chose no member".to_owned(),
             };
-            counted!(log_limiter, warn, "no member can run a child", %child, kind, reason);
+            counted!(
+                log_limiter,
+                warn,
+                "no member can run a child",
+                child = label(*child),
+                kind,
+                reason
+            );
         }
         Event::StartedAlone { seeds } => {
             warn!(parent: None, ?seeds, "no seed answered: started a new cluster")
@@ -94,7 +122,7 @@ pub(crate) fn event(log_limiter: &LogLimiter, names: &BTreeMap<Scope, String>, e
             info!(parent: None, %voter_set, "the voters have changed")
         }
         Event::LeaseExpired(child) => {
-            counted!(log_limiter, warn, "the lease on a child has expired", %child)
+            counted!(log_limiter, warn, "the lease on a child has expired", child = label(*child))
         }
         Event::Quorum { supervisor, met, up, of } => {
             let supervisor = supervisor.and_then(|scope| names.get(&scope));

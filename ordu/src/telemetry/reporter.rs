@@ -9,7 +9,7 @@ use ordu_core::{CallFailure, ChildId, Config, Conflict, Event, Scope, StateLoss,
 use crate::telemetry::counters::Counters;
 use crate::telemetry::drops::{Dropped, ProcessLabel};
 use crate::telemetry::events::{Broadcast, Events};
-use crate::telemetry::log;
+use crate::telemetry::log::{self, ChildLabel};
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::symptoms::{Symptoms, push_recent};
 use crate::util::locks::lock;
@@ -61,13 +61,13 @@ impl Reporter {
         lock(&self.conflicts).iter().cloned().collect()
     }
 
-    pub(crate) fn record_event(&self, now: Time, event: Event) {
+    pub(crate) fn record_event(&self, now: Time, event: Event, label: ChildLabel<'_>) {
         self.counters.count_event(&event);
         self.symptoms.handle_event(now, &event);
         if let Event::Conflict(conflict) = &event {
             push_recent(&mut lock(&self.conflicts), CONFLICTS_MAX, conflict.clone());
         }
-        self.publish(event);
+        self.publish(event, label);
     }
 
     /// Logs and counts `count` equal drops of the process or entity `key`.
@@ -102,14 +102,14 @@ impl Reporter {
         }
     }
 
-    pub(crate) fn record_unmerged_state(&self, child: Option<ChildId>, number: u64) {
-        let event = Event::StateLost { child, number, reason: StateLoss::NotMerged };
+    pub(crate) fn record_unmerged_state(&self, child: Option<ChildId>, winner: &ProcessLabel) {
+        let event = Event::StateLost { child, number: winner.number, reason: StateLoss::NotMerged };
         self.counters.count_event(&event);
-        self.publish(event);
+        self.publish(event, &|_| winner.key.clone());
     }
 
-    fn publish(&self, event: Event) {
-        log::event(&self.log_limiter, &self.names, &event);
+    fn publish(&self, event: Event, label: ChildLabel<'_>) {
+        log::event(&self.log_limiter, &self.names, label, &event);
         self.events.send(|| event);
     }
 

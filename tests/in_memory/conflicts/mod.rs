@@ -1,3 +1,4 @@
 //! Partitions, and the conflicts and merges that follow them.
 
+mod names;
 mod wrong_merges;

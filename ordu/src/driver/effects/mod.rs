@@ -188,7 +188,8 @@ impl Effects {
                     );
                 }
                 if !winner.is_some_and(|instance| instance.merge(state)) {
-                    reporter.record_unmerged_state(child.map(|(_, child)| child), number);
+                    let winner = self.node.processes().label(number);
+                    reporter.record_unmerged_state(child.map(|(_, child)| child), &winner);
                 }
             }
             Output::Keep { child, state } => self.count_moving_messages(child, &state),
@@ -309,7 +310,7 @@ impl Effects {
             let cause = format!("it was lost with the state of its child: {reason}");
             self.node.reporter().record_unread_messages(&process, &cause, count);
         }
-        self.node.reporter().record_event(now, event);
+        self.node.reporter().record_event(now, event, &|child| self.node.view().label(child));
     }
 
     /// Stops all processes, and waits until they have ended or `stop_by` has passed. A process
