@@ -9,8 +9,8 @@
 //! * [`check`] tests a shell on any other network, with a [`Harness`] of yours.
 //! * `ordu_sim::embedding` runs the suite on virtual time, and adds random faults.
 //!
-//! The page "Embedding" of the guide shows all three. The suite does not test the durability of
-//! your disk, or a process that never returns.
+//! The page "Test your shell" of the guide shows all three. The suite does not test the durability
+//! of your disk, or a process that never returns.
 
 mod app;
 mod checks;

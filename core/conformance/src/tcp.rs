@@ -16,10 +16,11 @@ use crate::checks::check;
 use crate::cluster::MissedDuty;
 use crate::harness::{Harness, RunningNode};
 
-/// Runs all checks on a shell that uses TCP, and blocks the thread for about 20 s.
+/// Runs all checks on a shell that uses TCP, and blocks the thread for about half a minute.
 ///
 /// `start` starts a node in the background. That node must accept connections at the listener, and
-/// leave `config.address` as it is: that is a proxy, by which the suite cuts the links.
+/// leave `config.address` as it is: that is a proxy, by which the suite cuts the links. The
+/// listener is blocking, so call `set_nonblocking` if your shell polls it.
 ///
 /// # Errors
 ///

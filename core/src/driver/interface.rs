@@ -156,6 +156,9 @@ pub enum Output<T> {
         bytes: Vec<u8>,
     },
     /// Close a connection, even if a write hangs. Answer with [`Input::Disconnected`].
+    ///
+    /// First write what the socket takes without blocking. Nothing depends on those last bytes,
+    /// but they can tell a peer why it was refused.
     Disconnect {
         /// The connection.
         connection: u64,
@@ -210,8 +213,8 @@ pub enum Output<T> {
     /// Answer with [`ProcessEvent::Stopped`] and the final state. If its lease has expired, the
     /// process ends at once instead, and its state is lost.
     ///
-    /// In a planned move, the driver keeps the one-way messages that arrive meanwhile, and the next
-    /// process receives them.
+    /// In a planned move, the driver keeps the one-way messages that arrive before the answer, and
+    /// the next process receives them. It drops later ones, with [`Event::MessageDropped`].
     ///
     /// Further `Stop`s can follow before the answer. They can only set or shorten the grace period.
     Stop {
@@ -266,8 +269,9 @@ pub enum Request {
     },
     /// Calls a process. Gets [`Response::Call`].
     ///
-    /// While a child moves or restarts, the call waits for its next process, and later calls can
-    /// overtake it. After an error, [`CallError::is_safe_to_retry`] tells whether to try again.
+    /// A call to a [`Target::Child`] waits while that child moves, restarts or fails over, and
+    /// later calls can overtake it. A call to a [`Target::Name`] waits only during a move. After an
+    /// error, [`CallError::is_safe_to_retry`] tells whether to try again.
     Call {
         /// The receiver.
         to: Target,
@@ -279,7 +283,8 @@ pub enum Request {
     /// Sends a message that arrives at most once. Gets [`Response::Sent`] at once.
     ///
     /// It fails with [`CallFailure::Overloaded`] while 768 earlier messages to the same remote
-    /// process are in flight or waiting for mailbox capacity. Retry later.
+    /// process are in flight or waiting for mailbox capacity. Retry later. It does not wait for a
+    /// child that moves either, but fails with [`CallError::NotFound`].
     Send {
         /// The receiver.
         to: Target,

@@ -231,7 +231,8 @@ impl Client {
             let advice = "check those links, and the health of the replicas";
             format!("this node finds no leader, and cannot reach {}; {advice}", list(&unreachable))
         } else {
-            let lost = (!empty.is_empty()).then(|| format!(", and {} lost its data", list(&empty)));
+            // An empty replica has either lost its data, or is new.
+            let lost = (!empty.is_empty()).then(|| format!(", and {} has no data", list(&empty)));
             format!(
                 "it needs a majority of {}, but cannot reach {}{}",
                 list(&replicas),

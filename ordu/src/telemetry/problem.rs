@@ -327,7 +327,8 @@ pub enum Problem {
     /// most of a small sample. The node is not ready, and other members keep running that kind.
     #[error(
         "this release cannot decode {failed} of {sampled} sampled entities of kind {kind:?}, such \
-         as {key}: {reason}; roll it back, or delete these entities"
+         as {key}: {reason}; roll it back, and give a new field `#[serde(default)]`; or delete \
+         these entities"
     )]
     KindUnreadable {
         /// The kind of the entities.

@@ -279,7 +279,9 @@ pub fn at_most_one() -> Expectation {
 
 fn no_duplicate(excepted: Vec<&'static str>) -> MomentCheck {
     Box::new(move |moment| match moment.duplicates(&excepted).first() {
-        Some((a, b, child)) => Err(format!("{a} and {b} both run {child}")),
+        Some((a, b, child)) => Err(format!(
+            "{a} and {b} both run {child}; if its kind may do that, add `.except::<Kind>()`"
+        )),
         None => Ok(()),
     })
 }

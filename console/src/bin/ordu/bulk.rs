@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, Write};
 
-use ordu_console::model::{Json, Kind, Repair, StuckCall};
+use ordu_console::model::{Health, Json, Kind, Problem, Repair, StuckCall, Subject};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -143,6 +143,15 @@ impl Run<'_> {
         }
         let silent = kinds.first().into_iter().flat_map(|kind| &kind.unreported);
         let mut gaps = Vec::from_iter(silent.map(|node| format!("{node} has not reported")));
+        // Only the health report has the calls of a kind that no member runs.
+        if self.option("kind").is_none() {
+            let health: Health = self.client.get("health", &[])?;
+            let is_stranded = |problem: &Problem| {
+                matches!(&problem.subject, Some(Subject::Entity(entity))
+                    if kinds.iter().all(|kind| kind.name != entity.kind))
+            };
+            gaps.extend(health.problems.into_iter().filter(is_stranded).map(|found| found.text));
+        }
         let keys = self.chosen_keys()?;
         let is_chosen = |key: &String| keys.as_ref().is_none_or(|keys| keys.contains(key));
         let wanted = self.option("matching").unwrap_or_default();

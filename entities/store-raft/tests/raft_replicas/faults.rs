@@ -263,7 +263,7 @@ async fn every_node_names_the_lost_disks_and_the_way_out() {
     cluster.start(1).await;
     pass(10).await;
     let reason = refusal(cluster.node(0)).await;
-    assert!(reason.ends_with("cannot reach c, and b lost its data"), "{reason}");
+    assert!(reason.ends_with("cannot reach c, and b has no data"), "{reason}");
 
     cluster.start(2).await;
     pass(10).await;

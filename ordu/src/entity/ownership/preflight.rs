@@ -46,11 +46,15 @@ const PERIOD: Duration = Duration::from_secs(5);
 pub(crate) async fn run(node: &Node, store: &dyn Store, kinds: &[Arc<EntityKind>]) {
     let runtime = node.runtime();
     let mut doubtful = kinds.to_vec();
+    let mut is_first_round = true;
     loop {
         let mut unreadable = Map::new();
         for kinds in doubtful.chunks(KINDS_AT_ONCE) {
             let problems = join_all(kinds.iter().map(|kind| judge(node, store, kind))).await;
             for (kind, problem) in kinds.iter().zip(problems) {
+                if let Some(problem) = problem.as_ref().filter(|_| is_first_round) {
+                    tracing::error!(%problem, "this node cannot become ready");
+                }
                 unreadable.set(kind.name(), problem);
             }
         }
@@ -59,6 +63,7 @@ pub(crate) async fn run(node: &Node, store: &dyn Store, kinds: &[Arc<EntityKind>
         if doubtful.is_empty() {
             return;
         }
+        is_first_round = false;
         runtime.sleep_until(runtime.now() + PERIOD).await;
     }
 }
