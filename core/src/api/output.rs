@@ -134,7 +134,7 @@ pub enum StopReason {
     Escalated,
     /// The process lost a conflict with another process that runs the same child or claims the same
     /// name. The winner receives the state of this process. But a named child that loses a name to
-    /// a different child keeps its state, and [resumes](StartReason::Resumed) without that name.
+    /// a different child keeps its state, and resumes without that name.
     Conflict(NameConflict),
     /// The node has stopped, or has restarted as a new incarnation.
     NodeDown,
