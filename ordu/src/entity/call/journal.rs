@@ -25,6 +25,7 @@ use crate::entity::call::fence::JobFence;
 use crate::entity::call::route::{self, Query};
 use crate::node::Node;
 use crate::node::decoder::{decode_on, on_node};
+use crate::node::operation::TIMEOUT;
 use crate::util::locks::lock;
 
 const NAME_BYTES_MAX: usize = 256;
@@ -278,6 +279,7 @@ impl Journal {
         JobReport::Failed(format!("cannot decode {what}; deploy a release that can read it"))
     }
 
+    /// Stores `step`, unless it exists, and returns its state.
     async fn request(&self, step: NewStep) -> Result<StepState, JobReport> {
         let name = step.name.clone();
         let failed = |error: &dyn std::fmt::Display| {
@@ -285,10 +287,19 @@ impl Journal {
         };
         let options = CallOptions::for_job(&self.node, self.timeout);
         let query = Query::Fenced(Action::Step(Box::new(step)), Arc::clone(&self.fence));
-        // Most jobs wait for long, and the future of a call is large.
-        let request =
-            Box::pin(route::request(&self.node, self.kind.into(), &self.key, query, &options));
-        let reply = request.await.map_err(|error| failed(&error))?;
+        // A transport may lose a frame and keep its session. Without a retry, the job would then
+        // wait for its whole timeout. The interval doubles, so that a slow store can still reply.
+        let mut interval = TIMEOUT;
+        let reply = loop {
+            let request =
+                route::request(&self.node, self.kind.into(), &self.key, query.clone(), &options);
+            let retry_at = self.node.runtime().now() + interval;
+            // Most jobs wait for long, and the future of a call is large.
+            match self.node.scheduler().until(retry_at, Box::pin(request)).await {
+                Some(reply) => break reply.map_err(|error| failed(&error))?,
+                None => interval *= 2,
+            }
+        };
         ordu_core::internal::decode_state(&reply).map_err(|error| failed(&error))
     }
 }

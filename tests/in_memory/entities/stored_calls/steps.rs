@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::{Either, join, join_all, select};
 use futures_util::{StreamExt, stream};
 use ordu::admin::CallState;
+use ordu::store::Fault;
 use ordu::{
     FinishedSteps, Job, JobEnd, JobError, JobId, JobOutcome, JobResult, Node, OrFail, Turn,
     WallTime,
@@ -14,7 +15,7 @@ use ordu::{
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::{HOUR, SECOND, owner_first, usual_rig};
+use super::{HOUR, SECOND, USUAL_DELAY, owner_first, usual_rig};
 use crate::harness::{Rig, codes, pass, problems, started};
 use crate::monitoring::logs::Log;
 
@@ -452,6 +453,36 @@ async fn steps_outlast_a_crash_and_a_write_finds_its_job_after_a_move() {
     for key in ["ann", "slow"] {
         assert_eq!(account(&staying, key).bookings().await, Ok(1));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn step_whose_request_is_lost_is_stored_long_before_the_timeout() {
+    let (rig, service) = (usual_rig(), Service::default());
+    let nodes = rig.store_pair(|node| node.entity::<Account>(service.clone())).await;
+    let [runner, owner] = owner_first(nodes, "account", "1").await;
+    account(&runner, "1").begin(Plan::Concurrent).await.unwrap();
+    let before_the_step_ends = sleep(20 * SECOND + SECOND / 2);
+    owner.admin().drain(runner.id()).await.unwrap();
+    before_the_step_ends.await;
+    // This is too short to end the session.
+    rig.hub().cut(runner.id(), owner.id());
+    pass(1).await;
+    rig.hub().heal();
+    pass(15).await;
+    assert_eq!(outcome(&owner).await, Some(JobOutcome::Done(3)));
+    assert_eq!(service.names(), ["failing", "slow", "failing"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn step_outlasts_an_outage_of_the_store_that_ends_within_the_timeout() {
+    let (rig, service, node) = begin(Plan::Saga { is_refused: false }).await;
+    sleep(SECOND / 2).await;
+    rig.set_fault(Fault::Refuse);
+    pass(200).await;
+    rig.set_fault(USUAL_DELAY);
+    pass(30).await;
+    assert_eq!(outcome(&node).await, Some(JobOutcome::Done(7)));
+    assert_eq!(service.names(), ["flight", "hotel", "hotel", "hotel"]);
 }
 
 #[tokio::test(start_paused = true)]
