@@ -8,7 +8,7 @@ use madsim::time::sleep;
 use ordu::{EntityError, Node};
 use ordu_sim::plan::{Fault, StoreCondition};
 use ordu_sim::shell::{Log, simulate};
-use ordu_sim::{Host, seeds};
+use ordu_sim::{Host, Topology, seeds};
 use ordu_tests::workloads::history::History;
 use ordu_tests::workloads::probes::{Echo, Tally};
 use ordu_tests::workloads::{Entry, Load, Workload, books, history};
@@ -22,6 +22,9 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// From the start or the end of a fault to the first call that must succeed.
 const RULE: Duration = Duration::from_secs(5);
+
+/// How long a link that works in one direction still carries heartbeats, until its session closes.
+const ONE_WAY_LIFE: Duration = Duration::from_secs(2);
 
 /// Leaves room for the slowest sound store and links, but not for a failover.
 const CALL_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -73,11 +76,16 @@ where
 
     // The last node is a client, which can be sick too.
     let sick = below(nodes.len() as u64) as usize;
+    let mut faults = Vec::new();
     for _ in 0..=below(2) {
         sleep(up_to(1_000)).await;
         for fault in draw_sickness(host(sick), &cluster.hosts()) {
             cluster.inject(&fault);
+            faults.push(fault);
         }
+    }
+    if has_opposite_cuts(host(sick), &faults) {
+        sleep(ONE_WAY_LIFE).await;
     }
     sleep(RULE).await;
     check_calls(&nodes, Some(sick), 10 * SECOND).await;
@@ -112,6 +120,18 @@ fn draw_sickness(sick: Host, hosts: &[Host]) -> Vec<Fault> {
         6 => store(StoreCondition::Slow(16_000)),
         _ => vec![Fault::WallOffset(sick, HOUR_MS)],
     }
+}
+
+/// Returns whether `sick` cannot send to some peers, and cannot receive from some. Its heartbeats
+/// then still make a round trip over two links, so its isolation only begins when those close.
+fn has_opposite_cuts(sick: Host, faults: &[Fault]) -> bool {
+    let has_cut = |is_outgoing| {
+        faults.iter().any(|fault| match fault {
+            Fault::Cut(Topology::OneWay { from, .. }) => from.contains(&sick) == is_outgoing,
+            _ => false,
+        })
+    };
+    has_cut(true) && has_cut(false)
 }
 
 /// For `duration`, only the `sick` node may be unready, and all calls through the others succeed.
