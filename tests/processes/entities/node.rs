@@ -183,7 +183,7 @@ where
                 continue;
             }
             Request::Rush => {
-                let rush = || runtime.block_on(accounts::rush(&node, 200)).ok();
+                let rush = || runtime.block_on(accounts::rush(&node, 0, 200)).ok();
                 wait_for("the rush", RECOVERY, rush);
             }
             Request::BackUp(path) => drop(runtime.block_on(raft.backup(path)).unwrap()),

@@ -88,9 +88,10 @@ async fn run(log: Log, has_disks: bool, interlude: Interlude) -> Vec<Entry<Event
 
 async fn begin_rush(bank: &Deployment<Event>, payments: u64) {
     let deadline = now() + 2 * RECOVERY;
+    let id = now().as_nanos() as u64;
     loop {
         if let Some(node) = bank.random_node()
-            && let Ok(Ok(())) = timeout(5 * SECOND, rush(&node, payments)).await
+            && let Ok(Ok(())) = timeout(5 * SECOND, rush(&node, id, payments)).await
         {
             return;
         }

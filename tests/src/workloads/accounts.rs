@@ -326,8 +326,11 @@ fn archive(node: &Node) -> ArchiveHandle {
 }
 
 /// Sends so many `payments` to the shop, five times as fast as it handles them.
-pub async fn rush(node: &Node, payments: u64) -> Result<(), EntityError> {
-    account(node, WHOLESALER).begin_rush(payments).await
+///
+/// A retry with the same `id` adds none. That keeps the backlog within what the shop can settle in
+/// time: with tiny bounds and a slow store, it handles only three payments a second.
+pub async fn rush(node: &Node, id: u64, payments: u64) -> Result<(), EntityError> {
+    account(node, WHOLESALER).begin_rush(payments).idempotency_key(id.to_string()).await
 }
 
 /// Sends a payment without money from outside all entities.
