@@ -259,6 +259,17 @@ async fn kind_without_code_is_exported_deleted_and_imported_elsewhere() {
     assert_eq!(cli.text("rows room 4 /bar").await, "[\"tea\",2]  6\n");
 }
 
+#[tokio::test]
+async fn stuck_names_a_call_of_a_kind_that_no_member_runs() {
+    let store = MemoryStore::new();
+    let (old, _) = hotel(&store).await;
+    old.entity::<Room>("1").flood().timeout(TIMEOUT).send().await.unwrap();
+    old.abort().await;
+    let new = started(builder("a").store(store).shards(2)).await;
+    let cli = Cli { url: operator_console(new).await.url, token: "" };
+    wait_until("the report", async || cli.text("stuck").await.contains("flood")).await;
+}
+
 pub(crate) fn file_with(text: &str) -> tempfile::TempPath {
     let path = tempfile::NamedTempFile::new().expect("there is a folder for it").into_temp_path();
     fs::write(&path, text).expect("the disk has space");
