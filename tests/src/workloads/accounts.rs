@@ -326,9 +326,7 @@ fn archive(node: &Node) -> ArchiveHandle {
 }
 
 /// Sends so many `payments` to the shop, five times as fast as it handles them.
-///
-/// A retry with the same `id` adds none. That keeps the backlog within what the shop can settle in
-/// time: with tiny bounds and a slow store, it handles only three payments a second.
+/// A retry with the same `id` adds none.
 pub async fn rush(node: &Node, id: u64, payments: u64) -> Result<(), EntityError> {
     account(node, WHOLESALER).begin_rush(payments).idempotency_key(id.to_string()).await
 }
@@ -418,9 +416,9 @@ impl Workload for Load {
 
     /// The reads of an audit are not atomic, so two audits in a row must find the same books.
     async fn check_recovery(&self, node: &Node) -> Result<(), String> {
-        let deadline = self.runtime.now() + SETTLEMENT;
+        let mut deadline = self.runtime.now() + SETTLEMENT;
         let mut marker = None;
-        let mut previous = None;
+        let mut previous: Option<Bank> = None;
         loop {
             if marker.is_none() {
                 let began = (self.clock)();
@@ -437,6 +435,13 @@ impl Workload for Load {
                 check_histories(node, &bank).await?;
                 self.record(Event::Audit(*began, bank));
                 return Ok(());
+            }
+            // With tiny bounds and a slow store, the shop can need most of that time for the rush
+            // alone. So the deadline waits for as long as it makes progress.
+            if previous.is_some_and(|previous| {
+                previous.received(WHOLESALER, SHOP) != bank.received(WHOLESALER, SHOP)
+            }) {
+                deadline = deadline.max(self.runtime.now() + RECOVERY);
             }
             if deadline < self.runtime.now() {
                 return Err(format!("the bank does not settle: {differences:#?}, {marker:?}"));
