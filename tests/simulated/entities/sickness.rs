@@ -126,9 +126,9 @@ fn draw_sickness(sick: Host, hosts: &[Host]) -> Vec<Fault> {
 /// then still make a round trip over two links, so its isolation only begins when those close.
 fn has_opposite_cuts(sick: Host, faults: &[Fault]) -> bool {
     let has_cut = |is_outgoing| {
-        faults.iter().any(|fault| match fault {
-            Fault::Cut(Topology::OneWay { from, .. }) => from.contains(&sick) == is_outgoing,
-            _ => false,
+        faults.iter().any(|fault| {
+            matches!(fault, Fault::Cut(Topology::OneWay { from, .. })
+                if from.contains(&sick) == is_outgoing)
         })
     };
     has_cut(true) && has_cut(false)
