@@ -5,9 +5,10 @@ use ordu_core::quorum::Quorum;
 
 use crate::driver::watchdog::OnLeaseExpiry;
 
-/// The settings of a supervisor. With a quorum or leases, its children run only on the nodes that
-/// declare it, so a rolling deploy can add or remove one. Nodes that declare it with different
-/// modes reject each other.
+/// The settings of a supervisor.
+///
+/// With a quorum or leases, its children run only on the nodes that declare it, so a rolling deploy
+/// can add or remove one. Nodes that declare it with different modes reject each other.
 ///
 /// # Example
 ///

@@ -67,9 +67,10 @@ use crate::telemetry::spans;
 /// How long a periodic timer waits for a busy process, before it sends the next message.
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
-/// A call of a method of a process, with the reply `R`. Await it for the reply, or
-/// [send](Self::send_at_most_once) it. The methods of an entity return an
-/// [`EntityCall`](crate::EntityCall).
+/// A call of a method of a process, with the reply `R`.
+///
+/// Await it for the reply, or [send](Self::send_at_most_once) it. The methods of an entity return
+/// an [`EntityCall`](crate::EntityCall).
 ///
 /// A call to a child waits while the child moves, fails over or restarts. The node retries only a
 /// call that no process has received, so a call is never handled twice. Concurrent calls that wait

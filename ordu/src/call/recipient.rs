@@ -14,8 +14,9 @@ use crate::instance::current::current_process;
 use crate::instance::gate::Receiver;
 use crate::node::Node;
 
-/// The address of a process, without its type. A [`ProcessId`] and a reference to a
-/// [`Handle`](crate::Handle) convert into it.
+/// The address of a process, without its type.
+///
+/// A [`ProcessId`] and a reference to a [`Handle`](crate::Handle) convert into it.
 ///
 /// An address can be compared, and stored outside the cluster. [`Node::handle`] turns it into a
 /// handle. An address that was made from an invalid name cannot be encoded, nor can its handle.

@@ -50,8 +50,9 @@ use crate::encoding::scope::{Form, FormGuard};
 /// Limits the text of an error, which can quote the value.
 const REASON_CHARS_MAX: usize = 400;
 
-/// A type that can be sent between nodes. It is implemented automatically for types with
-/// `Serialize` and `Deserialize`.
+/// A type that can be sent between nodes.
+///
+/// It is implemented automatically for types with `Serialize` and `Deserialize`.
 ///
 /// The encoding contains the names of fields and variants. A value can be nested 128 levels deep.
 #[diagnostic::on_unimplemented(

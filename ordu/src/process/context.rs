@@ -386,8 +386,9 @@ impl fmt::Debug for Clock {
     }
 }
 
-/// A timer of a process, from [`Context::send_after`] or [`Context::send_every`]. Dropping this
-/// value does not cancel the timer.
+/// A timer of a process, from [`Context::send_after`] or [`Context::send_every`].
+///
+/// Dropping this value does not cancel the timer.
 #[derive(Clone, Debug)]
 pub struct Timer(AbortHandle);
 

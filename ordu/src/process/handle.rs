@@ -18,9 +18,10 @@ use crate::node::Node;
 use crate::node::decoder::decoding_node;
 use crate::node::operation::{CHILD_TIMEOUT, Operation};
 
-/// A handle to a process of type `P` on any node. For a type `Cart`,
-/// [`child`](macro@crate::child) wraps it in a `CartHandle`, which has the methods of the
-/// cart. `cart.as_handle()` returns this type.
+/// A handle to a process of type `P` on any node.
+///
+/// For a type `Cart`, [`child`](macro@crate::child) wraps it in a `CartHandle`, which has the
+/// methods of the cart. `cart.as_handle()` returns this type.
 ///
 /// A handle to a child stays valid through restarts, moves and failovers. It is cheap to clone, and
 /// you can pass it in arguments and replies or keep it in a state. Dropping it does not affect the

@@ -116,8 +116,9 @@ impl<P: Actor> fmt::Debug for Handler<P> {
     }
 }
 
-/// A reply that can come after its method has returned. The process handles other messages
-/// meanwhile, and the caller receives a plain `T`.
+/// A reply that can come after its method has returned.
+///
+/// The process handles other messages meanwhile, and the caller receives a plain `T`.
 ///
 /// ```
 /// use ordu::Later;

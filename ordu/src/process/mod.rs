@@ -31,7 +31,9 @@ use crate::process::state::State;
 use crate::util::panics::Contained;
 
 /// The part that a [`Child`] and an [`Entity`](crate::Entity) have in common: a kind, a state and
-/// methods. The type of the context decides which of the two an actor can be.
+/// methods.
+///
+/// The type of the context decides which of the two an actor can be.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is neither a child nor an entity",
     label = "add `#[ordu::child]` or `#[ordu::entity(..)]` to its `impl` block"
@@ -70,6 +72,7 @@ pub trait Actor: Sized + Send + 'static {
 }
 
 /// The code of a child: an `async fn`, or a struct that handles one call of its methods at a time.
+///
 /// The attribute [`child`](macro@crate::child) implements this trait.
 ///
 /// A *process* is one run of a child, as a task on one node. A restart or a move ends the process,
@@ -204,7 +207,9 @@ impl<T: Default> WithoutNew for T {
     }
 }
 
-/// The reason why a process did not start, as text. Any error type converts into a `StartError`.
+/// The reason why a process did not start, as text.
+///
+/// Any error type converts into a `StartError`.
 pub struct StartError {
     reason: String,
     pub(crate) is_ignored: bool,

@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::rollback::RollbackCause;
 
-/// Why a call to an entity did not return a reply. The variant tells you whether the call may have
-/// taken effect, which is what matters for a retry, and its content gives the cause.
+/// Why a call to an entity did not return a reply.
+///
+/// The variant tells you whether the call may have taken effect, which is what matters for a retry,
+/// and its content gives the cause.
 ///
 /// An `Err` that the method itself returns is a reply, so the caller gets it with its own type.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]

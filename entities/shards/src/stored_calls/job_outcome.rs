@@ -7,8 +7,10 @@ use ordu_core::Name;
 use ordu_core::internal::hash128;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// Identifies a job, or [one of its steps](Self::step_key), in all attempts. It looks like a random
-/// UUID, also in a stored state, so that people can search for it at an outside service.
+/// Identifies a job, or [one of its steps](Self::step_key), in all attempts.
+///
+/// It looks like a random UUID, also in a stored state, so that people can search for it at an
+/// outside service.
 #[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct JobId(u64, u64);
 

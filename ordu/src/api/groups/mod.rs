@@ -37,7 +37,9 @@ use crate::process::runner::run_function;
 use crate::process::spawn::{ProcessFnOnce, Spawn};
 use crate::util::locks::lock;
 
-/// A namespace of process groups, as seen by one node. Clones refer to the same namespace.
+/// A namespace of process groups, as seen by one node.
+///
+/// Clones refer to the same namespace.
 ///
 /// A group is a name that any number of processes on any nodes can share, like a registry with
 /// duplicate keys. A group exists while it has members. Groups have no conflicts: after a partition

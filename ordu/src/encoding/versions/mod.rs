@@ -12,9 +12,10 @@ use crate::encoding::fingerprint::{count_unordered, fingerprint};
 use crate::encoding::scope::{Form, FormGuard};
 use crate::encoding::{Data, EncodingError, decode, encode_as};
 
-/// The conversion between a version of a type and the version before it. The type is the state of
-/// a [process](macro@crate::child) or an [entity](macro@crate::entity), or a
-/// [`Versioned`](macro@crate::Versioned) value.
+/// The conversion between a version of a type and the version before it.
+///
+/// The type is the state of a [process](macro@crate::child) or an [entity](macro@crate::entity), or
+/// a [`Versioned`](macro@crate::Versioned) value.
 ///
 /// Conversions form a chain: the `Previous` of version 3 implements this trait too. So the code
 /// reads each version that has ever been written. The earlier types need no Ordu attributes.

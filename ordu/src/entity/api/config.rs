@@ -7,8 +7,9 @@ use ordu_core::ConfigError;
 const MAX_TURN_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The settings of one kind of entity on one node, for
-/// [`NodeBuilder::entity_with`](crate::NodeBuilder::entity_with). The node fails to start if a
-/// value is out of range.
+/// [`NodeBuilder::entity_with`](crate::NodeBuilder::entity_with).
+///
+/// The node fails to start if a value is out of range.
 ///
 /// ```
 /// use std::time::Duration;

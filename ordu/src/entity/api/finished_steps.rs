@@ -12,8 +12,10 @@ use crate::node::Node;
 use crate::node::decoder::{decode_on, decoding_node};
 
 /// The [steps](crate::Job::step) that a job had finished when it ended
-/// [in doubt](crate::JobOutcome::InDoubt). Pass them to a job that undoes them. If their
-/// results can exceed the 3,068 KiB that a job's arguments may have, pass only what it needs.
+/// [in doubt](crate::JobOutcome::InDoubt).
+///
+/// Pass them to a job that undoes them. If their results can exceed the 3,068 KiB that a job's
+/// arguments may have, pass only what it needs.
 ///
 /// For [writes to entities](crate::EntityCall::step) the list is exact: a write that is missing has
 /// not taken effect, and never will. Any other step that is missing may have been cut short after

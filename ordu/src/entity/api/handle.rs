@@ -23,9 +23,10 @@ use crate::node::decoder::decoding_node;
 use crate::node::operation::Operation;
 use crate::process::method::Method;
 
-/// A handle to an entity of type `E`, from [`Node::entity`]. For a type `Cart`,
-/// [`entity`](macro@crate::entity) wraps it in a `CartHandle`, which has the methods of the cart.
-/// `cart.as_handle()` returns this type.
+/// A handle to an entity of type `E`, from [`Node::entity`].
+///
+/// For a type `Cart`, [`entity`](macro@crate::entity) wraps it in a `CartHandle`, which has the
+/// methods of the cart. `cart.as_handle()` returns this type.
 ///
 /// A handle is only a node and a key, so it is cheap and never becomes stale. You can pass it in
 /// arguments and replies, or keep it in a state.

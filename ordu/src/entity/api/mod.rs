@@ -18,8 +18,9 @@ use crate::entity::api::job::JobHandler;
 use crate::entity::api::turn::Turn;
 use crate::process::{Actor, StartError};
 
-/// A struct with methods and a key, which keeps its state in a [store](crate::store). The attribute
-/// [`entity`](macro@crate::entity) implements this trait.
+/// A struct with methods and a key, which keeps its state in a [store](crate::store).
+///
+/// The attribute [`entity`](macro@crate::entity) implements this trait.
 ///
 /// You never start an entity explicitly. A call wakes it, which loads it from the store, and it
 /// goes back to sleep when it is idle. An entity that has never been changed has its `Default`

@@ -28,8 +28,10 @@ use crate::process::context::Clock;
 use crate::process::state::StateOwner;
 use crate::util::locks::lock;
 
-/// One run of a method or a hook of the entity `E`. It gives access to the key, the environment,
-/// the clocks, the timers, the jobs and the other entities.
+/// One run of a method or a hook of the entity `E`.
+///
+/// It gives access to the key, the environment, the clocks, the timers, the jobs and the other
+/// entities.
 ///
 /// A turn is a transaction. Its changes to the state and collections, and the timers, messages and
 /// jobs that it creates, commit together or not at all: **a method that returns `Err` or panics is

@@ -36,10 +36,11 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 const ONLY_READS_ARE_STALE: &str =
     "only an awaited read without an idempotency key can be stale; remove `max_staleness`";
 
-/// A call of a method of the entity `E`, with the reply `R`. Await it for the reply, or
-/// [`send`](Self::send) it. Within a turn, you can only await read-only methods. Pass other calls
-/// to [`Turn::send`](crate::Turn::send), [`Turn::ask`](crate::Turn::ask) or a
-/// [timer](crate::Turn::set_timer). Within a job, mark a call that can change an entity as a
+/// A call of a method of the entity `E`, with the reply `R`.
+///
+/// Await it for the reply, or [`send`](Self::send) it. Within a turn, you can only await read-only
+/// methods. Pass other calls to [`Turn::send`](crate::Turn::send), [`Turn::ask`](crate::Turn::ask)
+/// or a [timer](crate::Turn::set_timer). Within a job, mark a call that can change an entity as a
 /// [`step`](Self::step), or with [`every_attempt`](Self::every_attempt).
 ///
 /// If the method returns `Ok`, or no `Result` at all, its turn has committed. If it returns `Err`,

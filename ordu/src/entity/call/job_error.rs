@@ -9,9 +9,11 @@ use std::time::Duration;
 /// What a job returns: its result `T`, a final error `E`, or the reason for another attempt.
 pub type JobResult<T, E = String> = Result<T, JobError<E>>;
 
-/// Why a job attempt failed. The `?` operator turns every error into [`Retry`](Self::Retry),
-/// because most errors leave the outcome unknown: a payment request that timed out may still have
-/// charged the card. Use [`or_fail`](OrFail::or_fail) for errors that are final.
+/// Why a job attempt failed.
+///
+/// The `?` operator turns every error into [`Retry`](Self::Retry), because most errors leave the
+/// outcome unknown: a payment request that timed out may still have charged the card. Use
+/// [`or_fail`](OrFail::or_fail) for errors that are final.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum JobError<E = String> {
     /// The job is retried after a backoff. If it keeps failing, the health report shows this text.

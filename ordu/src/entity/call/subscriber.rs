@@ -26,9 +26,10 @@ use crate::node::Node;
 use crate::telemetry::log_limiter::counted;
 use crate::telemetry::spans;
 
-/// A stream of a [`Log`](crate::Log)'s entries with their positions. It yields the stored entries
-/// first, and then each new one once it has committed. You get one by calling, on a handle, an
-/// entity method that returns `&Log<T>`.
+/// A stream of a [`Log`](crate::Log)'s entries with their positions.
+///
+/// It yields the stored entries first, and then each new one once it has committed. You get one by
+/// calling, on a handle, an entity method that returns `&Log<T>`.
 ///
 /// Each entry arrives exactly once and in order, even if the entity sleeps, moves or loses its
 /// node. If entries are no longer available, you get an error rather than a silent gap.

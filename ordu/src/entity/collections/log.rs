@@ -31,7 +31,9 @@ const REMOVALS_MAX: u64 = 64;
 const WRITERS_MAX: usize = 32;
 
 /// An append-only list of any length in an entity's state, such as a chat history or an audit
-/// trail. Old entries can be truncated. See [the module](super) for rules and limits.
+/// trail.
+///
+/// Old entries can be truncated. See [the module](super) for rules and limits.
 ///
 /// An append costs the same at any length, and needs no read. A method that returns `&Log<T>` lets
 /// callers [subscribe to](crate::LogSubscriber) the log.

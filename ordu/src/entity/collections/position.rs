@@ -10,10 +10,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::entity::collections::id::CollectionId;
 
-/// Identifies one entry in one [`Log`](super::Log). It stays valid through moves, crashes and
-/// copies of the store, and no other log accepts it. If the store loses the entry, as in the
-/// restore of an older backup, the position becomes [unknown](PositionError::Unknown), even after a
-/// new entry has taken its number.
+/// Identifies one entry in one [`Log`](super::Log).
+///
+/// It stays valid through moves, crashes and copies of the store, and no other log accepts it. If
+/// the store loses the entry, as in the restore of an older backup, the position becomes
+/// [unknown](PositionError::Unknown), even after a new entry has taken its number.
 ///
 /// Its string form, such as `5f3a9c01d2e47b68-00000000000000000017-9c41e2`, can be used as the id
 /// of a server-sent event. The positions of one log are ordered like its entries, and so are their

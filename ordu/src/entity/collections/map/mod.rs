@@ -28,8 +28,10 @@ use crate::entity::collections::value;
 /// How many reads [`Map::extend`] makes at once. More would delay those of other entities.
 const READS_MAX: usize = 128;
 
-/// A sorted map of any size in an entity's state. Each entry is stored separately and loaded on
-/// demand. See [the module](super) for rules and limits.
+/// A sorted map of any size in an entity's state.
+///
+/// Each entry is stored separately and loaded on demand. See [the module](super) for rules and
+/// limits.
 ///
 /// An access to one key takes one round trip to the store, unless the turn has used that key
 /// before. The entity runs no other turn meanwhile.
