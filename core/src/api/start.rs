@@ -64,7 +64,8 @@ pub enum StartReason {
     /// The child's previous process on this node ended, and the restart policy or a user requested
     /// a restart.
     Restarted,
-    /// The node that ran the child went down, or that node's lease on the child expired.
+    /// The node that ran the child went down, or that node's lease on the child expired. This is
+    /// also the reason if the node went down during a move, before the child's state had arrived.
     FailedOver,
     /// The child's previous node stopped the child on purpose, for example to move the child here.
     Moved,

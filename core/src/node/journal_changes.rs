@@ -215,7 +215,7 @@ impl Node {
                     self.clock.handle_stamp(entry.stamp);
                 }
                 self.update_child((scope, child), |child| {
-                    child.set_handover((member_id, number), entry, is_visible);
+                    child.set_handover((member_id, number), entry, is_visible, reason);
                 });
             }
             Key::KeptName(scope, child, name) => {

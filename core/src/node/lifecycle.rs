@@ -17,7 +17,9 @@ use crate::node::waits::Wait;
 use crate::supervisor::{Runs, Supervisor};
 use crate::types::limits::METADATA_ENTRIES_MAX;
 use crate::types::{MemberId, Stamp};
-use crate::wire::entry::{ClaimEntry, DeletionReason, Entry as _, Key, MemberPhase, SharedKey};
+use crate::wire::entry::{
+    ClaimEntry, DeletionReason, Entry as _, HandoverEntry, Key, MemberPhase, SharedKey,
+};
 
 impl Node {
     /// Opens the empty journal of a new incarnation, and ends the previous incarnation if any.
@@ -148,24 +150,31 @@ impl Node {
         self.add_configured_value();
     }
 
-    /// Records which children ran on stopped incarnations, such as this node's previous
-    /// incarnation. Otherwise, this node would mistake the restart of such a child for a first
-    /// start.
+    /// Records which children ran on stopped incarnations, such as this node's previous one, or
+    /// were moving away from them. Otherwise, this node would mistake the restart of such a child
+    /// for a first start.
     fn recall_lost_children(&mut self) {
         let journals = self.replication.writers();
         let stopped = journals.filter(|journal| self.view.has_stopped(journal));
-        let claims = stopped.flat_map(|journal| {
-            self.cluster().decoded(journal).filter_map(move |(key, value)| {
-                let Key::Claim(scope, child) = key else { return None };
-                Some((journal.clone(), (scope, child), ClaimEntry::decode(value)?))
-            })
+        let entries = stopped.flat_map(|journal| {
+            let entries = self.cluster().decoded(journal);
+            let runs = entries.filter(|(key, _)| matches!(key, Key::Claim(..) | Key::Handover(..)));
+            runs.map(move |(key, value)| (journal.clone(), key, value.clone()))
         });
-        for (member_id, key, claim) in claims.collect::<Vec<_>>() {
-            self.update_child(key, |child| {
-                let reason = DeletionReason::NodeLost;
-                child.set_claim(&member_id, Some(claim), false, reason);
-                child.set_claim(&member_id, None, false, reason);
-            });
+        let reason = DeletionReason::NodeLost;
+        for (member_id, key, value) in entries.collect::<Vec<_>>() {
+            if let Key::Claim(scope, child) = key {
+                self.update_child((scope, child), |child| {
+                    child.set_claim(&member_id, ClaimEntry::decode(&value), false, reason);
+                    child.set_claim(&member_id, None, false, reason);
+                });
+            } else if let Key::Handover(scope, child, number) = key {
+                let location = (&member_id, number);
+                self.update_child((scope, child), |child| {
+                    child.set_handover(location, HandoverEntry::decode(&value), false, reason);
+                    child.set_handover(location, None, false, reason);
+                });
+            }
         }
     }
 

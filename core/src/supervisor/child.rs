@@ -61,6 +61,7 @@ impl ChildClaim {
             crashes: self.entry.crashes,
             released,
             has_rival: released == DeletionReason::LostConflict,
+            state_lost_at: None,
         }
     }
 }
@@ -115,6 +116,9 @@ pub(crate) struct DeletedClaim {
     pub(crate) released: DeletionReason,
     /// Whether an earlier claim has outlived this one, as after a network partition.
     has_rival: bool,
+    /// The child's `epoch` when a member stopped with the only offer of its state. The offer
+    /// vanishes with that member's entries, so the loss is remembered here.
+    state_lost_at: Option<u64>,
 }
 
 /// The link from a nested child to one generation of its parent.
@@ -263,9 +267,13 @@ impl Child {
     }
 
     /// Returns whether the child lost its state in a move between nodes: no process has received
-    /// the state, and the member that has the state is down.
+    /// the state, and the member that has the state is down or has stopped.
     fn has_lost_state(&self) -> bool {
-        self.unreceived().any(|handover| !handover.visible)
+        let has_source_stopped = self
+            .deleted_claim
+            .as_ref()
+            .is_some_and(|last| last.state_lost_at.is_some_and(|epoch| last.epoch <= epoch));
+        (has_source_stopped || self.unreceived().any(|handover| !handover.visible))
             && self.open_handovers().next().is_none()
     }
 
@@ -620,7 +628,10 @@ impl Child {
         {
             // Skip a claim that never got its lease (`Ungranted`), because no process ran under
             // that claim.
-            self.deleted_claim = Some(Box::new(deleted));
+            let last = self.deleted_claim.take().filter(|it| it.generation == deleted.generation);
+            // The target of the move may withdraw its claim only after the source has stopped.
+            let state_lost_at = last.and_then(|last| last.state_lost_at);
+            self.deleted_claim = Some(Box::new(DeletedClaim { state_lost_at, ..deleted }));
         }
         if let Some(deleted) = &mut self.deleted_claim {
             let is_rival = |claim: &ChildClaim| claim.visible && claim.entry.epoch < deleted.epoch;
@@ -639,18 +650,46 @@ impl Child {
 
     /// Handles a change to the journal entry in which `member_id` announces that it holds this
     /// child's final state. The state comes from process `number` on that member. `entry` is `None`
-    /// if the entry was deleted.
+    /// if the entry was deleted, and `why` then gives the reason.
     pub(crate) fn set_handover(
         &mut self,
         (member_id, number): (&MemberId, u64),
         entry: Option<HandoverEntry>,
         visible: bool,
+        why: DeletionReason,
     ) {
+        if entry.is_none() && why == DeletionReason::NodeLost {
+            self.record_lost_state((member_id.key(), number));
+        }
         self.handovers.edit(|handovers| {
             handovers.retain(|known| (&known.member_id, known.number) != (member_id, number));
             let member_id = member_id.clone();
             handovers.extend(entry.map(|entry| Handover { member_id, number, entry, visible }));
         });
+    }
+
+    /// Remembers that the state at `location` is lost, unless a process has received it.
+    fn record_lost_state(&mut self, location: (MemberKey, u64)) {
+        let Some(lost) = self.unreceived().find(|handover| handover.location() == location) else {
+            return;
+        };
+        let epoch = self.epoch();
+        let generation = lost.entry.generation;
+        // A node that has joined since the move began never saw the claim of the source.
+        let unseen = DeletedClaim {
+            generation,
+            node: lost.member_id.node().clone(),
+            epoch,
+            takeovers: 0,
+            moves: 0,
+            claimed_at: lost.entry.stamp.wall(),
+            crashes: 0,
+            released: DeletionReason::Moved,
+            has_rival: false,
+            state_lost_at: None,
+        };
+        self.deleted_claim.take_if(|last| !self.generations.is_active(last.generation));
+        self.deleted_claim.get_or_insert_with(|| Box::new(unseen)).state_lost_at = Some(epoch);
     }
 
     pub(crate) fn has_handover(&self, member_id: &MemberId, number: u64) -> bool {

@@ -116,8 +116,9 @@ impl Scene {
         let includes = <_>::default();
         let entry =
             HandoverEntry { generation, stamp, ballot: None, bytes: 1, includes, taken_over: None };
-        self.children
-            .change(key(1), |child| child.set_handover((&member(node, 1), 1), Some(entry), is_up));
+        self.children.change(key(1), |child| {
+            child.set_handover((&member(node, 1), 1), Some(entry), is_up, DeletionReason::Ended)
+        });
     }
 
     /// Lets the member 1 claim `key`.

@@ -3,7 +3,8 @@
 use alloc::format;
 
 use super::*;
-use crate::api::Reply;
+use crate::api::{Reply, StartReason};
+use crate::spec::Restart;
 use crate::testing::hosts::{Host, Tap};
 use crate::testing::network::Network;
 use crate::types::{ChildId, Name};
@@ -14,7 +15,7 @@ type Cluster = Network<Host<Observer>>;
 
 #[derive(Default)]
 struct Observer {
-    starts: Vec<ChildId>,
+    starts: Vec<(ChildId, StartReason)>,
     surveys: usize,
 }
 
@@ -24,7 +25,7 @@ impl Tap for Observer {
         node.handle(now, Input::Flush);
         while let Some(output) = node.poll_output() {
             if let Output::Start(start) = &output {
-                self.starts.push(start.child);
+                self.starts.push((start.child, start.reason));
             } else if let Output::Send { envelope, .. } = &output
                 && let Message::Digest(digest) = &envelope.message
             {
@@ -49,8 +50,12 @@ impl Cluster {
     }
 
     fn boot_worker(&mut self, number: usize) {
+        self.boot_worker_for(number, "cart");
+    }
+
+    fn boot_worker_for(&mut self, number: usize, kind: &str) {
         let mut config = Config::new(id(number), address(number));
-        config.kinds = ["cart".into()].into();
+        config.kinds = [kind.into()].into();
         config.seeds.extend((number != 0).then(|| address(0)));
         self.boot(number, config, Observer::default());
     }
@@ -70,7 +75,7 @@ impl Cluster {
 
     fn starts_of(&self, child: ChildId) -> usize {
         let starts = self.machines().flat_map(|(_, host)| &host.tap.starts);
-        starts.filter(|started| **started == child).count()
+        starts.filter(|(started, _)| *started == child).count()
     }
 
     fn has_end_records(&self) -> bool {
@@ -124,6 +129,47 @@ fn terminated_child_is_not_started_by_a_node_that_hears_late_from_the_terminator
     children.iter().for_each(|child| cluster.terminate(0, *child));
     cluster.run_for(ms(10_000));
     assert_eq!(cluster[2].tap.starts, []);
+}
+
+/// Node 1 leaves, and dies before node 0 has fetched the states of its children. If it restarts,
+/// the entries of its earlier incarnation become invalid, including the offers of these states.
+#[test]
+fn child_whose_state_dies_with_the_source_of_its_move_fails_over() {
+    for restart in [Restart::Permanent, Restart::Temporary] {
+        // The kind that node 1 runs after its restart decides which node takes the children.
+        for kind in [None, Some("other"), Some("cart")] {
+            let mut cluster = Cluster::of(2, 0);
+            for _ in 0..10 {
+                let spec = ChildSpec { restart, ..ChildSpec::new("cart", "") };
+                cluster.request(0, Command::Start { scope: scope(), spec });
+            }
+            let moving = cluster[1].tap.starts.len();
+            assert!(0 < moving);
+            cluster[0].tap.starts.clear();
+
+            // The offers arrive after one second, and the states would arrive after two.
+            cluster.delay_bulk(1, 0, ms(1_000));
+            let timeout = ms(30_000);
+            cluster.input(1, Input::Request { request_id: 0, timeout, command: Command::Leave });
+            cluster.run_for(ms(1_500));
+            assert_eq!(cluster[0].node.tables().handovers, moving);
+            cluster.kill(1);
+            cluster.heal();
+            if let Some(kind) = kind {
+                cluster.boot_worker_for(1, kind);
+            }
+            cluster.run_for(ms(30_000));
+
+            let starts = cluster.machines().flat_map(|(_, host)| &host.tap.starts);
+            let reasons = Vec::from_iter(starts.map(|(_, reason)| *reason));
+            let expected = if restart == Restart::Temporary { 0 } else { moving };
+            assert_eq!(
+                reasons,
+                [StartReason::FailedOver].repeat(expected),
+                "{restart:?}, {kind:?}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -21,7 +21,7 @@
 //! * If the target fails, the next member that claims the child fetches the state.
 //! * If the child cannot start, and the source leaves or is drained, another member takes the state
 //!   over unread (`fetches.rs`).
-//! * If the source fails, the child starts without the state.
+//! * If the source fails, the child fails over without the state. A temporary child ends instead.
 //! * If the target has no session with the source, or no chunk arrives within the failure timeout,
 //!   the target assigns the child back to the source. If the source cannot run the child, a target
 //!   without a session picks a member that is connected to the source. Otherwise the target waits
