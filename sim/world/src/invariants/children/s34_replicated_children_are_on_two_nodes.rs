@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::crdt::Version;
 use ordu_core::internal::message::Message;
-use ordu_core::{ChildId, Command, Input, MemberId, MemberStatus, Output, Reply, ViewChange};
+use ordu_core::{
+    ChildId, Command, Generation, Input, MemberId, MemberStatus, Output, Reply, Scope, ViewChange,
+};
 use ordu_sim::Host;
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
@@ -15,16 +17,25 @@ use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 pub(crate) struct ReplicatedChildrenAreOnTwoNodes {
     seen: BTreeMap<ChildId, BTreeSet<Host>>,
     heads: BTreeMap<Host, BTreeMap<MemberId, Version>>,
-    /// The head of a node's journal when a request to end a child arrived.
-    end_requests: PerIncarnation<BTreeMap<u64, (ChildId, Version)>>,
+    end_requests: PerIncarnation<BTreeMap<u64, EndRequest>>,
+    /// The generations of each child that were ever shown, and the machines that saw them end.
+    witnesses: BTreeMap<ChildId, BTreeMap<Generation, BTreeSet<Host>>>,
     /// The children that a caller asked to end.
     ended: BTreeSet<ChildId>,
 }
 
+/// A request to end a child, and the state of its node when it arrived.
+struct EndRequest {
+    child: ChildId,
+    generations: Vec<Generation>,
+    /// The head of the node's journal.
+    before: Version,
+}
+
 impl ReplicatedChildrenAreOnTwoNodes {
-    /// Checks that another node holds the journal entries that ended `child`, or that there is no
-    /// other node.
-    fn check_end(&self, context: &NodeContext<'_>, child: ChildId, before: Version) -> CheckResult {
+    /// Checks that another node knows of the end, or that there is no other node.
+    fn check_end(&self, context: &NodeContext<'_>, request: &EndRequest) -> CheckResult {
+        let EndRequest { child, ref generations, before } = *request;
         let me = context.host.id();
         let mut others = context.view.members.iter().filter(|(node, view)| {
             **node != me && view.status != MemberStatus::Down && view.role.counts()
@@ -36,7 +47,28 @@ impl ReplicatedChildrenAreOnTwoNodes {
         if copies.any(|(_, heads)| heads.get(own).is_some_and(|head| before < *head)) {
             return Ok(());
         }
+        // During a partition, the other side may have ended the same generations. Its record then
+        // confirms the end, before this node's own record has reached anyone.
+        let is_known_elsewhere = |generation| {
+            let hosts = self.witnesses.get(&child).and_then(|all| all.get(generation));
+            hosts.into_iter().flatten().any(|host| *host != context.host)
+        };
+        if !generations.is_empty() && generations.iter().all(is_known_elsewhere) {
+            return Ok(());
+        }
         Err(format!("only {} ever knew that child {child} ended", context.host))
+    }
+
+    fn record_witness(&mut self, context: &NodeContext<'_>, scope: Scope, child: ChildId) {
+        let witnesses = self.witnesses.entry(child).or_default();
+        for (generation, _) in context.node.generations(scope, child) {
+            witnesses.entry(generation).or_default();
+        }
+        for (generation, hosts) in witnesses {
+            if context.node.has_ended(scope, child, *generation) {
+                hosts.insert(context.host);
+            }
+        }
     }
 }
 
@@ -49,22 +81,25 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
         self.ended.insert(*child);
         // While the child is visible, the entry that ends it is not written yet.
         if context.view.children.contains_key(&(*scope, *child)) {
-            self.end_requests.of(context).insert(*request_id, (*child, own_head(context)));
+            let generations = context.node.generations(*scope, *child).into_iter();
+            let generations = generations.map(|(generation, _)| generation).collect();
+            let request = EndRequest { child: *child, generations, before: own_head(context) };
+            self.end_requests.of(context).insert(*request_id, request);
         }
         Ok(())
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
-        if let Output::View(ViewChange::Child { child, view: Some(_), .. }) = output {
-            self.seen.entry(*child).or_default().insert(context.host);
+        if let Output::View(ViewChange::Child { scope, child, view }) = output {
+            self.seen.entry(*child).or_default().extend(view.is_some().then_some(context.host));
+            self.record_witness(context, *scope, *child);
         }
         if let Output::Reply { request_id, reply: Reply::Terminate(result) } = output {
-            let end_requests = self.end_requests.of(context).remove(request_id);
+            let request = self.end_requests.of(context).remove(request_id);
             // If the journal did not grow, another node ended the child.
             let head = own_head(context);
-            let end_requests = end_requests.filter(|(_, before)| result.is_ok() && *before < head);
-            return end_requests
-                .map_or(Ok(()), |(child, before)| self.check_end(context, child, before));
+            let request = request.filter(|request| result.is_ok() && request.before < head);
+            return request.map_or(Ok(()), |request| self.check_end(context, &request));
         }
         let Output::Reply { reply: Reply::Start(Ok(started)), .. } = output else {
             return Ok(());
@@ -92,7 +127,7 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
         if let Input::Request { request_id, .. } = input {
             let requests = self.end_requests.of(context);
             let head = own_head(context);
-            if requests.get(request_id).is_some_and(|(_, before)| head == *before) {
+            if requests.get(request_id).is_some_and(|request| head == request.before) {
                 requests.remove(request_id);
             }
         }
