@@ -386,3 +386,22 @@ impl Inboxes {
         self.open.get_mut(key).expect("an inbox stays while it reads or has a page")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use core::iter;
+
+    use super::*;
+
+    #[test]
+    fn scans_for_timers_and_hinted_inboxes_take_turns() {
+        let keys = ["a", "b", "c", "d", "e", "f"].map(Key::new);
+        let now = WallTime::default();
+        let mut inboxes = Inboxes::new(Bounds::default());
+        keys[..3].iter().for_each(|key| inboxes.hint(key));
+        keys[3..].iter().for_each(|key| inboxes.scan_for_timer(key, now));
+        let reads = iter::from_fn(|| inboxes.poll_read(now, |_| false));
+        let order = Vec::from_iter(reads.map(|(key, _)| key));
+        assert_eq!(order, ["a", "d", "b", "e", "c", "f"].map(Key::new));
+    }
+}
