@@ -15,10 +15,10 @@ mod urls;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use ordu::error::{StartNodeError, UnknownCause};
+use ordu::error::StartNodeError;
 use ordu::internal::store::{Commit, Due, DueQuery, Key, Manifest, Read, Row, Shard};
 use ordu::store::{Store, StoreError};
-use ordu::{EntityError, Log, Node, NodeBuilder, Turn, WallTime};
+use ordu::{Log, Node, NodeBuilder, Turn, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::time::{sleep, timeout};
 
@@ -230,6 +230,9 @@ async fn commit_survives_a_crash_and_a_standby_never_answers() {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_name_the_trouble_and_continue_after_it() {
+    use ordu::EntityError;
+    use ordu::error::UnknownCause;
+
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
     let node = node(Postgres::new(server.url())).start().await.unwrap();
     let table = server.sql("SELECT pg_relation_filepath('ordu_rows')");
