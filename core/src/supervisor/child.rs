@@ -116,8 +116,8 @@ pub(crate) struct DeletedClaim {
     pub(crate) released: DeletionReason,
     /// Whether an earlier claim has outlived this one, as after a network partition.
     has_rival: bool,
-    /// The child's `epoch` when a member stopped with the only offer of its state. The offer
-    /// vanishes with that member's entries, so the loss is remembered here.
+    /// The child's `epoch` when a member stopped with a state that no process had received. Its
+    /// offer vanishes with that member's entries, so the loss is remembered here.
     state_lost_at: Option<u64>,
 }
 
@@ -629,7 +629,7 @@ impl Child {
             // Skip a claim that never got its lease (`Ungranted`), because no process ran under
             // that claim.
             let last = self.deleted_claim.take().filter(|it| it.generation == deleted.generation);
-            // The target of the move may withdraw its claim only after the source has stopped.
+            // Keep the loss, because the target of the move can withdraw its claim after it.
             let state_lost_at = last.and_then(|last| last.state_lost_at);
             self.deleted_claim = Some(Box::new(DeletedClaim { state_lost_at, ..deleted }));
         }
