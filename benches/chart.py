@@ -6,7 +6,7 @@ from pathlib import Path
 GUIDE = Path(__file__).parent.parent / "docs" / "src"
 WIDTH = 760
 BAR_LEFT = 240
-BAR_MAX = 370
+BAR_MAX = 335
 STYLE = """
 text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 .page { fill: #fff }
