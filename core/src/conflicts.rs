@@ -557,3 +557,39 @@ fn conflict_on(rule: &Rule, claim_key: &ClaimKey, winner: &Claimant, loser: &Cla
     let rule = rule.name().into();
     Conflict { claim_key, rule, winner: winner.rank.clone(), loser: loser.rank.clone() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::network::member;
+    use crate::types::{Name, Scope};
+
+    /// A loser can resume and lose again, while the record of its earlier merge is still in a
+    /// journal. A release by that record would discard a state that no winner has merged.
+    #[test]
+    fn loser_is_released_only_by_the_merge_of_its_current_state() {
+        let winner = ProcessId { member_id: member(1, 1), number: 7 };
+        let claim_key = ClaimKey::Name(Scope::named("default"), Name::new("cart").unwrap());
+        let merge = |winner, round| MergedEntry { winner, round };
+        for (case, writer, entry, has_stopped, is_released) in [
+            ("the awaited merge", member(1, 1), merge(7, 2), true, true),
+            ("an earlier round", member(1, 1), merge(7, 1), true, false),
+            ("another process", member(1, 1), merge(8, 2), true, false),
+            ("another incarnation", member(1, 2), merge(7, 2), true, false),
+            ("the loser still runs", member(1, 1), merge(7, 2), false, false),
+        ] {
+            let loser = FrozenLoser {
+                claim_key: claim_key.clone(),
+                winner: winner.clone(),
+                round: 2,
+                state: has_stopped.then(|| Some(Blob::from("state"))),
+            };
+            let mut conflicts = Conflicts::default();
+            conflicts.frozen.insert(1, loser);
+            let mut effects = VecDeque::new();
+            conflicts.handle_merged(&writer, 1, entry, &mut effects);
+            assert_eq!(effects.contains(&Effect::Release { number: 1 }), is_released, "{case}");
+            assert_eq!(conflicts.is_frozen(1), !is_released, "{case}");
+        }
+    }
+}

@@ -23,7 +23,7 @@ use crate::types::{
     Blob, ChildId, ChildKey, Generation, HybridClock, Random, Scope, Stamp, TableSecret, Time,
 };
 use crate::wire::entry::{
-    ClaimEntry, DeletionReason, EndedEntry, Entry as _, HandoverEntry, MemberEntry, SpecEntry,
+    ClaimEntry, DeletionReason, EndedEntry, Entry as _, HandoverEntry, Key, MemberEntry, SpecEntry,
 };
 use crate::wire::message::{ChunkId, ClaimKey, Message, StateId};
 
@@ -363,5 +363,55 @@ fn deleted_end_counts_as_long_as_the_specification_remains() {
             known.set_end(Generation::default(), &member(1, 1), entry)
         });
         assert!(scene.children.child(&key(1)).unwrap().generations.have_ended());
+    }
+}
+
+/// A pending handover keeps the cluster from counting as converged.
+#[test]
+fn fetch_ends_with_the_claim_on_its_child() {
+    let mut scene = Scene::new();
+    let mut runs = Runs::default();
+    scene.offer(2, true);
+    scene.act(|context| runs.claim(context, key(1), 0));
+    assert_eq!(runs.pending_handovers(&scene.children), 1);
+    scene.act(|context| runs.withdraw_request(context, 1));
+    assert_eq!(runs.pending_handovers(&scene.children), 0);
+}
+
+/// Without an end record, the task would run again when the quorum returns.
+#[test]
+fn task_that_finishes_while_it_is_stopped_for_a_lost_quorum_ends() {
+    let finished = ProcessEvent::Exited { failure: None };
+    let stopped = ProcessEvent::Stopped { state: None, is_state_lost: false };
+    for (event, has_ended) in [(finished, true), (stopped, false)] {
+        let mut scene = Scene::new();
+        let task = ChildSpec { restart: Restart::Transient, ..ChildSpec::new("cart", "") };
+        let spec = SpecEntry::new(task).encode();
+        let me = member(0, 1);
+        let generation = Generation::default();
+        scene.children.set_spec(&scene.config.rule, &me, &me, (key(1), generation), Some(&spec));
+        let mut runs = scene.run(1);
+        scene.act(|context| runs.halt(context, key(1).0));
+        scene.act(|context| runs.handle_process(context, 1, event));
+
+        let end = Key::Ended(key(1).0, key(1).1, generation).encode();
+        let is_end = |effect: &Effect| matches!(effect, Effect::Put { key, .. } if *key == end);
+        assert_eq!(scene.effects.iter().any(is_end), has_ended);
+    }
+}
+
+/// Each node writes its revision to its own journal, where the earlier ones cannot be overwritten.
+#[test]
+fn last_replacement_of_the_arguments_counts_even_if_its_clock_is_behind() {
+    let mut scene = Scene::new();
+    let current = |scene: &Scene| {
+        scene.children.child(&key(1)).unwrap().generations.current().unwrap().clone()
+    };
+    for (node, clock, args) in [(1, 9_000, "c"), (2, 5, "b"), (3, 5, "a")] {
+        let entry = current(&scene).revise(args.into(), Stamp::from_u64(clock)).encode();
+        let generation = (key(1), Generation::default());
+        let rule = &scene.config.rule;
+        scene.children.set_spec(rule, &member(0, 1), &member(node, 1), generation, Some(&entry));
+        assert_eq!(current(&scene).args(), Blob::from(args));
     }
 }

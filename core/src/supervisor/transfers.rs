@@ -265,6 +265,23 @@ mod tests {
         assert_eq!(states.map(|state| state.map(|state| state[bytes - 1])), [None, None, Some(1)]);
     }
 
+    /// The loser has resumed and lost again, while a chunk of its earlier state was in flight.
+    #[test]
+    fn late_chunk_of_a_replaced_state_is_ignored() {
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
+        let a = member(0, 1);
+        let later = StateId::Lost(7, 2);
+        for state in [STATE, later] {
+            transfers.begin(Time::ZERO, 1, (a.clone(), state), 3, usize::MAX, effects);
+        }
+        let states = [(STATE, "old"), (later, "new")].map(|(state, text)| {
+            let chunk = StateChunk { id: ChunkId { state, index: 0 }, bytes: text.into() };
+            transfers.handle_chunk(Time::ZERO, (&a, 1), chunk, effects)
+        });
+        assert_eq!(states, [None, Some("new".into())]);
+    }
+
     #[test]
     fn lost_chunk_is_requested_again_while_other_chunks_arrive() {
         let mut transfers = Transfers::default();

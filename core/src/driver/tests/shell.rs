@@ -19,7 +19,7 @@ use crate::api::{
 use crate::driver::{Access, Direction, Driver, Input, Now, Output, Request, Response};
 use crate::messages::EndReason;
 use crate::messages::services::{ASK_CAPACITY, CREDITS};
-use crate::resolution::Rule;
+use crate::resolution::{Precedence, Rule};
 use crate::spec::ChildSpec;
 use crate::testing::network::{address, id};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
@@ -961,6 +961,35 @@ fn subscriber_learns_once_of_the_publications_that_found_no_capacity() {
     pair.run(1);
     assert_eq!(pair.deliveries(), 5);
     assert_eq!(pair.count(|output| matches!(output, Output::Gap { .. })), 1);
+}
+
+/// Each node numbers its own processes, so a number alone does not identify a subscriber.
+#[test]
+fn subscription_outlasts_that_of_a_remote_process_with_the_same_number() {
+    let mut pair = Pair::with_cart();
+    let scope = Scope::named("default");
+    let group = Name::new("news").unwrap();
+    let local = pair.drivers[0].view().process(&cart()).unwrap();
+    pair.request(1, command(Command::Spawn { precedence: Precedence::default() }));
+    let [Response::Command(Reply::Spawn(Ok(remote)))] = &pair.responses()[..] else {
+        panic!("the process was not spawned");
+    };
+    assert_eq!(remote.number, local.number);
+    for (node, process) in [(0, local), (1, remote.clone())] {
+        let group = group.clone();
+        let metadata = Blob::default();
+        let replicas = Replicas::One;
+        let join = Command::JoinGroup { scope, group, process, metadata, replicas };
+        pair.request(node, command(join));
+        pair.run(1);
+    }
+    pair.request(1, command(Command::LeaveGroup { scope, group, process: remote.clone() }));
+    pair.run(1);
+
+    pair.log.clear();
+    pair.close_all();
+    pair.run(2);
+    assert_ne!(pair.count(|output| matches!(output, Output::Gap { .. })), 0);
 }
 
 #[test]

@@ -248,6 +248,31 @@ fn forgotten_node_takes_a_new_incarnation_although_it_may_create_no_cluster() {
     assert!(counter < forgotten.table().incarnation().counter);
 }
 
+/// The client has forgotten a worker that the cluster still knows. If the client refused that
+/// worker after starting over, the worker would take a new incarnation and stop all its children.
+#[test]
+fn client_that_starts_over_accepts_the_members_that_it_had_forgotten() {
+    for mut cluster in clusters(5, 3) {
+        let worker = cluster.member_id(1);
+        let client = cluster.member_id(3);
+        cluster.of_mut(3).settings.role = Role::Client;
+        cluster.of_mut(3).settings.forget_client_after = ms(40_000);
+        cluster.unplug(1);
+        cluster.run_for(2 * TIMEOUT);
+        cluster.with(3, |member, now| member.membership.at(now).forget_down());
+        assert_eq!(cluster.status(3, 1), None);
+
+        cluster.unplug(3);
+        cluster.run_for(ms(21_000));
+        assert_ne!(cluster.member_id(3), client, "the client has not started over");
+
+        cluster.heal();
+        cluster.run_for(ms(10_000));
+        assert_eq!(cluster.member_id(1), worker);
+        assert!(cluster.sees(3, &worker));
+    }
+}
+
 /// That journal can contain the only copy of a child's specification.
 #[test]
 fn journal_of_earlier_incarnation_is_kept() {

@@ -6,6 +6,7 @@ use super::*;
 use crate::crdt::{DeltaLimits, Journal, Written};
 use crate::leases::LeaseOutput;
 use crate::node::cluster::cluster;
+use crate::node::tests::peers::join;
 use crate::node::tests::{bootstrap_node, member, scope};
 use crate::node::{Node, STEPS_MAX};
 use crate::quorum::Quorums;
@@ -303,4 +304,19 @@ fn replies_to_previous_incarnation_grant_nothing() {
     assert_eq!(answer(&earlier), None);
     let granted = answer(&present);
     assert!(matches!(granted, Some(LeaseOutput::Granted { number: 1, .. })), "{granted:?}");
+}
+
+/// If the majority is already gone, the leases expire whether or not this voter stays. Its leave
+/// must then neither wait nor fail.
+#[test]
+fn leaving_voter_is_needed_only_while_it_completes_a_majority() {
+    for (other_voters, is_needed) in [(&[][..], false), (&[1], true), (&[1, 2], false)] {
+        let mut fixture = Fixture::new(&[0, 1, 2]);
+        for &peer in other_voters.iter().chain(&[3]) {
+            join(&mut fixture.node, &member(peer, 1));
+        }
+        fixture.claim(3, claim(10));
+        let is_found_needed = fixture.leasing.is_needed_as_voter(&fixture.node.cluster(), &[]);
+        assert_eq!(is_found_needed, is_needed, "with the voters {other_voters:?}");
+    }
 }

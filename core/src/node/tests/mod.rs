@@ -1,6 +1,7 @@
 //! What the tests of a node and of its parts share.
 
 mod bad_inputs;
+mod departures;
 pub(super) mod peers;
 mod slow_links;
 mod versions;
