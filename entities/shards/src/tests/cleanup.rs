@@ -278,6 +278,27 @@ fn scan_that_spans_a_move_leaves_no_key_behind() {
     }
 }
 
+/// The scan may be past the row of the new key, and must not conclude that no key is left.
+#[test]
+fn key_that_is_stored_during_a_scan_goes_after_its_own_time() {
+    let mut world = World::with(|config| {
+        config.kinds[0].idempotency_retention = ms(RETENTION_MS);
+        config.bounds.cleanup_page = 2;
+    });
+    for key in 10..40 {
+        world.ask(0, keyed(&read(), key));
+    }
+    world.set_fate(Fate::Answer(5, 5));
+    world.pass(RETENTION_MS + 50);
+    world.ask(0, keyed(&push(1), 0));
+    assert!((2..30).contains(&keys(&world)), "the scan is not under way");
+
+    world.pass(RETENTION_MS / 2);
+    assert_eq!(keys(&world), 1);
+    world.pass(RETENTION_MS);
+    assert_eq!(keys(&world), 0);
+}
+
 #[test]
 fn long_scan_does_not_starve_the_garbage() {
     let mut world = with_short_keys();

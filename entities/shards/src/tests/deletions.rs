@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use crate::tests::messages::{apart, breaking};
 use crate::tests::model::{Do, ask, code, push, read, tell};
-use crate::tests::world::{World, ms, reply};
+use crate::tests::world::{Fate, World, ms, reply};
 use crate::{Action, CallRole, NotRunCause, Repair, Repeat, Response};
 
 #[test]
@@ -85,4 +85,42 @@ fn timer_that_waits_behind_a_deletion_does_not_fire() {
     world.call(0, &code([Do::Delete]).taking(100));
     world.settle();
     assert_eq!(world.ask(0, Action::Exists), Response::Exists(false));
+}
+
+/// While the removal commits, the entity is in memory and must answer from its empty record.
+#[test]
+fn retry_that_meets_the_removal_of_the_record_does_not_run_again() {
+    let mut world = World::simple();
+    let call = world.begin(0, &push(1));
+    world.wait(call);
+    world.ask(0, Action::Delete);
+    // The record stays for ten minutes after its last call.
+    world.pass(599_900);
+    world.set_fate(Fate::Answer(20, 20));
+    assert!(world.store.records.contains_key(&world.entity(0)));
+    while world.millis() < 600_300 {
+        assert!(matches!(world.repeat(call), Response::BelowWatermark(_)));
+        world.pass(5);
+    }
+    assert!(!world.store.records.contains_key(&world.entity(0)));
+    assert_eq!(world.calls[call].runs, 1);
+}
+
+/// Entities without a record share one generation. It must not fall back to that of the asking life
+/// when the shard removes the record of an entity that was deleted less often.
+#[test]
+fn reply_to_a_deleted_entity_stays_void_after_the_removal_of_another_record() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut world = World::with(|config| config.kinds[0].turn_timeout = ms(2 * HOUR_MS));
+    world.ask(0, Action::Delete);
+    world.call(0, &code([ask(1, push(1).taking(HOUR_MS), push(2))]));
+    world.ask(0, Action::Delete);
+    world.pass(1_000);
+    world.ask(2, Action::Delete);
+    world.pass(HOUR_MS - 2_000);
+    assert!([0, 2].iter().all(|key| !world.store.records.contains_key(&world.entity(*key))));
+
+    world.call(0, &code([ask(1, push(3), push(4))]));
+    world.settle();
+    assert_eq!(world.tokens(0), [4]);
 }
