@@ -446,7 +446,6 @@ impl Node {
                 );
             }
             MembershipOutput::Down { member_id } => {
-                self.placement_view.handle_member_down();
                 // A joining node keeps partial transfers. Otherwise, the transfer from a flapping
                 // member would restart from the beginning each time the member goes down.
                 if self.is_ready() {

@@ -43,10 +43,6 @@ impl PlacementView {
         self.has_changed = true;
     }
 
-    pub(super) fn handle_member_down(&mut self) {
-        self.candidates.handle_member_down();
-    }
-
     pub(super) fn set_cordon(&mut self, node: NodeId, cordon: Option<Cordon>) {
         self.candidates.restrictions.cordons.set(node, cordon);
     }

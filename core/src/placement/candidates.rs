@@ -234,13 +234,6 @@ impl CandidateSet {
         self.members.values().filter_map(|member| member.version_of(kind)).max()
     }
 
-    /// Records that a member is down. Behind a network partition, the member may still run children
-    /// that are unknown to this node. `is_complete` therefore stays `false` until the next call of
-    /// `update`.
-    pub(crate) fn handle_member_down(&mut self) {
-        self.cluster_health.is_complete = false;
-    }
-
     pub(crate) fn cluster_health(&self) -> ClusterHealth {
         self.cluster_health
     }

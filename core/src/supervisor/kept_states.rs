@@ -51,8 +51,7 @@ impl KeptState {
         } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
             // No member can run the child now. Keep waiting for one, unless time is up, this is the
             // last member, or the child can only run on this node.
-            let is_last = context.membership.table().staying().next().is_none()
-                && context.candidate_set.cluster_health().is_complete;
+            let is_last = is_last_member(context);
             let here = Requirement::Node(context.me.node().clone());
             let is_bound = child.settings().is_some_and(|spec| spec.needs.contains(&here));
             (is_overdue || is_last || is_bound).then_some(StateLoss::NoEligibleMember)
@@ -205,4 +204,13 @@ impl KeptStates {
     pub(super) fn clear(&mut self) {
         self.states.clear();
     }
+}
+
+/// Returns whether no other member stays, not even behind a network partition.
+///
+/// Both facts must come from the membership table. The candidates are updated only at the end of an
+/// input, so they do not yet show that a member has gone down during this one.
+fn is_last_member(context: &Context<'_>) -> bool {
+    let table = context.membership.table();
+    table.staying().next().is_none() && table.is_complete()
 }

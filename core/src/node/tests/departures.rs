@@ -101,6 +101,33 @@ impl Cluster {
     }
 }
 
+/// The last member of a cluster drops its states at once. But a silent peer may only be behind a
+/// partition, and can fetch the state after all.
+#[test]
+fn leaving_node_keeps_a_state_when_its_only_peer_falls_silent() {
+    // With rare ticks, the same input finds the peer down and runs the periodic checks.
+    for (has_claimed, tick) in [(true, ms(7)), (false, ms(7)), (true, ms(500)), (false, ms(500))] {
+        // No member is eligible, because the peer is cordoned, or is full once it has claimed.
+        let (mut cluster, _) = Cluster::with_cart(|config| config.max_children = Some(1));
+        let cordon = (!has_claimed).then_some(Cordon::Closed);
+        cluster.submit(1, Command::SetCordon { node: id(1), cordon });
+        cluster[0].tap.withholds_states = true;
+        cluster.submit(0, Command::Leave);
+        cluster.run_for(ms(600));
+        cluster.unplug(0);
+        cluster.run_for(ms(100));
+
+        let end = cluster.now + ms(20_000);
+        while cluster.status(0, 1) != Some(MemberStatus::Down) && cluster.losses().is_empty() {
+            assert!(cluster.now < end, "the peer is still up");
+            cluster.now = cluster.now + tick;
+            cluster.input(0, Input::Tick);
+        }
+        assert_eq!(cluster.losses(), [], "claimed: {has_claimed}, a tick every {tick:?}");
+        assert_eq!(cluster[0].node.kept_states().count(), 1);
+    }
+}
+
 /// The leaving node offers the name for as long as it has not learned that the child has ended.
 #[test]
 fn names_pass_to_the_next_process_but_not_to_the_next_generation() {
