@@ -232,13 +232,18 @@ impl Membership {
         }
     }
 
-    /// Handles the case that this node and the peer `from` refuse each other's incarnations.
+    /// Handles a `Welcome` from a peer whose incarnation this node refuses. Ignoring it could leave
+    /// each of the two nodes waiting for the other forever:
     ///
-    /// This case arises if a partition lasts longer than `forget_after`, so that the two nodes
-    /// forget each other. A forgotten node can only rejoin as a new incarnation, so both nodes take
-    /// new incarnations.
-    pub(crate) fn handle_mutual_refusal(&mut self, from: &NodeId, welcome: &Welcome) {
-        if self.members.forgotten(from).is_some() && self.is_joined() {
+    /// * A joining node must accept it as an answer, because only a member can tell the peer to
+    ///   take a new incarnation or to stop. For example, the peer may have restarted alone, and
+    ///   drawn an incarnation below its previous one.
+    /// * After a partition that lasts longer than `forget_after`, two members have forgotten each
+    ///   other. A forgotten node can only rejoin as a new incarnation, so both take new ones.
+    pub(crate) fn handle_stale_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
+        if !self.is_joined() {
+            self.handle_welcome(from, welcome);
+        } else if self.members.forgotten(from).is_some() {
             self.handle_refused_incarnation(from, welcome.counter);
         }
     }

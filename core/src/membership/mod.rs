@@ -100,7 +100,8 @@ pub(crate) enum SenderStatus {
     Unverified,
     /// The sender's incarnation was replaced, evicted or refused. This node still handles the
     /// sender's [`Message::Hello`], and answers its heartbeats. A digest or `Welcome` only serves
-    /// to check whether this node needs a new incarnation. This node ignores all other messages.
+    /// to join, or to check whether this node needs a new incarnation. This node ignores all other
+    /// messages.
     Stale,
     /// The sender has left the cluster. This node ignores updates of the sender's own journal, but
     /// accepts the journals of other members from the sender.

@@ -60,10 +60,8 @@ impl Node {
                     self.answer_forward(&from, forward.id, Err(Refusal::NoProcess));
                 }
             }
-            // After a long partition, two nodes can refuse each other's incarnations. If both
-            // ignored the other's `Welcome`, neither would rejoin.
             (SenderStatus::Stale | SenderStatus::Left(_), Message::Welcome(welcome)) => {
-                self.membership.handle_mutual_refusal(&from, &welcome);
+                self.membership.handle_stale_welcome(&from, &welcome);
             }
             (SenderStatus::Left(from), message) => self.handle_departed_sender(&from, message),
             (SenderStatus::Stale, Message::Heartbeat(heartbeat)) => {

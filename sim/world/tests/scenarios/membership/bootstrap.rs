@@ -279,3 +279,28 @@ fn new_nodes_wait_for_a_silent_seed() {
         }
     }
 }
+
+/// n2 meets n1, but gets no `Welcome` before n1 restarts alone. In about half of the seeds, n1 then
+/// draws an incarnation below the one that n2 remembers.
+#[test]
+fn node_joins_through_a_peer_that_restarted_with_a_lower_incarnation() {
+    let mut lower = 0;
+    for mut world in all_seeds(12).map(|seed| World::new(seed, 3)) {
+        let incarnation =
+            |world: &World| world.node(N1).unwrap().member_id().unwrap().incarnation();
+        let before = incarnation(&world);
+        lose(&mut world, N3);
+        world.restart(N2);
+        wait(&mut world, SHORT, |world| world.status(N2, N1).is_some());
+        let is_joining = !has_joined(&world, N2);
+        world.cut_link(N1, N2);
+        world.restart(N1);
+        world.run_for(secs(6));
+        lower += usize::from(is_joining && incarnation(&world) < before);
+
+        world.heal();
+        wait(&mut world, LONG, |world| is_ready(world, N1) && is_ready(world, N2));
+        settle(&mut world);
+    }
+    assert!(0 < lower || all_seeds(12).count() == 1, "no seed has met the case");
+}
