@@ -32,8 +32,9 @@ pub(crate) struct LeaseHolder {
     claims: Map<ChildKey, HolderClaim>,
     /// The time at which the next lease request is due.
     next: Time,
-    /// Whether this node has made a claim since it sent its last lease request.
-    has_unsent_claims: bool,
+    /// The journal version of the latest claim, if this node has made one since it sent its last
+    /// lease request.
+    unsent_claim: Option<Version>,
     earliest: Option<Time>,
     outputs: VecDeque<LeaseOutput>,
 }
@@ -46,7 +47,20 @@ struct LeaseAttempt {
     sent: Time,
     /// The latest version of this node's journal at the time of the request.
     head: Version,
+    /// The journal version of the latest claim that no earlier request has covered.
+    new_claim: Option<Version>,
+    /// Whether a majority of the voters has acknowledged `new_claim`.
+    is_claim_stored: bool,
     replies: Map<NodeId, VoterReply>,
+}
+
+impl LeaseAttempt {
+    /// Returns whether a `majority` has the new claim by now, but did not have it when it answered.
+    fn came_too_early(&self, majority: usize) -> bool {
+        let informed = |version| self.replies.values().filter(move |reply| version <= reply.have);
+        self.is_claim_stored
+            && self.new_claim.is_some_and(|version| informed(version).count() < majority)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -140,7 +154,7 @@ impl LeaseHolder {
             attempts: Map::new(),
             claims: Map::new(),
             next: now,
-            has_unsent_claims: false,
+            unsent_claim: None,
             earliest: None,
             outputs: VecDeque::new(),
         }
@@ -192,7 +206,7 @@ impl LeaseHolder {
         let grantable_at = Map::new();
         let claim = HolderClaim { number, version, ballot, made, outbid, grantable_at, state };
         self.claims.insert(key, claim);
-        self.has_unsent_claims = true;
+        self.unsent_claim = self.unsent_claim.max(Some(version));
     }
 
     /// Records that this node's journal no longer claims `key`.
@@ -209,8 +223,8 @@ impl LeaseHolder {
         *self = Self::new(self.voters.clone(), self.next);
     }
 
-    /// Sends a lease request to the voters if this node has new claims. `head` is the latest
-    /// version of this node's journal.
+    /// Sends a lease request to the voters if this node has new claims, or if the last request
+    /// has overtaken them. `head` is the latest version of this node's journal.
     ///
     /// Call this method after sending the changes of the journal, so that voters receive the claims
     /// before the lease request.
@@ -221,13 +235,26 @@ impl LeaseHolder {
     }
 
     pub(crate) fn wants_flush(&self, now: Time) -> bool {
+        let Some(last) = self.attempts.last_value() else { return self.unsent_claim.is_some() };
+        let majority = self.voters.majority();
         let is_due = || {
-            self.attempts.last_value().is_none_or(|last| {
-                let answered = last.replies.values().filter(|reply| reply.is_complete()).count();
-                self.voters.majority() <= answered || last.sent + RETRY_MIN <= now
-            })
+            let answered = last.replies.values().filter(|reply| reply.is_complete()).count();
+            majority <= answered || last.sent + RETRY_MIN <= now
         };
-        self.has_unsent_claims && is_due()
+        (self.unsent_claim.is_some() || last.came_too_early(majority)) && is_due()
+    }
+
+    /// Reports acknowledgements of this node's journal. `is_on_majority` tells whether a majority
+    /// of the voters holds the journal up to a version.
+    ///
+    /// A lease request is a control frame, so it can overtake the delta with its claim. The voters
+    /// then grant nothing. Instead of waiting for the retry timer, the next flush repeats such a
+    /// request once, now that the claim has arrived.
+    pub(crate) fn handle_acks(&mut self, is_on_majority: impl FnOnce(Version) -> bool) {
+        if let Some(last) = self.attempts.get_mut(&self.attempt) {
+            last.is_claim_stored =
+                last.is_claim_stored || last.new_claim.is_some_and(is_on_majority);
+        }
     }
 
     /// Reports the leases that have expired by `now`. The node must call this method before it
@@ -272,8 +299,14 @@ impl LeaseHolder {
             self.attempts.pop_first();
         }
         self.attempt = self.attempt.wrapping_add(1);
-        self.has_unsent_claims = false;
-        let attempt = LeaseAttempt { sent: now, head, replies: Map::new() };
+        let new_claim = self.unsent_claim.take();
+        let attempt = LeaseAttempt {
+            sent: now,
+            head,
+            new_claim,
+            is_claim_stored: false,
+            replies: Map::new(),
+        };
         self.attempts.insert(self.attempt, attempt);
         let waits = |claim: &HolderClaim| matches!(claim.state, ClaimState::Pending { .. });
         let period = self.voters.period();

@@ -400,7 +400,7 @@ mod tests {
     fn journal_that_looks_empty_stays_while_a_member_has_more_of_it() {
         let mut node = after_restart(&[]);
         assert!(deletes_journal(&mut node));
-        let ack = Ack { heads: [(member(1, 1).key(), 1)].into() };
+        let ack = Ack { heads: [(member(1, 1).key(), 1)].into(), answer: false };
         node.replication.handle_ack(node.now, &member(2, 1), &ack);
         assert!(!deletes_journal(&mut node));
     }

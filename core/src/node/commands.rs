@@ -262,6 +262,13 @@ impl Node {
                 self.effects.push_back(Effect::end(key, generation, self.clock.stamp(), outcome));
             }
             self.requests.check(&cluster!(self), request_id);
+            // A request that still waits for an entry that this node has lacks only the copies of
+            // other members. These acknowledge the entry to its writer, which may be another node.
+            if let Some((journal, version)) = self.requests.wait(request_id).and_then(Wait::entry)
+                && version <= self.cluster().applied_head(journal)
+            {
+                self.replication.request_acks(journal, version);
+            }
         }
     }
 

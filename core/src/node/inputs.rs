@@ -150,8 +150,8 @@ impl Node {
         }
     }
 
-    /// Explicitly requests missing acknowledgements. Only large clusters need this, because in a
-    /// small cluster every heartbeat acknowledges all journals.
+    /// Polls for acknowledgements that are still missing, and may be lost. Only large clusters need
+    /// this, because in a small cluster every heartbeat acknowledges all journals.
     fn ask_large_cluster(&mut self) {
         let own = self.me.iter().map(|me| (me, self.replication.head()));
         let awaited = own.chain(self.requests.awaited()).chain(self.adoption.awaited());

@@ -11,6 +11,7 @@ use crate::membership::SenderStatus;
 use crate::node::Node;
 use crate::node::cluster::cluster;
 use crate::node::convergence::answer;
+use crate::quorum::Mode;
 use crate::spec::VoterSet;
 use crate::types::{MemberId, NodeId};
 use crate::wire::message::{
@@ -162,7 +163,7 @@ impl Node {
         if highest == *sender {
             let own = heartbeat.rows.iter().find(|row| row.member_id == sender.key());
             let heads = own.map(|row| (row.member_id, row.head)).into_iter().collect();
-            self.send(node, Message::Ack(Ack { heads }));
+            self.send(node, Message::Ack(Ack { heads, answer: false }));
             return;
         }
         let silence = self.membership.table().silence(&highest, self.now);
@@ -217,13 +218,7 @@ impl Node {
             }
             Message::Need(need) => self.replication.handle_need(now, from, &need),
             Message::Delta(delta) => self.handle_delta(from, delta),
-            Message::Ack(ack) => {
-                self.replication.handle_ack(now, from, &ack);
-                if self.readiness.wants_second_digest(&cluster!(self), from) {
-                    self.replication.send_digest(from.node(), true);
-                }
-                self.check_replicated_requests(from);
-            }
+            Message::Ack(ack) => self.handle_ack(from, &ack),
             Message::ConflictNotice(notice) => {
                 self.with_conflicts(|conflicts, own| conflicts.handle_notice(own, from, notice));
             }
@@ -265,6 +260,18 @@ impl Node {
                 self.carry_out_proposer();
             }
         }
+    }
+
+    fn handle_ack(&mut self, from: &MemberId, ack: &Ack) {
+        self.replication.handle_ack(self.now, from, ack);
+        let cluster = cluster!(self);
+        self.leasing.holder_mut().handle_acks(|version| {
+            cluster.me.is_some_and(|me| cluster.is_on_majority(Mode::Exclusive, me, version))
+        });
+        if self.readiness.wants_second_digest(&cluster, from) {
+            self.replication.send_digest(from.node(), true);
+        }
+        self.check_replicated_requests(from);
     }
 
     fn send_chunk(&mut self, to: &MemberId, id: ChunkId) {

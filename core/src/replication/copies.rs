@@ -6,6 +6,7 @@
 //! Set that limit above the total size of the cluster's real journals.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::crdt::{Applied, Delta, DeltaError, Journal, JournalCopy, Version};
@@ -102,6 +103,13 @@ impl Copies {
         }
     }
 
+    pub(super) fn handle_disconnected(&mut self, peer: &NodeId) {
+        self.cancel_requests(peer, |_| true);
+        for held in self.held.values_mut() {
+            held.waiting_peers.remove(peer);
+        }
+    }
+
     /// Drops the buffered entries of each transfer that has stalled for `timeout`. The missing
     /// entries are probably not available from any peer.
     pub(super) fn give_up_staged(&mut self, now: Time, timeout: Duration) {
@@ -142,6 +150,11 @@ pub(super) struct CopyState {
     /// Whether the journal's owner has had a session with this node. A session proves that the
     /// owner is a real node, and not the invention of a faulty peer.
     is_direct: bool,
+    /// The version up to which this node has asked its peers to acknowledge the journal.
+    acks_requested: Version,
+    /// The peers that have asked this node to acknowledge the journal, each with a version that the
+    /// copy has yet to reach.
+    waiting_peers: Map<NodeId, Version>,
 }
 
 #[derive(Clone, Debug)]
@@ -162,6 +175,8 @@ impl CopyState {
             confirmed: None,
             ahead_of_owner: None,
             is_direct: false,
+            acks_requested: 0,
+            waiting_peers: Map::new(),
         }
     }
 
@@ -196,6 +211,34 @@ impl CopyState {
 
     pub(super) fn collect_tombstones(&mut self, floor: Version) {
         self.copy.collect_tombstones(floor);
+    }
+
+    /// Returns whether to ask the peers for acknowledgements, because no earlier request has
+    /// covered `version`.
+    pub(super) fn request_acks(&mut self, version: Version) -> bool {
+        assert!(version <= self.copy.head(), "a node asks only about entries that it has");
+        let is_new = self.acks_requested < version;
+        if is_new {
+            self.acks_requested = self.copy.head();
+        }
+        is_new
+    }
+
+    /// Records that `peer` wants acknowledgements until the copy has reached `version`.
+    pub(super) fn add_waiting_peer(&mut self, peer: &NodeId, version: Version) {
+        if self.copy.head() < version {
+            let wanted = self.waiting_peers.get_or_default(peer.clone());
+            *wanted = version.max(*wanted);
+        }
+    }
+
+    /// Returns the peers that want to hear of the copy's new head, and forgets those that have no
+    /// later version to wait for.
+    pub(super) fn poll_waiting_peers(&mut self) -> Vec<NodeId> {
+        let peers = self.waiting_peers.keys().cloned().collect();
+        let head = self.copy.head();
+        self.waiting_peers.retain(|_, wanted| head < *wanted);
+        peers
     }
 
     /// Applies `delta`, unless the copy would exceed `size_max`. `is_of_owner` tells whether the

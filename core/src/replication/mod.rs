@@ -17,6 +17,9 @@
 //! * A node *pulls* the entries that are missing in its copies. If a digest, a heartbeat or a delta
 //!   shows that entries are missing, the node requests them from the sender of that message. A node
 //!   requests each journal from one peer at a time, so that no two peers send the same entries.
+//! * A node *acknowledges* new entries to their writer and to their sender. Other members learn of
+//!   its copy from the next heartbeat. A member that cannot wait that long asks for
+//!   acknowledgements too.
 //! * A *digest* lists the head and a hash of each journal on a node. Digests reveal lost messages.
 //!   They also reveal copies that have the same head but different content. Every session starts
 //!   with an exchange of digests. Once per digest interval, a node also sends a digest to a random
@@ -120,6 +123,8 @@ pub struct Replication {
     unsent: bool,
     /// For each peer, the journals that this node must acknowledge at the next flush.
     acks_due: Map<NodeId, Set<MemberId>>,
+    /// The copies for which the next flush must ask the peers for their acknowledgements.
+    acks_wanted: Set<MemberId>,
     next_digest: Option<Time>,
     clock: PeerClock,
     outputs: VecDeque<ReplicationOutput>,
@@ -160,6 +165,7 @@ impl Replication {
             live: Vec::new(),
             unsent: false,
             acks_due: Map::new(),
+            acks_wanted: Set::new(),
             next_digest: None,
             clock: PeerClock::default(),
             outputs: VecDeque::new(),
@@ -271,6 +277,7 @@ impl Replication {
         for closed in self.acks_due.values_mut() {
             closed.remove(member_id);
         }
+        self.acks_wanted.remove(member_id);
         self.members.remove(member_id);
         for peer in self.peers.values_mut() {
             peer.streams.remove(member_id);

@@ -54,7 +54,7 @@ impl Replication {
     pub fn handle_disconnected(&mut self, peer: &NodeId) {
         self.peers.remove(peer);
         self.acks_due.remove(peer);
-        self.copies.cancel_requests(peer, |_| true);
+        self.copies.handle_disconnected(peer);
     }
 
     /// Handles a digest, which lists the latest version (head) of each journal on the peer `from`.
@@ -171,8 +171,15 @@ impl Replication {
     pub fn handle_ack(&mut self, now: Time, from: &MemberId, ack: &Ack) {
         let Some(peer) = self.peer_of(from) else { return };
         for &(key, head) in ack.heads.iter().take(INCARNATIONS_MAX) {
-            if let Some(of) = self.keys.get(&key).cloned() {
-                self.record_ack(now, from, &of, head);
+            let Some(of) = self.keys.get(&key).cloned() else { continue };
+            self.record_ack(now, from, &of, head);
+            if ack.answer
+                && let Some(held) = self.copies.get_mut(&of)
+            {
+                // Answer even if the copy is behind, because the peer's requests can wait for
+                // several versions, and `head` is only the last of them.
+                held.add_waiting_peer(&peer, head);
+                self.schedule_ack(peer.clone(), of);
             }
         }
         self.send_waiting(now, &peer);
@@ -383,7 +390,8 @@ impl Replication {
     }
 
     /// Reports the changes from a completed transfer of `member_id`'s journal. Schedules an
-    /// acknowledgement of the new version to the journal's owner and to `sender`.
+    /// acknowledgement of the new version to the journal's owner, to `sender`, and to the peers that
+    /// have asked for one.
     fn closed(&mut self, sender: NodeId, member_id: MemberId, changes: Vec<Change>) {
         // Reuse the stored id to save memory. Each decoded delta allocates its own `MemberId`,
         // which claims and specifications would otherwise keep alive.
@@ -393,6 +401,10 @@ impl Replication {
         self.outputs.push_back(ReplicationOutput::Closed { member_id: member_id.clone(), head });
         if let Some(owner) = self.peer_of(&member_id) {
             self.schedule_ack(owner, member_id.clone());
+        }
+        let held = self.copies.get_mut(&member_id).expect("the copy has just advanced");
+        for peer in held.poll_waiting_peers() {
+            self.schedule_ack(peer, member_id.clone());
         }
         self.schedule_ack(sender, member_id);
     }

@@ -105,6 +105,7 @@ impl Replication {
     pub fn wants_flush(&self) -> bool {
         self.unsent && !self.peers.is_empty()
             || !self.acks_due.is_empty()
+            || !self.acks_wanted.is_empty()
             || !self.outputs.is_empty()
     }
 
@@ -117,10 +118,37 @@ impl Replication {
             targets.iter().for_each(|peer| self.send_more(now, peer, &me));
         }
         for (peer, closed) in mem::take(&mut self.acks_due) {
-            let heads = closed.iter().map(|writer| (writer.key(), self.closed_head(writer)));
-            let message = Message::Ack(Ack { heads: heads.collect() });
-            self.outputs.push_back(ReplicationOutput::Send { to: peer, message });
+            self.send_ack(peer, closed.iter(), false);
         }
+        for writer in mem::take(&mut self.acks_wanted) {
+            let head = self.closed_head(&writer);
+            let peers = self.peers.values().map(|peer| &peer.member_id);
+            let behind = peers.filter(|peer| self.acked(&writer, peer) < head);
+            for peer in Vec::from_iter(behind.map(|peer| peer.node().clone())) {
+                self.send_ack(peer, [&writer].into_iter(), true);
+            }
+        }
+    }
+
+    /// Asks the peers to acknowledge the journal of another member up to `version`, which this
+    /// node's copy must have reached. Otherwise, they would only tell the `writer`.
+    ///
+    /// The peers are asked once for each version. Heartbeats make up for lost messages.
+    pub(crate) fn request_acks(&mut self, writer: &MemberId, version: Version) {
+        if self.copies.get_mut(writer).is_some_and(|held| held.request_acks(version)) {
+            self.acks_wanted.insert(writer.clone());
+        }
+    }
+
+    fn send_ack<'a>(
+        &mut self,
+        to: NodeId,
+        writers: impl Iterator<Item = &'a MemberId>,
+        answer: bool,
+    ) {
+        let heads = writers.map(|writer| (writer.key(), self.closed_head(writer))).collect();
+        let message = Message::Ack(Ack { heads, answer });
+        self.outputs.push_back(ReplicationOutput::Send { to, message });
     }
 
     /// If the digest timer has expired, drops acknowledged tombstones, abandons stalled transfers,

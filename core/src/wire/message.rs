@@ -294,6 +294,9 @@ pub struct Ack {
     /// The journals for which the sender has received new entries. The sender has all changes of
     /// each journal up to the given version.
     pub heads: Vec<(MemberKey, Version)>,
+    /// Whether the receiver should acknowledge these journals to the sender, until its copies have
+    /// reached the same versions.
+    pub answer: bool,
 }
 
 /// A child or a name. Two processes conflict if they run the same child or hold the same name.

@@ -92,7 +92,7 @@ fn messages(protocol: u16) -> Vec<Message> {
             silence_ms: 0,
             entries: vec![entry, deleted],
         }),
-        Message::Ack(Ack { heads: vec![(key, 5)] }),
+        Message::Ack(Ack { heads: vec![(key, 5)], answer: false }),
         Message::ConflictNotice(ConflictNotice {
             claim_key: ClaimKey::Child(scope, child),
             winner: 1,

@@ -18,7 +18,7 @@ const STRUCTURE: &[Row] = &[
     ("D-1", "empty lists", Ignored, |c| {
         c.send(Message::Heartbeat(Heartbeat { rows: vec![], is_table: true }));
         c.send(digest(vec![]));
-        c.send(Message::Ack(Ack { heads: vec![] }));
+        c.send(Message::Ack(Ack { heads: vec![], answer: false }));
         let lineage = c.node("a").voter_set().map(VoterSet::fingerprint).into_iter().collect();
         c.send(Message::VoterSet(VoterSet { epoch: 3, nodes: [].into(), lineage }));
     }),

@@ -33,7 +33,7 @@ const FORGERIES: &[Row] = &[
         c.send(Message::Delta(delta(&c.b, head, head + 1_000, vec![entry(1, "~", bytes(1))])));
     }),
     ("C-6", "versions that the victim has not written", Reported("a journal that ends at"), |c| {
-        c.send(Message::Ack(Ack { heads: vec![(c.a.key(), 1_000)] }));
+        c.send(Message::Ack(Ack { heads: vec![(c.a.key(), 1_000)], answer: false }));
     }),
     ("C-7", "deltas with a gap before each", Ignored, |c| {
         for from in (2..200).step_by(2) {

@@ -39,10 +39,10 @@ const FLOODS: &[Row] = &[
         }
     }),
     ("R-13", "invalid messages without end", Reported("a journal that ends at"), |c| {
-        c.send(Message::Ack(Ack { heads: vec![(c.a.key(), u64::MAX); 50_000] }));
+        c.send(Message::Ack(Ack { heads: vec![(c.a.key(), u64::MAX); 50_000], answer: false }));
         assert_eq!(c.seen.events.len(), 16);
         c.run_for(2 * SECOND);
-        c.send(Message::Ack(Ack { heads: vec![(c.a.key(), u64::MAX); 100] }));
+        c.send(Message::Ack(Ack { heads: vec![(c.a.key(), u64::MAX); 100], answer: false }));
         assert_eq!(c.seen.events.len(), 18);
     }),
     ("R-13", "a clock that jumps back and forth", Ignored, |c| {

@@ -131,7 +131,7 @@ fn write_that_a_member_has_only_announced_has_not_arrived() {
         peers::acknowledge(&mut fixture.node, &writer);
     }
     let announced = fixture.node.replication.closed_head(&peer()) + 1;
-    let ack = Ack { heads: [(peer().key(), announced)].into() };
+    let ack = Ack { heads: [(peer().key(), announced)].into(), answer: false };
     fixture.node.replication.handle_ack(fixture.node.now, &peer(), &ack);
     assert_eq!(fixture.deletions(|reply| row(reply, &peer()).head = announced, |_| ()), []);
 }

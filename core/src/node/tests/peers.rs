@@ -91,5 +91,5 @@ pub(in crate::node) fn delete(node: &mut Node, writer: &MemberId, key: &Key) {
 /// Lets `peer` acknowledge all that the node holds.
 pub(in crate::node) fn acknowledge(node: &mut Node, peer: &MemberId) {
     let heads = node.journals().map(|(writer, journal)| (writer.key(), journal.head())).collect();
-    node.replication.handle_ack(node.now, peer, &Ack { heads });
+    node.replication.handle_ack(node.now, peer, &Ack { heads, answer: false });
 }

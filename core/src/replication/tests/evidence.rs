@@ -23,7 +23,7 @@ fn digest(rows: &[DigestRow]) -> Message {
 }
 
 fn ack(head: Version) -> Message {
-    Message::Ack(Ack { heads: vec![(member_id(0).key(), head)] })
+    Message::Ack(Ack { heads: vec![(member_id(0).key(), head)], answer: false })
 }
 
 /// Returns four nodes that have the first write of n0, which is now unreachable.
@@ -162,4 +162,21 @@ fn relayed_delta_does_not_revive_a_long_silent_member() {
     assert_eq!(world.in_flight.len(), 1);
     world.run_until_idle();
     assert_eq!(world[1].journal(&member_id(0)), None);
+}
+
+/// n2 waits for entries of n0, which acknowledgements alone would not tell it about.
+#[test]
+fn peer_that_asks_for_acknowledgements_gets_them_until_the_copy_has_caught_up() {
+    let mut world = without_owner();
+    let request = Ack { heads: vec![(member_id(0).key(), 2)], answer: true };
+    world.inject(2, 1, Message::Ack(request));
+    for (keys, acked) in [(&["a", "b"][..], 2), (&["a", "b", "c"], 2)] {
+        let from = world[1].closed_head(&member_id(0));
+        let delta = journal_of(keys).delta(&member_id(0), from, ONE_ENTRY).unwrap();
+        world.inject(3, 1, Message::Delta(delta));
+        world.flush(1);
+        world.run_until_idle();
+        assert_eq!(world[1].closed_head(&member_id(0)), from + 1);
+        assert_eq!(world[2].acked(&member_id(0), &member_id(1)), acked);
+    }
 }

@@ -401,7 +401,7 @@ fn acks_of_previous_incarnation_are_ignored() {
     let restarted = MemberId::new(node(1), Incarnation { counter: 2, nonce: 1 });
     here.handle_peer(now, &restarted);
     for (by, acked) in [(member_id(1), 0), (restarted, 1)] {
-        here.handle_ack(now, &by, &Ack { heads: vec![(member_id(0).key(), 1)] });
+        here.handle_ack(now, &by, &Ack { heads: vec![(member_id(0).key(), 1)], answer: false });
         assert_eq!(here.acked(&member_id(0), &by), acked);
     }
 }
@@ -413,7 +413,7 @@ fn invalid_messages_are_refused_without_effect() {
     let before = format!("{:?}", *world[0]);
     let digest = |rows| Message::Digest(Digest { rows, answer: false, survey: None });
     let need = Message::Need(Need { member_id: member_id(0), from: 2 });
-    let ack = Message::Ack(Ack { heads: vec![(member_id(0).key(), u64::MAX)] });
+    let ack = Message::Ack(Ack { heads: vec![(member_id(0).key(), u64::MAX)], answer: false });
     let invalid = "it sent an invalid delta: the versions of the delta are not those of a journal";
     for (message, reason) in [
         (delta(0, 1, 2, vec![]), "it sent a delta of this node's own journal"),

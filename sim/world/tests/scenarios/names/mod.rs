@@ -3,5 +3,6 @@
 mod groups;
 pub(crate) mod metadata;
 mod registration;
+mod round_trips;
 mod tokens;
 mod writes;
