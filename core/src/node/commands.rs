@@ -124,12 +124,13 @@ impl Node {
         current: &Creation,
         args: Blob,
     ) -> Result<Reply, Wait> {
-        // Equal arguments may be the retry of a request that timed out before its write had spread.
+        // Equal arguments may be the retry of a request whose write has not spread yet.
         // That write can be in the journal of a node that has failed since, so repeat it.
         let spec = Key::Spec(key.0, key.1, current.generation());
         let cluster = self.cluster();
         let has_spread = cluster.version_of(current.journal(), &spec).is_some_and(|version| {
-            cluster.is_on_majority(current.mode(), current.journal(), version)
+            cluster.is_held_by(Replicas::Up, current.journal(), version)
+                && cluster.is_on_majority(current.mode(), current.journal(), version)
         });
         if current.args() != args || !has_spread {
             let entry = current.revise(args, self.clock.stamp());

@@ -290,8 +290,11 @@ impl Node {
     }
 
     pub(super) fn announce(&mut self, is_full: bool, can_lease: bool) {
-        if self.announcement.update(is_full, can_lease) {
-            self.write_member(self.announcement.presence());
+        // Peers store nothing after the entry that says `Left`, so they could never acknowledge a
+        // new version of it.
+        let presence = self.announcement.presence();
+        if self.announcement.update(is_full, can_lease) && presence != MemberPhase::Left {
+            self.write_member(presence);
         }
     }
 }

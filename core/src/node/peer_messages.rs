@@ -15,8 +15,8 @@ use crate::quorum::Mode;
 use crate::spec::VoterSet;
 use crate::types::{MemberId, NodeId};
 use crate::wire::message::{
-    Ack, ChunkId, Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, Hello,
-    Message, Operation, Refusal, StateChunk, StateId,
+    Ack, ChunkId, Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Hello, Message,
+    Operation, Refusal, StateChunk, StateId,
 };
 
 impl Node {
@@ -65,8 +65,8 @@ impl Node {
                 self.membership.handle_stale_welcome(&from, &welcome);
             }
             (SenderStatus::Left(from), message) => self.handle_departed_sender(&from, message),
-            (SenderStatus::Stale, Message::Heartbeat(heartbeat)) => {
-                self.answer_stopped_incarnation(&MemberId::new(from, incarnation), &heartbeat);
+            (SenderStatus::Stale, Message::Heartbeat(_)) => {
+                self.answer_stopped_incarnation(&MemberId::new(from, incarnation));
             }
             // From the answer, a replaced incarnation learns whether its successor runs.
             (SenderStatus::Stale, Message::RowRequest(keys)) => {
@@ -132,7 +132,7 @@ impl Node {
     fn handle_departed_sender(&mut self, from: &MemberId, message: Message) {
         self.replication.handle_peer(self.now, from);
         if let Message::Heartbeat(mut heartbeat) = message {
-            self.answer_stopped_incarnation(from, &heartbeat);
+            self.answer_stopped_incarnation(from);
             heartbeat.rows.retain(|row| row.member_id != from.key());
             self.replication.handle_rows(self.now, from, &heartbeat.rows);
         } else if let Message::Digest(digest) = message {
@@ -155,14 +155,17 @@ impl Node {
     /// Answers a heartbeat of the incarnation `sender`, which this node considers stopped.
     ///
     /// If this node knows a newer incarnation of the sender's node, the answer contains that
-    /// incarnation. The sender can then rejoin with an even newer incarnation. If the sender has
-    /// left the cluster, the answer acknowledges the sender's whole journal.
-    fn answer_stopped_incarnation(&mut self, sender: &MemberId, heartbeat: &Heartbeat) {
+    /// incarnation. The sender can then rejoin with an even newer incarnation. Otherwise, the
+    /// answer acknowledges as much of the sender's journal as this node has stored. That includes
+    /// the announcement of a leave, for which the sender may wait, but none of its later writes.
+    fn answer_stopped_incarnation(&mut self, sender: &MemberId) {
         let node = sender.node();
         let Some(highest) = self.membership.table().current(node).cloned() else { return };
         if highest == *sender {
-            let own = heartbeat.rows.iter().find(|row| row.member_id == sender.key());
-            let heads = own.map(|row| (row.member_id, row.head)).into_iter().collect();
+            // The copy is deleted once its entries are adopted, but membership remembers its head.
+            let copied = self.membership.table().closed(sender);
+            let heads =
+                Vec::from([(sender.key(), copied.max(self.replication.closed_head(sender)))]);
             self.send(node, Message::Ack(Ack { heads, answer: false }));
             return;
         }

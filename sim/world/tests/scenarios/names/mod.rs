@@ -1,5 +1,6 @@
 //! Names, groups and metadata in registries.
 
+mod acknowledgements;
 mod groups;
 pub(crate) mod metadata;
 mod registration;
