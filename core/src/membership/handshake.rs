@@ -170,7 +170,9 @@ impl Membership {
         if !self.policy.permits(from) {
             return self.send(from, Message::Excluded(Excluded::NotListed));
         }
-        let counter = self.members.latest(from).counter;
+        // An eviction outlasts the members that have met the evicted incarnation.
+        let evicted = self.policy.evicted(from).unwrap_or(Incarnation::NONE);
+        let counter = self.members.latest(from).max(evicted).counter;
         let replaces = self.members.is_up(from);
         let settings = &self.settings;
         let ours = self.members.own().map(|_| (settings.id.clone(), settings.address.clone()));

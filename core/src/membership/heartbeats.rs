@@ -51,6 +51,18 @@ impl Membership {
             self.refuse_excluded(peer, incarnation);
             return SenderStatus::Stale;
         }
+        // Only a member gets the time to hand over its children. An evicted incarnation that is not
+        // one was probably removed before this node started. The cleanup has gone on without it, so
+        // its journals can contain children that have ended.
+        if self.policy.evicted(peer) == Some(incarnation)
+            && self.members.latest(peer) != incarnation
+        {
+            // The refusal stops the peer at once, so wait until this node knows all members.
+            if self.members.own().is_some_and(|own| self.members.is_ready(own)) {
+                self.refuse_excluded(peer, incarnation);
+            }
+            return SenderStatus::Stale;
+        }
         if let Some(counter) = self.members.forgotten(peer)
             && incarnation.counter <= counter
         {

@@ -3,7 +3,8 @@
 //! The member list and the evictions are replicated to all members. Each member applies them
 //! independently. A node that is evicted or missing from the list leaves gracefully, and the other
 //! members wait until it has left. The members remove the node at once if it is down, or if its
-//! eviction is marked as immediate. A node that is missing from the list cannot join.
+//! eviction is marked as immediate. A node that is missing from the list cannot join, and an
+//! evicted incarnation cannot become a member again.
 
 use alloc::collections::BTreeSet;
 
@@ -43,6 +44,11 @@ impl Policy {
             return Some(Excluded::Evicted(incarnation));
         }
         (!self.permits(node)).then_some(Excluded::Delisted(incarnation))
+    }
+
+    /// Returns the latest incarnation of `node` that an operator has evicted.
+    pub(super) fn evicted(&self, node: &NodeId) -> Option<Incarnation> {
+        self.evicted.get(node).map(|evicted| evicted.incarnation)
     }
 
     pub(super) fn is_evicted_at_once(&self, node: &NodeId, incarnation: Incarnation) -> bool {

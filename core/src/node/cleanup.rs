@@ -39,8 +39,14 @@
 //! A node that fetches entries from a member appears in that member's digests. So it either takes
 //! part in the surveys, or it came after the confirmation and got clean copies. A node that has
 //! left still passes on journals without being surveyed, so its peers hold back their replies until
-//! it has disconnected. What the argument cannot cover is a node that no member knows, such as one
-//! that returns after it was forgotten.
+//! it has disconnected. They also do so while an evicted or unlisted member hands over.
+//!
+//! A member that was removed or forgotten while it was down is not surveyed, so it can keep
+//! cancelled entries. Nodes that know of its removal accept nothing from it. What the argument
+//! cannot cover is that it passes these entries to a node that does not know, such as one that has
+//! just started, or that it returns as a new incarnation. To the other members, the entries then
+//! look like new ones from the other side of a partition. Telling them apart would need a record
+//! that outlives the cleanup.
 //!
 //! One survey would not be enough, because a journal can pass from a member that has yet to reply
 //! to one that already has. Two surveys with unchanged counters rule this out, as in Mattern,
@@ -57,7 +63,9 @@ use crate::processes::Registry;
 use crate::replication::retention::RetentionMark;
 use crate::supervisor::{Child, Creation, End};
 use crate::types::limits::ENDED_CHILDREN_MAX;
-use crate::types::{Backoff, Blob, ChildKey, Map, MemberId, MemberKey, NodeId, Random, Set, Time};
+use crate::types::{
+    Backoff, Blob, ChildKey, HybridClock, Map, MemberId, MemberKey, NodeId, Random, Set, Time,
+};
 use crate::wire::entry::{Entry as _, EvictionEntry, GivenUpEntry, Key, MemberPhase, SharedKey};
 use crate::wire::message::{Digest, DigestRow, Survey};
 
@@ -349,14 +357,23 @@ pub(super) fn is_merge_needed(
         .is_some_and(|(_, claimant)| claimant.rank.process.number == number)
 }
 
-/// Returns the obsolete decisions in this node's journal. An eviction is
-/// obsolete once the evicted incarnation can no longer reappear. The record of an exceeded
-/// restart budget ([`SharedKey::GivenUp`]) is obsolete once its child has ended.
-pub(super) fn obsolete_decisions(cluster: &Cluster<'_>, me: &MemberId) -> Vec<SharedKey> {
+/// Returns the obsolete decisions in this node's journal.
+///
+/// An eviction is obsolete once it is `forget_after` old, and this node has forgotten the evicted
+/// incarnation. Its age comes from the wall clock, because all members may have restarted since.
+/// The record of an exceeded restart budget ([`SharedKey::GivenUp`]) is obsolete once its child has
+/// ended.
+pub(super) fn obsolete_decisions(
+    cluster: &Cluster<'_>,
+    me: &MemberId,
+    clock: &HybridClock,
+) -> Vec<SharedKey> {
     let is_obsolete = |(key, value): &(&SharedKey, &Blob)| match key {
         SharedKey::Evicted(node) => {
             let entry = EvictionEntry::decode(value);
+            let written = cluster.shared_entries.last_written(key);
             cluster.presence == MemberPhase::Active
+                && written.is_some_and(|stamp| cluster.config.forget_after <= clock.age(stamp))
                 && entry.is_some_and(|entry| !cluster.membership.remembers(node, entry.incarnation))
         }
         SharedKey::GivenUp(scope, child, _) => {

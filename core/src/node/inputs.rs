@@ -187,7 +187,7 @@ impl Node {
             is_everywhere: &|journal, version| cluster.is_everywhere(journal, version),
         };
         self.shared_entries.remove_superseded(&me, &journals, &mut self.effects);
-        for key in obsolete_decisions(&self.cluster(), &me) {
+        for key in obsolete_decisions(&self.cluster(), &me, &self.clock) {
             self.write_shared_entry(&key, None);
         }
     }

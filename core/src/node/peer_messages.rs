@@ -210,15 +210,7 @@ impl Node {
                 self.membership.handle_rows(&rows);
                 self.check_replicated_requests(from);
             }
-            Message::Digest(digest) => {
-                if let Some(me) = &self.me {
-                    self.cleanup.handle_digest(me, from, &digest);
-                    self.learn_own_incarnations(&digest);
-                }
-                self.replication.handle_digest(now, from, &digest);
-                self.readiness.handle_digest(&cluster!(self), from, &digest);
-                self.check_replicated_requests(from);
-            }
+            Message::Digest(digest) => self.handle_digest(from, digest),
             Message::Need(need) => self.replication.handle_need(now, from, &need),
             Message::Delta(delta) => self.handle_delta(from, delta),
             Message::Ack(ack) => self.handle_ack(from, &ack),
@@ -263,6 +255,22 @@ impl Node {
                 self.carry_out_proposer();
             }
         }
+    }
+
+    fn handle_digest(&mut self, from: &MemberId, mut digest: Digest) {
+        if let Some(me) = &self.me {
+            self.cleanup.handle_digest(me, from, &digest);
+            self.learn_own_incarnations(&digest);
+        }
+        // This node still accepts the journals of a removed member that is handing over. If the
+        // sender of a survey has seen that member go down, it does not ask it.
+        let is_removed = |member: &MemberId| self.membership.is_excluded(member.node());
+        if digest.survey.is_some() && self.cluster().others().any(is_removed) {
+            digest.survey = None;
+        }
+        self.replication.handle_digest(self.now, from, &digest);
+        self.readiness.handle_digest(&cluster!(self), from, &digest);
+        self.check_replicated_requests(from);
     }
 
     fn handle_ack(&mut self, from: &MemberId, ack: &Ack) {

@@ -91,6 +91,11 @@ impl SharedEntries {
         self.entries.contains_key(key)
     }
 
+    /// Returns the stamp of the newest write of `key`.
+    pub(crate) fn last_written(&self, key: &SharedKey) -> Option<Stamp> {
+        self.entries.get(key)?.writes().map(|held| held.dot.stamp).max()
+    }
+
     pub(crate) fn has_value(&self, key: &SharedKey) -> bool {
         self.value(key).is_some()
     }

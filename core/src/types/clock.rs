@@ -77,6 +77,11 @@ impl HybridClock {
         self.wall = wall.min(Self::WALL_MAX);
     }
 
+    /// Returns the wall time that has passed since `stamp`, or zero if `stamp` is in the future.
+    pub(crate) fn age(&self, stamp: Stamp) -> Duration {
+        Duration::from_millis(self.wall.as_millis().saturating_sub(stamp.wall().as_millis()))
+    }
+
     /// Advances the clock to a peer's stamp, but no further than the local wall time plus
     /// [`AHEAD_MAX`](Self::AHEAD_MAX).
     pub fn handle_stamp(&mut self, stamp: Stamp) {

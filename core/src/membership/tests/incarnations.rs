@@ -2,6 +2,8 @@
 //! and how long other members remember an incarnation.
 
 use super::*;
+use crate::wire::entry::EvictionEntry;
+use crate::wire::message::Excluded;
 
 /// B140. A restarted node has a new incarnation, which replaces the old one at once.
 #[test]
@@ -312,5 +314,26 @@ fn client_is_not_counted_and_gets_no_children() {
             assert!(!table.counts(&client) && table.counting().all(|counted| *counted != client));
             assert_eq!(table.member(&id(3)).map(|member| member.role), Some(Role::Client));
         }
+    }
+}
+
+/// A node that still copies the journals may only have missed that the peer is a member, and the
+/// refusal would end the peer's handover.
+#[test]
+fn unknown_evicted_incarnation_is_ignored_but_only_a_ready_node_stops_it() {
+    for (phase, is_stopped) in [(MemberPhase::Bootstrapping, false), (MemberPhase::Active, true)] {
+        let mut cluster = TestCluster::converged(1, 1);
+        cluster.publish_entry(1, phase, Role::Worker);
+        let node = cluster.of_mut(1);
+        let incarnation = member(2, 1).incarnation();
+        node.handle_evicted(&id(2), Some(EvictionEntry { incarnation, at_once: false }));
+        node.meet(2, RULE);
+        assert_eq!(node.handle_sender(&id(2), incarnation, 1), SenderStatus::Stale);
+        let message = Message::Excluded(Excluded::Evicted(incarnation));
+        let refusal = MembershipOutput::Send { to: id(2), message };
+        assert_eq!(node.outputs.contains(&refusal), is_stopped);
+
+        let next = member(2, 2);
+        assert_eq!(node.handle_sender(&id(2), next.incarnation(), 1), SenderStatus::Member(next));
     }
 }

@@ -1,9 +1,10 @@
 //! Takes away one condition of the safety argument at a time. The tombstone must then stay.
 
 use super::*;
+use crate::api::Output;
 use crate::node::Node;
 use crate::node::tests::peers::{self, child_entries, value_and_deletion};
-use crate::node::tests::{bootstrap_node, member};
+use crate::node::tests::{bootstrap_node, member, outputs};
 use crate::replication::ReplicationOutput;
 use crate::wire::message::{Ack, Message};
 
@@ -193,6 +194,33 @@ fn node_neither_replies_nor_takes_a_snapshot_while_a_departed_peer_is_connected(
     fixture.node.replication.handle_disconnected(departed.node());
     fixture.survey(|_| ());
     assert_eq!(fixture.heartbeat().len(), 1);
+}
+
+/// The surveying node may already consider that member gone, and would then not ask it.
+#[test]
+fn node_does_not_reply_while_it_still_listens_to_a_removed_member() {
+    let mut node = Fixture::new().node;
+    let replies = |node: &mut Node| {
+        let survey = Some(Survey::Request { id: 1 });
+        let request = Digest { rows: Vec::new(), answer: true, survey };
+        node.handle_message(&peer(), Message::Digest(request));
+        node.complete_input();
+        outputs(node).iter().any(|output| {
+            let Output::Send { envelope, .. } = output else { return false };
+            matches!(&envelope.message, Message::Digest(digest) if digest.survey.is_some())
+        })
+    };
+    assert!(replies(&mut node));
+    let removed = bystander();
+    for at_once in [false, true] {
+        let eviction = EvictionEntry { incarnation: removed.incarnation(), at_once };
+        node.membership.handle_evicted(removed.node(), Some(eviction));
+        if at_once {
+            node.replication.handle_disconnected(removed.node());
+        }
+        node.complete_input();
+        assert_eq!(replies(&mut node), at_once);
+    }
 }
 
 /// If the entry is deleted only after the snapshot, nothing shows that all members know that.

@@ -86,6 +86,13 @@ impl Admin {
     /// A node that cannot open a session, for example with outdated credentials, never hears of its
     /// eviction. It keeps running as the other side of a network partition, so stop its process.
     ///
+    /// **Stop the process of an unreachable node before you evict it.** The cluster no longer keeps
+    /// its records of terminated children and deleted metadata for that node. Members that know of
+    /// the eviction accept nothing from it, until the cluster forgets the eviction after
+    /// [`forget_after`](crate::config::Config::forget_after). But a node that has just started
+    /// can reach the evicted one first, and copy its old state. That brings such children and
+    /// metadata back for the whole cluster.
+    ///
     /// The operation completes when this node knows that the member has left. It returns an error
     /// if the member reports a lost state. A member that is down, goes down or is evicted at once
     /// hands over nothing, as in a crash, and that is not reported as an error.
@@ -103,6 +110,11 @@ impl Admin {
     /// [`ExitReason::NotListed`](crate::inspect::ExitReason::NotListed). Nodes that are not on the
     /// list also stop when they try to join. If two lists are set concurrently, the later one
     /// applies.
+    ///
+    /// Stop the process of an unreachable member before you take it off the list, for the reason
+    /// that [`evict`](Self::evict) gives. A list protects less than an eviction: only the members
+    /// that have seen the node go refuse its old state, and only until they restart or the node is
+    /// listed again.
     ///
     /// When the operation completes, the list applies on this node. Other members receive the list
     /// after a network delay, and can [wait](Node::wait_for) for it with the returned causal token.

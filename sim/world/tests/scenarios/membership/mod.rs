@@ -9,4 +9,5 @@ mod leaves;
 mod link_reports;
 mod overload;
 mod policy;
+mod removed_nodes;
 mod roles;
