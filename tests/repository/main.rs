@@ -1,4 +1,4 @@
-//! Checks of the files in the repository: sources, manifests, documents, mutants and fuzz corpora.
+//! Checks of the files in the repository: sources, manifests, documents and fuzz corpora.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -6,6 +6,5 @@ mod behaviours;
 mod dependencies;
 mod deploy;
 mod fuzz;
-mod mutants;
 mod structure;
 mod tidy;

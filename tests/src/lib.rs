@@ -3,7 +3,6 @@
 #[cfg(feature = "mixed")]
 #[allow(missing_docs, reason = "only tests use it")]
 pub mod mixed;
-pub mod mutants;
 mod repository;
 #[cfg(feature = "rotation")]
 #[allow(missing_docs, reason = "only tests and benchmarks use it")]
