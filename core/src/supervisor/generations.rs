@@ -204,6 +204,15 @@ impl Generations {
         self.active().next()
     }
 
+    /// Returns the active specification of `kind` whose arguments were replaced last.
+    ///
+    /// A child that several nodes have created at once has several generations. A request replaces
+    /// the arguments of the [current](Self::current) one, while the child may run another one.
+    pub(crate) fn revised(&self, kind: &str) -> Option<&Creation> {
+        let revised = self.active().filter(|it| it.is_revised() && it.settings().kind == kind);
+        revised.max_by_key(|creation| creation.revision())
+    }
+
     /// Returns the specification of `generation`, if that generation is active.
     pub(crate) fn get(&self, generation: Generation) -> Option<&Creation> {
         let creation = self.creations.iter().find(|creation| creation.generation == generation);

@@ -197,8 +197,7 @@ impl Runs {
         let rank_inputs = instance.claim.rank_inputs.clone();
         // A deploy may have replaced the arguments since this node claimed the child.
         let child = context.children.child(&instance.key);
-        let creation = child.and_then(|child| child.generations.get(instance.claim.generation()));
-        if let Some(creation) = creation.filter(|creation| creation.is_revised()) {
+        if let Some(creation) = child.and_then(|it| it.generations.revised(&instance.spec.kind)) {
             instance.spec.args = creation.args();
         }
         let token = rank_inputs.ballot.map(FencingToken::from_u64);

@@ -212,3 +212,21 @@ fn end_arrives_before_the_next_generation() {
         assert_eq!(generations(&world).len(), 1);
     }
 }
+
+/// The child may run any of the generations, while the request changes the oldest one.
+#[test]
+fn replaced_arguments_apply_to_a_child_that_several_nodes_have_created() {
+    for seed in all_seeds(16) {
+        let mut world = World::new(seed, 3);
+        let requests = [N1, N2, N3].map(|host| world.request(host, start_command(cart())));
+        let child = requests.map(|request| await_start(&mut world, request))[0].child;
+        settle(&mut world);
+
+        let kind = cart().kind;
+        let replace = Command::ReplaceArgs { scope: scope(), child, kind, args: "7".into() };
+        let request = world.request(N1, replace);
+        assert!(matches!(world.answer(request), Reply::Write(Ok(_))));
+        world.restart_child(N1, child).unwrap();
+        assert_eq!(world.count(N1, "cart", 0), Ok(7));
+    }
+}
