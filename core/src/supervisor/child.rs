@@ -622,6 +622,9 @@ impl Child {
             && self.generations.end_of(deleted.generation).is_none()
             && self.deleted_claim.as_ref().is_none_or(|last| {
                 last.epoch <= deleted.epoch
+                    // A claim can outlive a later one: it has won a conflict, or its node has
+                    // joined too late to see the later one. Its move is still the latest event.
+                    || last.has_rival && matches!(why, DeletionReason::Moved | DeletionReason::Left)
                     || last.generation != deleted.generation
                         && !self.generations.is_active(last.generation)
             })
@@ -630,8 +633,9 @@ impl Child {
             // that claim.
             let last = self.deleted_claim.take().filter(|it| it.generation == deleted.generation);
             // Keep the loss, because the target of the move can withdraw its claim after it.
-            let state_lost_at = last.and_then(|last| last.state_lost_at);
-            self.deleted_claim = Some(Box::new(DeletedClaim { state_lost_at, ..deleted }));
+            let state_lost_at = last.as_ref().and_then(|last| last.state_lost_at);
+            let epoch = last.map_or(0, |last| last.epoch).max(deleted.epoch);
+            self.deleted_claim = Some(Box::new(DeletedClaim { epoch, state_lost_at, ..deleted }));
         }
         if let Some(deleted) = &mut self.deleted_claim {
             let is_rival = |claim: &ChildClaim| claim.visible && claim.entry.epoch < deleted.epoch;

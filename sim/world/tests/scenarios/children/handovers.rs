@@ -532,3 +532,30 @@ fn states_move_in_chunks_up_to_the_limit() {
         }
     }
 }
+
+/// The new node never saw the child's earlier processes, so it counts them from the beginning.
+#[test]
+fn move_is_no_failover_after_a_new_node_has_started_a_waiting_child() {
+    for mut world in clusters(8, 3) {
+        let (child, first) = place(&mut world, cart());
+        let [old, new] = others(&world, first)[..] else { unreachable!("there are three") };
+        let cordon = |world: &mut World, host: Host, cordon| {
+            world.request(old, Command::SetCordon { node: host.id(), cordon });
+            world.run_for(SHORT);
+        };
+        // The child gets a second process, and then no node may run it.
+        world.restart_child(first, child).unwrap();
+        cordon(&mut world, old, Some(Cordon::Closed));
+        world.kill(new);
+        cordon(&mut world, first, Some(Cordon::Closed));
+        world.restart(first);
+        world.run_for(LONG);
+
+        world.start(new);
+        wait(&mut world, LONG, all_run(&[child]));
+        cordon(&mut world, old, None);
+        cordon(&mut world, new, Some(Cordon::Drained));
+        assert_eq!(home(&world, child), old);
+        assert_eq!(world.runs_of(child).last().unwrap().reason, Some(StartReason::Moved));
+    }
+}
