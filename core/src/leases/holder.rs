@@ -51,6 +51,8 @@ struct LeaseAttempt {
     new_claim: Option<Version>,
     /// Whether a majority of the voters has acknowledged `new_claim`.
     is_claim_stored: bool,
+    /// Whether a later delta has overtaken the request, so that a voter's reply is of no use.
+    is_overtaken: bool,
     replies: Map<NodeId, VoterReply>,
 }
 
@@ -239,7 +241,7 @@ impl LeaseHolder {
         let majority = self.voters.majority();
         let is_due = || {
             let answered = last.replies.values().filter(|reply| reply.is_complete()).count();
-            majority <= answered || last.sent + RETRY_MIN <= now
+            majority <= answered || last.is_overtaken || last.sent + RETRY_MIN <= now
         };
         (self.unsent_claim.is_some() || last.came_too_early(majority)) && is_due()
     }
@@ -305,6 +307,7 @@ impl LeaseHolder {
             head,
             new_claim,
             is_claim_stored: false,
+            is_overtaken: false,
             replies: Map::new(),
         };
         self.attempts.insert(self.attempt, attempt);
@@ -330,6 +333,7 @@ impl LeaseHolder {
             && reply.part < reply.parts;
         let asked = self.attempts.get_mut(&reply.attempt);
         let Some(attempt) = asked.filter(|_| is_sound) else { return };
+        attempt.is_overtaken |= attempt.head < reply.have;
         if attempt.head < reply.have || attempt.sent + self.voters.lease <= now {
             return;
         }

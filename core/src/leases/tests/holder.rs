@@ -69,6 +69,15 @@ fn answer(
 }
 
 #[test]
+fn new_claim_does_not_wait_for_a_request_that_its_delta_has_overtaken() {
+    let mut holder = claiming(1);
+    holder.handle_claimed(at(1), key(2), 2, VERSION + 1, 7);
+    assert!(!holder.wants_flush(at(1)), "the answer to the first request is still due");
+    assert_eq!(answer(&mut holder, 2, &[0], &LeaseReply { have: VERSION + 1, ..grant(1) }), []);
+    assert!(holder.wants_flush(at(2)));
+}
+
+#[test]
 fn grants_and_renewals_need_a_majority_and_count_from_the_request() {
     for count in 1..=7 {
         let all = Vec::from_iter(0..count);
