@@ -20,6 +20,7 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use crate::Role;
 use crate::crdt::{Dot, Version, Write};
 use crate::effect::Effect;
 use crate::node::cluster::{Cluster, entry_bytes};
@@ -71,8 +72,10 @@ struct InactiveWriter {
 }
 
 impl Adoption {
-    pub(super) fn pending(&self) -> usize {
-        self.writers.values().map(|writer| writer.orphans.len()).sum()
+    /// Returns the number of entries that wait for a copy. A client counts none, because it cannot
+    /// make a copy, and the members may long have settled an entry that looks open to it.
+    pub(super) fn pending(&self, role: Role) -> usize {
+        self.writers.values().filter(|_| role.counts()).map(|writer| writer.orphans.len()).sum()
     }
 
     /// Iterates over the journal versions that must reach all members before this node deletes the
@@ -144,6 +147,9 @@ impl Adoption {
             refusals.extend(reason.map(|reason| (member_id.clone(), reason)));
             let mut lacks_capacity = false;
             writer.add_due_stand_in(cluster);
+            if writer.stand_ins == STAND_INS_MAX && is_only_on_this_client(cluster, member_id) {
+                writer.orphans.clear();
+            }
             for key in &writer.orphans {
                 let is_ours = writer.may_adopt(&cluster.candidates.ring, me.node(), key);
                 if is_ours && let Some(value) = cluster.replication.value(member_id, key) {
@@ -265,6 +271,16 @@ impl InactiveWriter {
     }
 }
 
+/// Returns whether this node is a client, and no member has the journal of the stopped `writer`.
+///
+/// A client can fetch a journal just before the members delete it, when they have already cleaned
+/// up the tombstones that they had adopted from it. Nobody adopts these again.
+fn is_only_on_this_client(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
+    !cluster.config.role.counts()
+        && cluster.view.has_stopped(writer)
+        && !cluster.replication.is_held_by_a_peer(writer)
+}
+
 /// Returns `true` if the entry `key` in the journal of `writer` is obsolete or already in the
 /// journal of a live member. In both cases, no member needs to copy the entry into its own
 /// journal. `orphaned` caches the results of `SharedEntries::orphans`.
@@ -322,7 +338,7 @@ mod tests {
     use crate::node::tests::peers::{self, Entry, child_entries, value_and_deletion};
     use crate::node::tests::{bootstrap_node, member, outputs};
     use crate::node::{Node, STEPS_MAX};
-    use crate::wire::message::{Ack, Heartbeat, Message, Need};
+    use crate::wire::message::{Ack, Digest, DigestRow, Heartbeat, Message, Need};
 
     /// Returns a node with the peers 1 and 2. The first incarnation of peer 1 has stopped, and has
     /// left `entries` behind.
@@ -358,6 +374,37 @@ mod tests {
             assert!(!deletes_journal(&mut node), "a member lacks the copy");
             acknowledge_all(&mut node);
             assert!(deletes_journal(&mut node));
+        }
+    }
+
+    #[test]
+    fn only_a_client_gives_up_a_journal_that_no_peer_has() {
+        for role in [Role::Client, Role::Worker] {
+            let mut node = after_restart(&[child_entries("cart").end]);
+            node.config.role = role;
+            acknowledge_all(&mut node);
+            let others = Vec::from_iter(node.cluster().others().cloned());
+            let mut deletes_journal_in_the_end = |has_peer_it: bool| {
+                for peer in &others {
+                    let listed =
+                        [peer.clone(), member(1, 1)].into_iter().take(1 + usize::from(has_peer_it));
+                    let row = |member_id| DigestRow {
+                        member_id,
+                        head: 1,
+                        fingerprint: 0,
+                        floor: 0,
+                        silence_ms: 0,
+                    };
+                    let digest =
+                        Digest { rows: listed.map(row).collect(), answer: false, survey: None };
+                    node.replication.handle_digest(node.now, peer, &digest);
+                }
+                node.adoption.writers.values_mut().for_each(|it| it.stand_ins = STAND_INS_MAX);
+                deletes_journal(&mut node)
+            };
+            assert!(!deletes_journal_in_the_end(true));
+            assert_eq!(deletes_journal_in_the_end(false), role == Role::Client);
+            assert_eq!(node.adoption.pending(role), usize::from(role == Role::Worker));
         }
     }
 

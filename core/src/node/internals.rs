@@ -2,12 +2,13 @@
 
 use alloc::string::String;
 
+use crate::api::Config;
 use crate::crdt::{Journal, Version};
 use crate::leases::Voter;
 use crate::node::Node;
 use crate::node::audit::Audit;
-use crate::types::{ChildId, MemberId, Scope, Stamp};
-use crate::wire::entry::Key;
+use crate::types::{ChildId, MemberId, Name, Scope, Stamp};
+use crate::wire::entry::{Key, SharedKey};
 
 /// How much work is in progress on a node, by kind.
 ///
@@ -50,6 +51,9 @@ pub struct Tables {
 
 /// Access to the internals of a [`Node`], for simulations and metrics.
 pub trait NodeInternals {
+    /// Returns the configuration, with all that a builder has added to it.
+    fn config(&self) -> &Config;
+
     /// Iterates over the moving or moved children for which this node still keeps a state to hand
     /// over.
     fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)>;
@@ -64,6 +68,12 @@ pub trait NodeInternals {
     /// Returns the number of metadata writes in the journals, including deletes and superseded
     /// writes. Takes O(n) time for n metadata keys.
     fn metadata_writes(&self) -> usize;
+
+    /// Returns whether this node has accepted a change of the voters that can still take effect.
+    fn has_undecided_voter_change(&self) -> bool;
+
+    /// Returns whether an operator has set a rollout of `kind`.
+    fn has_rollout(&self, kind: &Name) -> bool;
 
     /// Returns this node's copy of the journal of `member_id`. If an update spans several deltas,
     /// the copy shows it only after the last delta has arrived.
@@ -84,6 +94,10 @@ pub trait NodeInternals {
 }
 
 impl NodeInternals for Node {
+    fn config(&self) -> &Config {
+        &self.config
+    }
+
     fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
         self.supervisor.runs().kept().iter().map(|(key, _)| key)
     }
@@ -99,6 +113,14 @@ impl NodeInternals for Node {
 
     fn metadata_writes(&self) -> usize {
         self.shared_entries.writes()
+    }
+
+    fn has_undecided_voter_change(&self) -> bool {
+        self.leasing.has_undecided_change()
+    }
+
+    fn has_rollout(&self, kind: &Name) -> bool {
+        self.shared_entries.has_value(&SharedKey::Rollout(kind.clone()))
     }
 
     fn journal(&self, member_id: &MemberId) -> Option<&Journal> {
@@ -131,7 +153,7 @@ impl NodeInternals for Node {
             notices: self.conflicts.notices(),
             merged_losers: self.conflicts.merged_losers(),
             contested: self.view.claims().contested().len(),
-            orphans: self.adoption.pending(),
+            orphans: self.adoption.pending(self.config.role),
             not_running: self.supervisor.runs().instances().not_running().len(),
             handovers: self.supervisor.runs().pending_handovers(&self.children),
             is_announcement_due: self.is_announcement_due(),

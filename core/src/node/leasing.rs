@@ -86,6 +86,10 @@ impl Leasing {
         self.voter.as_ref()
     }
 
+    pub(super) fn has_undecided_change(&self) -> bool {
+        self.acceptor.as_ref().is_some_and(Acceptor::has_accepted)
+    }
+
     pub(super) fn holder(&self) -> &LeaseHolder {
         &self.holder
     }

@@ -518,7 +518,7 @@ impl Node {
             + unconfirmed_members(&cluster)
             + usize::from(self.is_announcement_due())
             + self.conflicts.unmerged_losers()
-            + self.adoption.pending()
+            + self.adoption.pending(self.config.role)
             + on_children;
         pending as u64
     }

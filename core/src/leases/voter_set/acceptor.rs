@@ -124,6 +124,11 @@ impl Acceptor {
         Ok(Some(persist))
     }
 
+    /// Returns whether this node has accepted a proposal that is not decided yet.
+    pub(crate) fn has_accepted(&self) -> bool {
+        self.record.accepted.is_some()
+    }
+
     /// Returns the voters of this node's accepted proposal, if that proposal is still undecided
     /// after [`COMPLETION_TIMEOUT`]. Returns the same voters at most once per timeout.
     pub(crate) fn unfinished(&mut self, now: Time) -> Option<BTreeSet<NodeId>> {
