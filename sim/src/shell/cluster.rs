@@ -12,7 +12,7 @@ use madsim::rand::{Rng, thread_rng};
 use ordu::config::{Runtime, Transport};
 use ordu::inspect::MemberStatus;
 use ordu::registry::{Holder, NameEvent};
-use ordu::{Name, Node, NodeBuilder, Secret, Time};
+use ordu::{Event, Name, Node, NodeBuilder, Secret, Time};
 use ordu_core::Address;
 use ordu_transport_mem::{Config as MemConfig, Hub, Mem};
 use ordu_transport_tcp::{Config as TcpConfig, Tcp};
@@ -84,6 +84,8 @@ struct Machines {
     nodes: BTreeMap<Host, Node>,
     /// The nodes that have stopped by themselves, until the cluster notices that.
     stopped: BTreeSet<Host>,
+    /// The events that nobody has taken yet.
+    events: Vec<(Host, Event)>,
     /// The names that follow from the events of each node since its start.
     names: BTreeMap<Host, BTreeMap<Name, Holder>>,
     wall_offsets_ms: BTreeMap<Host, Arc<AtomicI64>>,
@@ -239,8 +241,14 @@ impl Cluster {
 
     /// Returns the handle of the current or last incarnation of the node on `host`, if it has
     /// started.
-    pub(crate) fn started(&self, host: Host) -> Option<Node> {
+    pub fn started(&self, host: Host) -> Option<Node> {
         locked(&self.site.machines).nodes.get(&host).cloned()
+    }
+
+    /// Returns the events of all nodes since the last call, in order. Unlike a subscription, this
+    /// includes the first events of a node that has restarted.
+    pub fn take_events(&self) -> Vec<(Host, Event)> {
+        std::mem::take(&mut locked(&self.site.machines).events)
     }
 
     /// Returns the registry `default`, as a subscriber on `host` has followed it from the start.
@@ -695,6 +703,7 @@ impl Machine {
         while let Some(event) = events.next().await {
             let event = event.expect("a listener that only logs is never too slow");
             self.site.log.note(format_args!("{host} {event:?}"));
+            locked(&self.site.machines).events.push((host, event));
         }
         self.site.log.note(format_args!("{host} has stopped: {:?}", node.wait_stopped().await));
         locked(&self.site.machines).stopped.insert(host);
