@@ -39,8 +39,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("sim/world", &["ordu-core", "ordu-sim"]),
 ];
 
-/// The files that may read clocks and spawn tasks directly: the runtimes, and the time limit of a
-/// soak (`--minutes`). Simulation results do not depend on the speed of the machine.
+/// The files that may read clocks and spawn tasks directly: the runtimes, and the soak, which
+/// reports its speed. Simulation results do not depend on the speed of the machine.
 const RUNTIME_FILES: &[&str] = &[
     "transport-tcp/src/runtime.rs",
     "ordu/src/builder/test/clock.rs",

@@ -18,7 +18,7 @@ const FIRST_SEED: u64 = 7 << 32;
 
 fn main() -> ExitCode {
     let choices = [ProfileChoice::Directed; 40].into_iter().chain([ProfileChoice::Any; 8]);
-    let plans = (FIRST_SEED..).zip(choices).map(|(seed, of)| Plan::draw(seed, of.profile(seed)));
+    let plans = (FIRST_SEED..).zip(choices).map(|(seed, choice)| Plan::draw(seed, choice));
     let hash = hex(plans.fold(0, |hash, plan| hash ^ run(&plan).trace_hash));
     match option_env!("ORDU_TRACE_HASH") {
         Some(expected) if expected != hash => return ExitCode::FAILURE,

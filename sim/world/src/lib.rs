@@ -2,7 +2,7 @@
 //! [`ordu_sim`] instead.
 //!
 //! A [`World`] contains several machines and the network between them. Each machine has a node of
-//! `ordu-core`, its own clocks and model processes. The network can delay, lose and repeat frames,
+//! `ordu-core`, its own clocks and simulated processes. The network can delay, lose and repeat frames,
 //! and links can be cut. The world is a single value that runs in one thread on virtual time. One
 //! hour of a cluster takes about a second, and the same seed always produces the same run.
 //!
@@ -30,7 +30,8 @@
 //! # Two tiers
 //!
 //! A [`World`] drives the state machines alone, step by step. Every promise is checked at every
-//! step, every fault is available, and thousands of clusters take minutes:
+//! step, every fault is available, and thousands of clusters take minutes. Before and after the
+//! faults, a sequential [model] checks each answer:
 //!
 //! ```text
 //! cargo run --release -p ordu-world -- soak --seeds 1000
@@ -45,11 +46,14 @@
 //! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-tests --test simulated stress::
 //! ```
 //!
+//! With `model::` in place of `stress::`, the same model checks whole nodes and drivers.
+//!
 //! In tests, `ORDU_SEED_BASE` sets the first seed, and `ORDU_SEED` selects a single seed.
 
 mod base;
 pub mod fuzz;
 pub mod invariants;
+pub mod model;
 pub mod plan;
 mod run;
 mod search;
@@ -57,13 +61,13 @@ mod state;
 mod world;
 
 pub use crate::base::behaviour::{Behaviour, Replies, Starting};
+pub use crate::base::coverage::Precondition;
 pub use crate::base::machine::{Machine, MachineMaker};
 pub use crate::base::network::byzantine::Byzantine;
-pub use crate::base::network::tampering::{Tamper, TamperedMessage};
 pub use crate::base::pace::Pace;
 pub use crate::base::shorthands::{name, named, register, scope, spec};
 pub use crate::base::verdict::Verdict;
-pub use crate::invariants::marks::{Mark, Marks};
+pub use crate::run::coverage::{Applications, Check, Coverage};
 pub use crate::run::{Report, Tally, replay, run, run_traced};
 pub use crate::search::failure::{Failure, FailureError, hex};
 pub use crate::search::{explain, shrink, soak};

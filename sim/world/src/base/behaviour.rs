@@ -46,7 +46,8 @@ pub enum Replies {
     Echo,
     /// They add the decimal number in each message to a running sum, and reply with the sum. The
     /// sum starts at the number in their arguments. They return the sum as their state when they
-    /// stop, and merge the sum of a conflict loser by adding it.
+    /// stop, and merge the sum of a conflict loser by adding it. A second number in the arguments
+    /// pads the state with so many bytes.
     Count,
     /// Their arguments give the size of their state in bytes, as a decimal number. They reply with
     /// the current size, and merge the state of a conflict loser by appending it.

@@ -44,7 +44,7 @@ macro_rules! catalog {
 
 pub(crate) use catalog;
 
-/// The error returned when a string is not the name of a known profile or protocol.
+/// The error returned when a string is not the name of a known profile.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("unknown {0}")]
 pub struct UnknownName(String);

@@ -3,6 +3,7 @@
 pub(crate) mod behaviour;
 pub(crate) mod catalog;
 pub(crate) mod clock;
+pub(crate) mod coverage;
 pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod pace;

@@ -1,5 +1,4 @@
-//! The promises that the simulator checks. `L12` needs an idle cluster, so only a scenario checks
-//! that one.
+//! The promises that the simulator checks.
 
 use ordu_sim::Class::{self, Bounds, Liveness, NonDeterminism, Panic, Safety};
 
@@ -70,6 +69,8 @@ const PROMISES: &[Promise] = &[
         .says("without a fault or a leave no write times out"),
     promise("L18", Liveness, "ordu_core::Mode::Quorum")
         .says("nodes agree on their quorum, as its rule says, and without one no child runs"),
+    promise("L19", Liveness, "ordu_core::Command::Terminate")
+        .says("soon after its end, a child occurs nowhere in the memory of any node"),
     promise("S1", Safety, "ordu_core::crdt::JournalCopy")
         .says("the copy of a journal on a node only grows, until the node forgets it"),
     promise("S2", Safety, "ordu_core::crdt::Journal")
@@ -162,4 +163,11 @@ const PROMISES: &[Promise] = &[
         .says("no process handles a message that has failed as safe to retry"),
     promise("S54", Safety, "ordu_core::StopReason")
         .says("a planned move neither cuts off work early, nor repeats it, nor frees a name"),
+    promise("S55", Safety, "ordu_core::Command::Terminate")
+        .says("an ended child, or replaced metadata, never returns to a node that knew of its end"),
+    promise("S56", Safety, "ordu_core::Event::Refused")
+        .says("no node blames an honest peer, or a clock that is right"),
+    promise("S57", Safety, "ordu_core::Event::StateLost").says("each reported loss is real"),
+    promise("S58", Safety, "ordu_world::model")
+        .says("a healthy cluster gives the replies, views and events of a sequential model"),
 ];

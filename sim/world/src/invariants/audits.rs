@@ -8,6 +8,7 @@ use ordu_core::internal::NodeInternals;
 use ordu_core::{MemberId, ProcessId};
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, compare};
 use crate::state::WorldState;
 
@@ -23,6 +24,7 @@ pub(super) fn indices_match_entries(world: &WorldState) -> CheckResult {
 pub(super) fn views_match_the_state(world: &WorldState) -> CheckResult {
     for (host, _, node) in world.nodes() {
         let view = world.view(host);
+        world.timeline.count_if(!view.children.is_empty(), Precondition::ViewOfChildren);
         let names = node.names().map(|(scope, name, holder)| ((scope, name.clone()), holder));
         check_equal(host, "name", &view.names, names)?;
         let children = node.children().map(|(scope, child, view)| ((scope, child), view));
@@ -53,6 +55,7 @@ fn check_equal<K: Ord + Debug, V: PartialEq + Debug>(
 /// S10. At most one process of a node claims a name.
 pub(super) fn one_claim_per_name(world: &WorldState) -> CheckResult {
     for (host, _, node) in world.nodes() {
+        world.timeline.count_if(1 < node.own_names().count(), Precondition::OwnNames);
         duplicate(node.own_names()).map_err(|duplicate| format!("{host}: {duplicate}"))?;
     }
     Ok(())
@@ -84,6 +87,7 @@ pub(super) fn equal_journals_show_equal_names(world: &WorldState) -> CheckResult
         };
         let twin = *first_with.entry(Vec::from_iter(node.visible().map(row))).or_insert(host);
         if twin != host {
+            world.timeline.count(Precondition::EqualJournals);
             compare(&world.view(twin).names, &world.view(host).names)
                 .and_then(|()| compare_children(world, twin, host))
                 .map_err(|wrong| format!("{twin} and {host} have equal journals, but {wrong}"))?;

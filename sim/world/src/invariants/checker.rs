@@ -1,6 +1,5 @@
 //! Watches a world, and ends its run at the first broken promise.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ordu_core::messages::{RouterInput, RouterOutput};
@@ -8,13 +7,15 @@ use ordu_core::{Command, Event, Input, Node, Output, ProcessId, Start, Time, Tim
 use ordu_sim::Host;
 
 use crate::base::clock::Clock;
+use crate::base::coverage::Precondition;
 use crate::invariants::leases::ProcessLeases;
-use crate::invariants::marks::{self, Mark, Marks};
 use crate::invariants::traffic::l12_converged_clusters_are_idle::IdleTraffic;
 use crate::invariants::traffic::s45_messages_arrive_once_in_order::MessagesArriveOnceInOrder;
+use crate::invariants::traffic::s53_safe_retries_have_no_effect::SafeRetriesHaveNoEffect;
 use crate::invariants::voter_sets::VoterSets;
 use crate::invariants::{CheckResult, Invariant, NodeContext, Watch, all_invariants};
 use crate::state::WorldState;
+use crate::state::messages::MessageResult;
 
 const AUDIT_EVERY: Duration = Duration::from_secs(10);
 
@@ -28,8 +29,7 @@ pub(crate) struct Checker {
     pub(crate) leases: ProcessLeases,
     voter_sets: VoterSets,
     messages: MessagesArriveOnceInOrder,
-    /// The marks that the outputs of the nodes have reached so far.
-    marks: BTreeSet<Mark>,
+    retries: SafeRetriesHaveNoEffect,
     /// Whether a node has ever considered a running member down. A child can then run twice.
     has_split: bool,
 }
@@ -45,7 +45,6 @@ impl Checker {
     }
 
     pub(crate) fn handle_output(&mut self, world: &WorldState, host: Host, output: &Output) {
-        self.marks.extend(marks::of_output(output));
         if let Some(idle_traffic) = &mut self.idle_traffic {
             idle_traffic.handle_output(host, output);
         }
@@ -54,7 +53,7 @@ impl Checker {
             self.leases.renew(world, host, *until, except);
         }
         if let Output::Event(Event::VotersChanged { voter_set }) = output {
-            let added = self.voter_sets.add(world.now(), host, voter_set);
+            let added = self.voter_sets.add(world, host, voter_set);
             world.require(added.map_err(|reason| ("S44", reason)));
         }
         if let Output::Event(Event::MemberDown { member_id, .. }) = output {
@@ -78,6 +77,7 @@ impl Checker {
         input: &RouterInput<u64>,
     ) {
         self.messages.record(host, world.view(host), input);
+        self.retries.handle_input(input);
     }
 
     pub(crate) fn handle_router_output(
@@ -87,6 +87,9 @@ impl Checker {
         output: &RouterOutput<u64>,
     ) {
         if let Some(member_id) = world.running(host).machine().node().and_then(Node::member_id) {
+            let is_delivery = matches!(output, RouterOutput::Deliver { .. });
+            let is_remote = self.messages.sender().is_some_and(|sender| sender != host);
+            world.timeline.count_if(is_delivery && is_remote, Precondition::RemoteMessage);
             world.require(self.messages.check(member_id, output).map_err(|reason| ("S45", reason)));
         }
     }
@@ -104,28 +107,39 @@ impl Checker {
 
     /// Checks S50 after a merge: a counter has not counted more than it was sent.
     ///
-    /// The check applies only to runs that tamper with individual messages, and only until a node
-    /// considers a running member down. After such a split, two processes can have started from the
-    /// same state, and merging them counts that state twice.
+    /// The check applies only until a node considers a running member down. After such a split, two
+    /// processes can have started from the same state, and merging them counts that state twice.
     pub(crate) fn handle_merge(&self, world: &WorldState, host: Host, number: u64) {
         let Some(child) = world.processes.child_of(host, number) else { return };
-        let is_checked = world.tampering.has_faults() && !self.has_split;
-        if is_checked && world.processes.has_excess(host, number) {
+        world.timeline.count_if(!self.has_split, Precondition::MergeWithoutSplit);
+        if !self.has_split && world.processes.has_excess(host, number) {
             world.violate("S50", format!("{host} applies a state of {child} twice"));
         }
     }
 
-    /// Checks S47 when a monitor on `host`, which began at `since`, reports the end of `process`.
-    pub(crate) fn handle_reported_end(
+    /// Checks the `result` of a message or monitor that `host` has begun at `since`.
+    pub(crate) fn handle_result(
+        &mut self,
         world: &WorldState,
         host: Host,
-        process: &ProcessId,
-        since: Time,
+        (since, input): &(Time, RouterInput<u64>),
+        result: &MessageResult,
     ) {
+        let has_failed = matches!(result, MessageResult::Reply(Err(_)));
+        world.timeline.count_if(has_failed, Precondition::FailedCall);
+        self.retries.handle_result(world, input, result);
+        if let RouterInput::Monitor { process, .. } = input {
+            Self::check_reported_end(world, host, process, *since);
+        }
+    }
+
+    /// Checks S47 when a monitor on `host`, which began at `since`, reports the end of `process`.
+    fn check_reported_end(world: &WorldState, host: Host, process: &ProcessId, since: Time) {
         let Some(place) = Host::of(process.node()) else { return };
         let is_up = world.view(host).up(process.node()) == Some(process.member_id.key());
         let member_id = world.node(place).and_then(|node| node.member_id());
         let mut running = world.processes.running().filter(|run| run.started <= since);
+        world.timeline.count_if(is_up, Precondition::MonitoredEnd);
         if is_up
             && member_id == Some(&process.member_id)
             && running.any(|run| run.host == place && run.number == process.number)
@@ -161,8 +175,10 @@ impl Checker {
     pub(crate) fn audit(&mut self, world: &WorldState) {
         let is_backlog = |timer| matches!(timer, Some((_, TimerKind::Backlog)));
         if !world.nodes().any(|(.., node)| is_backlog(node.poll_timeout())) {
+            world.timeline.count(Precondition::Audit);
             self.check_each(world, |invariant| invariant.audit(world));
         }
+        world.require(self.retries.audit(world).map_err(|reason| ("S53", reason)));
     }
 
     pub(crate) fn start_idle_check(&mut self, now: Time) {
@@ -171,13 +187,10 @@ impl Checker {
 
     #[track_caller]
     pub(crate) fn end_idle_check(&mut self, world: &WorldState) {
+        world.timeline.count_if(self.idle_traffic.is_some(), Precondition::Idle);
         if let Some(Err(reason)) = self.idle_traffic.take().map(|of| of.check(world.now())) {
             world.violate("L12", reason);
         }
-    }
-
-    pub(crate) fn marks(&self, world: &WorldState) -> Marks {
-        Marks::of(world, self.marks.clone())
     }
 
     /// Returns a function that tells whether voters may have forgotten a lease granted at a given
@@ -216,7 +229,7 @@ impl Checker {
         let now = world.now();
         let config = world.host(host).config();
         let view = running.router().view();
-        let context = NodeContext { host, incarnation, now, config, node, view };
+        let context = NodeContext { world, host, incarnation, now, config, node, view };
         self.check_each(world, |invariant| check(invariant, &context));
     }
 

@@ -11,6 +11,7 @@ use ordu_core::internal::NodeInternals;
 use ordu_core::{ChildId, FencingToken, Lease, MemberId, Node, Scope, Start, Time};
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::state::WorldState;
 
 /// The leases of all running processes. The methods panic if they find a broken promise.
@@ -52,15 +53,19 @@ impl ProcessLeases {
         let Some(Lease { token, until }) = start.lease else {
             world.violate("S18", format!("{host} starts child {} without a lease", child.1));
         };
+        world.timeline.count(Precondition::Lease);
         if until <= local_time(world, host) {
             world.violate("S18", format!("{host} starts child {} under an expired lease", child.1));
         }
+        let has_rival = self.held.values().any(|held| held.child == child);
+        world.timeline.count_if(has_rival, Precondition::RivalLease);
         self.check_exclusive(world, host, child);
-        if let Some((before, at)) = self.tokens.insert(child, (token, world.now()))
-            && token <= before
-            && !may_forget(at)
-        {
-            world.violate("S20", format!("child {} has token {token} after {before}", child.1));
+        let last = self.tokens.insert(child, (token, world.now()));
+        if let Some((before, _)) = last.filter(|(_, at)| !may_forget(*at)) {
+            world.timeline.count(Precondition::NextToken);
+            if token <= before {
+                world.violate("S20", format!("child {} has token {token} after {before}", child.1));
+            }
         }
         self.started += 1;
         self.held.insert((host, number), HeldLease { child, token, until, has_expired: false });
@@ -75,6 +80,7 @@ impl ProcessLeases {
             if except.contains(&number) {
                 continue;
             }
+            world.timeline.count(Precondition::Renewal);
             if held.has_expired || held.until <= local {
                 let child = held.child.1;
                 let token = held.token;
@@ -111,6 +117,7 @@ impl ProcessLeases {
             return;
         }
         for key in node.withdrawn_after(from) {
+            world.timeline.count(Precondition::Release);
             if let Some((number, (_, child), _)) = self.on(host).find(|&(_, held, _)| held == key) {
                 let reason = format!("{host} releases {child}, but process {number} still runs");
                 world.violate("S23", reason);
@@ -122,6 +129,7 @@ impl ProcessLeases {
     pub(crate) fn check_stops(&self, world: &WorldState, host: Host) {
         let local = local_time(world, host);
         for (number, (_, child), until) in self.on(host) {
+            world.timeline.count_if(until <= local, Precondition::ExpiredLease);
             if until <= local && world.processes.should_run(host, number) {
                 let reason = format!(
                     "{host} has not stopped process {number} of {child}; lease expired {:?} ago",

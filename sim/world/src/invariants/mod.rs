@@ -2,7 +2,10 @@
 //!
 //! *Safety* is checked at every step: an `Invariant` receives each input and output of each node,
 //! and audits the whole world at intervals. *Liveness* is checked at the end: after the last fault
-//! the checks of `convergence` must succeed, and keep succeeding.
+//! the checks of `convergence` must succeed, and keep succeeding. While the cluster is healthy, the
+//! [model](crate::model) also checks each answer.
+//!
+//! Each check counts its [`Precondition`], so that a soak notices one that never applies.
 
 mod audits;
 pub(crate) mod checker;
@@ -10,8 +13,7 @@ mod children;
 pub(crate) mod convergence;
 mod journals;
 mod leases;
-pub(crate) mod marks;
-mod members;
+pub(crate) mod members;
 mod names;
 mod traffic;
 mod voter_sets;
@@ -24,6 +26,7 @@ use ordu_core::{Config, Input, MemberId, Node, NodeId, Output, ProcessId, Time};
 use ordu_sim::Host;
 use ordu_sim::internal::{CheckResult, compare};
 
+use crate::base::coverage::Precondition;
 use crate::state::WorldState;
 
 use children::s34_replicated_children_are_on_two_nodes::ReplicatedChildrenAreOnTwoNodes;
@@ -35,6 +38,7 @@ type HostIncarnation = (Host, u64);
 
 /// The node that an input or output belongs to, as an invariant sees it.
 pub(crate) struct NodeContext<'a> {
+    pub(crate) world: &'a WorldState,
     pub(crate) host: Host,
     /// The number of the node's incarnation, from 1.
     pub(crate) incarnation: u64,
@@ -48,6 +52,15 @@ pub(crate) struct NodeContext<'a> {
 }
 
 impl NodeContext<'_> {
+    /// Records that a check applies.
+    fn count(&self, precondition: Precondition) {
+        self.world.timeline.count(precondition);
+    }
+
+    fn count_if(&self, holds: bool, precondition: Precondition) {
+        self.world.timeline.count_if(holds, precondition);
+    }
+
     /// Returns the id of the local process `number`, once the node has joined.
     fn process(&self, number: u64) -> Option<ProcessId> {
         Some(ProcessId { member_id: self.node.member_id()?.clone(), number })
@@ -138,6 +151,10 @@ fn all_invariants() -> Vec<Watch> {
         watch::<children::s40_max_children_is_respected::MaxChildrenIsRespected>("S40"),
         watch::<children::s48_moved_states_arrive::MovedStatesArrive>("S48"),
         watch::<children::s51_generations_stay_apart::GenerationsStayApart>("S51"),
+        watch::<children::s55_ended_children_never_return::EndedChildrenNeverReturn>("S55"),
+        watch::<children::s55_ended_children_never_return::ReplacedMetadataNeverReturns>("S55"),
+        watch::<members::s56_honest_peers_are_not_blamed::HonestPeersAreNotBlamed>("S56"),
+        watch::<children::s57_reported_losses_are_real::ReportedLossesAreReal>("S57"),
     ]
 }
 

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ordu_core::{NodeId, Time, VoterSet};
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::invariants::CheckResult;
+use crate::state::WorldState;
 
 /// All voter sets that nodes have used.
 #[derive(Debug, Default)]
@@ -26,9 +28,16 @@ impl VoterSets {
     }
 
     /// Records that `host` uses `voter_set`. Returns an error if its epoch has another one.
-    pub(crate) fn add(&mut self, now: Time, host: Host, voter_set: &VoterSet) -> CheckResult {
+    pub(crate) fn add(
+        &mut self,
+        world: &WorldState,
+        host: Host,
+        voter_set: &VoterSet,
+    ) -> CheckResult {
+        let is_known = self.known.contains_key(&voter_set.epoch);
+        world.timeline.count_if(is_known, Precondition::SharedVoterSet);
         let known = self.known.entry(voter_set.epoch).or_insert_with(|| {
-            self.changed_at = Some(now);
+            self.changed_at = Some(world.now());
             voter_set.nodes.clone()
         });
         if *known != voter_set.nodes {

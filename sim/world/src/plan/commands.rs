@@ -2,12 +2,15 @@
 
 use ordu_core::placement::Requirement;
 use ordu_core::resolution::Precedence;
-use ordu_core::{Blob, Budget, ChildId, ChildSpec, Command, ProcessId, Replicas, VoterChange};
+use ordu_core::{
+    Blob, Budget, CausalToken, ChildId, ChildSpec, Command, ProcessId, Replicas, VoterChange,
+};
 use ordu_sim::Host;
 use ordu_sim::internal::ZONE;
 
 use crate::base::shorthands::{name, named, register, scope, spec};
-use crate::plan::{ChildAdmin, ClientRequest, ProcessRef, RegistryWrite};
+use crate::model::COUNTER;
+use crate::plan::{ChildAdmin, ClientRequest, OperatorRequest, ProcessRef, RegistryWrite};
 
 /// What a run has learned about the children, processes and names of its plan.
 pub(crate) trait Directory {
@@ -18,6 +21,9 @@ pub(crate) trait Directory {
 
     /// Returns the holder of a name and its value, as `host` sees them.
     fn holder(&self, host: Host, name: &str) -> Option<(ProcessId, Blob)>;
+
+    /// Returns the token of the last write that a node has confirmed.
+    fn last_token(&self) -> Option<CausalToken>;
 }
 
 impl ClientRequest {
@@ -48,12 +54,16 @@ impl ClientRequest {
                 process: known.holder(host, text)?.0,
             },
             Self::Write(write) => write.command(host, known)?,
+            Self::Operator(request) => request.command(known)?,
             Self::Leave => Command::Leave,
             Self::ChangeVoters { voter, adds } => {
                 let change = if *adds { VoterChange::Add } else { VoterChange::Remove };
                 Command::ChangeVoters { change: change(voter.id()) }
             }
-            Self::Publish { .. } | Self::CallName { .. } | Self::CallChild { .. } => return None,
+            Self::Publish { .. }
+            | Self::CallName { .. }
+            | Self::CallChild { .. }
+            | Self::SendChild { .. } => return None,
         };
         Some((command, 0))
     }
@@ -72,6 +82,13 @@ impl ChildAdmin {
                 let placement = placement.clone();
                 let placement_key = Some(Blob::from("kin"));
                 (child, ChildSpec { placement, placement_key, ..spec(kind) })
+            }
+            Self::Large { child, bytes, name: text } => {
+                let name = text.as_deref().map(name);
+                (
+                    child,
+                    ChildSpec { name, ..ChildSpec::new(COUNTER, format!("0 {bytes}").as_str()) },
+                )
             }
             Self::Nested { child, kind, parent, escalates } => {
                 let parent = Some(known.child(*parent)?);
@@ -101,6 +118,30 @@ fn budget_of(child: u32) -> Option<Budget> {
     child.is_multiple_of(2).then(Budget::default)
 }
 
+impl OperatorRequest {
+    fn command(&self, known: &impl Directory) -> Option<Command> {
+        Some(match self {
+            Self::Evict { node, at_once } => Command::Evict { node: node.id(), at_once: *at_once },
+            Self::SetMembers(hosts) => {
+                let members = hosts.as_ref().map(|hosts| hosts.iter().map(|it| it.id()).collect());
+                Command::SetMembers { members, in_advance: true, replicas: Replicas::One }
+            }
+            Self::Cordon(node, cordon) => Command::SetCordon { node: node.id(), cordon: *cordon },
+            Self::PauseMoves(is_paused) => {
+                Command::PauseMoves { scope: scope(), is_paused: *is_paused }
+            }
+            Self::Rollout(percent) => {
+                Command::SetRollout { kind: name(COUNTER), percent: *percent }
+            }
+            Self::Join(node) => Command::Join { nodes: vec![(node.id(), node.address())] },
+            Self::Replicate(replicas) => Command::Replicate { replicas: *replicas },
+            Self::CatchUp => Command::CatchUp { token: known.last_token()? },
+            Self::AwaitMajority => Command::AwaitMajority,
+            Self::Converged => Command::Converged,
+        })
+    }
+}
+
 impl RegistryWrite {
     fn command(&self, host: Host, known: &impl Directory) -> Option<Command> {
         let scope = scope();
@@ -127,5 +168,59 @@ impl RegistryWrite {
                 Command::LeaveGroup { scope, group: name(group), process }
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use ordu_core::{Incarnation, MemberId};
+    use ordu_sim::N1;
+
+    use super::*;
+    use crate::plan::{Action, Plan, ProfileChoice};
+
+    /// Knows all that a request can refer to.
+    struct Omniscient;
+
+    impl Directory for Omniscient {
+        fn child(&self, _: u32) -> Option<ChildId> {
+            Some(ChildId::of_name(&name("child")))
+        }
+
+        fn process(&self, _: Host, _: ProcessRef) -> Option<ProcessId> {
+            let member_id = MemberId::new(N1.id(), Incarnation { counter: 1, nonce: 1 });
+            Some(ProcessId { member_id, number: 1 })
+        }
+
+        fn holder(&self, host: Host, _: &str) -> Option<(ProcessId, Blob)> {
+            Some((self.process(host, ProcessRef::Process(1))?, Blob::default()))
+        }
+
+        fn last_token(&self) -> Option<CausalToken> {
+            Some(CausalToken::default())
+        }
+    }
+
+    /// Returns the names of all variants of `Command`, which serde lists in one of its errors.
+    fn all_commands() -> BTreeSet<String> {
+        let error = serde_json::from_str::<Command>("\"?\"").unwrap_err().to_string();
+        error.split('`').skip(3).step_by(2).map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn small_plans_send_every_command() {
+        let mut sent = BTreeSet::new();
+        for seed in 0..100 {
+            for step in Plan::draw(seed, ProfileChoice::Small).steps {
+                let Action::ClientRequest { host, client_request } = step.action else { continue };
+                let Some((command, _)) = client_request.command(host, &Omniscient) else {
+                    continue;
+                };
+                sent.extend(format!("{command:?}").split(' ').next().map(str::to_owned));
+            }
+        }
+        assert_eq!(sent, all_commands());
     }
 }

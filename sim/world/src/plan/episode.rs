@@ -6,10 +6,8 @@ use ordu_sim::plan::{self as kit, Fault};
 
 use crate::base::network::byzantine::Byzantine;
 use crate::base::pace::Pace;
+use crate::plan::scale::Scale;
 use crate::plan::{ClientRequest, Profile, Setup, Step, WorldFault};
-
-/// The shortest and the longest mean time between two faults of a kind.
-const GAP_MS: (u64, u64) = (4_000, 250_000);
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -59,11 +57,11 @@ const LOSSLESS: [Kind; 5] = [
     Kind::Own(OwnKind::ChildCrash),
 ];
 
-/// Draws the faults that `profile` allows, and returns their steps before `until_ms`, unsorted.
+/// Draws the faults that `profile` allows, and returns their steps, unsorted.
 pub(super) fn draw_faults(
     setup: &Setup,
     profile: Profile,
-    until_ms: u64,
+    scale: &Scale,
     random: &mut Random,
 ) -> Vec<Step> {
     let kinds: &[Kind] = match profile {
@@ -74,19 +72,19 @@ pub(super) fn draw_faults(
         | Profile::EdgeTiming
         | Profile::Leases
         | Profile::Minorities
+        | Profile::Long
         | Profile::Directed(_) => &ALL,
     };
     let edges = (profile == Profile::EdgeTiming).then_some(setup.tuning);
     let mut episodes = Episodes::new(setup.hosts, edges);
     let mut steps = Vec::new();
-    swarm(kinds, GAP_MS, until_ms, random, |kind, at_ms, random| match kind {
+    swarm(kinds, scale.fault_gap_ms, scale.faults_ms, random, |kind, at_ms, random| match kind {
         Kind::Shared(kind) => {
             episodes.draw(kind, at_ms, random);
             steps.extend(episodes.take_steps().into_iter().map(convert));
         }
-        Kind::Own(kind) => steps.extend(draw_own(&episodes, kind, at_ms, random)),
+        Kind::Own(kind) => steps.extend(draw_own(&episodes, scale, kind, at_ms, random)),
     });
-    steps.retain(|step| step.at_ms < until_ms);
     steps
 }
 
@@ -100,7 +98,13 @@ fn convert(step: kit::Step) -> Step {
     }
 }
 
-fn draw_own(episodes: &Episodes, kind: OwnKind, at_ms: u64, random: &mut Random) -> Vec<Step> {
+fn draw_own(
+    episodes: &Episodes,
+    scale: &Scale,
+    kind: OwnKind,
+    at_ms: u64,
+    random: &mut Random,
+) -> Vec<Step> {
     let (host, other) = episodes.draw_hosts(random);
     match kind {
         OwnKind::SessionLoss if happens(500, random) => {
@@ -130,7 +134,8 @@ fn draw_own(episodes: &Episodes, kind: OwnKind, at_ms: u64, random: &mut Random)
             ]
         }
         OwnKind::ChildCrash => {
-            let child = 1 + u32::try_from(random.below(50)).expect("value in range");
+            let child =
+                1 + u32::try_from(random.below(scale.population.1)).expect("value in range");
             vec![Step::fault(at_ms, WorldFault::CrashChild(child))]
         }
         OwnKind::Byzantine => {

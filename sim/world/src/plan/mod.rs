@@ -5,30 +5,31 @@
 //! skips a step that is impossible when its time comes, for example because the machine is down.
 //!
 //! It resembles a [plan of the kit](ordu_sim::plan::Plan), and shares that plan's faults, its
-//! interpreter and its shrinker. It adds requests to model processes, a [`Profile`], faults of
-//! single messages, and each [`WorldFault`].
+//! interpreter and its shrinker. It adds requests to model processes, a [`Profile`], the
+//! steps of the sequential [model](crate::model), and each [`WorldFault`].
 
+mod clients;
 pub(crate) mod commands;
 mod directed;
 mod draw;
 mod episode;
 mod leases;
+mod operators;
 mod profile;
 mod references;
-mod systematic;
+mod scale;
 
 use std::fmt;
 
-use ordu_core::placement::Placement;
+use ordu_core::placement::{Cordon, Placement};
 use ordu_core::quorum::Quorum;
-use ordu_core::{Config, Mode, Replicas, Restart, VoterStore};
+use ordu_core::{Config, Mode, Replicas, Restart, Role, VoterStore};
 use ordu_sim::internal::{Ending, Tuning};
 use ordu_sim::plan::Fault;
 use ordu_sim::{Host, Network};
 use serde::{Deserialize, Serialize};
 
 use crate::base::network::byzantine::Byzantine;
-use crate::base::network::tampering::TamperedMessage;
 use crate::base::pace::Pace;
 use crate::base::shorthands::scope;
 
@@ -36,7 +37,6 @@ pub use crate::base::catalog::UnknownName;
 pub use crate::plan::directed::Aim;
 pub use crate::plan::leases::Leases;
 pub use crate::plan::profile::{Profile, ProfileChoice};
-pub use crate::plan::systematic::Protocol;
 
 /// Everything that one run does.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -49,13 +49,10 @@ pub struct Plan {
     pub setup: Setup,
     /// The requests and faults, sorted by time.
     pub steps: Vec<Step>,
-    /// The faults that hit individual messages.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub tampers: Vec<TamperedMessage>,
-    /// When to start counting messages for `tampers`, in milliseconds after the cluster has formed.
+    /// How many steps the model takes while the cluster is healthy.
     #[serde(default)]
-    pub tampers_ms: u64,
-    /// The time at which the faults end, in milliseconds after the cluster has formed.
+    pub model: ModelSteps,
+    /// The time at which the faults end, in milliseconds, counted like those of the steps.
     pub ends_ms: u64,
     /// What happens after the faults.
     pub ending: Ending,
@@ -69,8 +66,7 @@ impl Plan {
             profile: Profile::Full,
             setup: Setup::usual(hosts),
             steps: Vec::new(),
-            tampers: Vec::new(),
-            tampers_ms: 0,
+            model: ModelSteps::default(),
             ends_ms: 0,
             ending: Ending::heal_all(hosts),
         }
@@ -82,9 +78,18 @@ impl Plan {
     }
 
     /// Returns the plan that `seed` draws. The same seed always draws the same plan.
-    pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
-        draw::draw(seed, profile)
+    pub fn draw(seed: u64, choice: ProfileChoice) -> Self {
+        draw::draw(seed, choice)
     }
+}
+
+/// The number of random steps in which the [model](crate::model) checks each answer.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct ModelSteps {
+    /// The steps in the new cluster. What they create then suffers the plan's faults too.
+    pub before: u32,
+    /// The steps after all machines have recovered from the faults.
+    pub after: u32,
 }
 
 /// The cluster of a run.
@@ -108,6 +113,12 @@ pub struct Setup {
     /// The kinds of children that particular machines cannot run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsupported: Vec<(Host, String)>,
+    /// The machines that are clients or witnesses. The others are workers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<(Host, Role)>,
+    /// The machines that have version 2 of the kind `counter`, for rollouts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upgraded: Vec<Host>,
 }
 
 impl Setup {
@@ -121,7 +132,15 @@ impl Setup {
             leases: None,
             quorum: None,
             unsupported: Vec::new(),
+            roles: Vec::new(),
+            upgraded: Vec::new(),
         }
+    }
+
+    /// Returns the role of the node on `host`.
+    pub(crate) fn role(&self, host: Host) -> Role {
+        let role = self.roles.iter().find(|(other, _)| *other == host);
+        role.map_or(Role::Worker, |(_, role)| *role)
     }
 
     /// Applies the settings that all nodes share to `config`.
@@ -142,7 +161,7 @@ impl Setup {
 /// An action at a point in time.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// The time, in milliseconds after the cluster has formed.
+    /// The time, in milliseconds after the cluster has formed and the model's first steps are over.
     pub at_ms: u64,
     /// The action.
     pub action: Action,
@@ -263,6 +282,13 @@ pub enum ClientRequest {
         /// The child's number in the plan.
         child: u32,
     },
+    /// Sends a one-way message to the counter that a child runs.
+    SendChild {
+        /// The child's number in the plan.
+        child: u32,
+    },
+    /// Sends a request about the cluster as a whole.
+    Operator(OperatorRequest),
     /// Sends one of the less common requests about a child.
     ChildAdmin(ChildAdmin),
     /// Makes the node leave the cluster.
@@ -310,6 +336,15 @@ pub enum ChildAdmin {
         /// The strategy that chooses its node.
         placement: Placement,
     },
+    /// Starts a counter whose state takes several chunks.
+    Large {
+        /// The child's number in the plan.
+        child: u32,
+        /// The size of its state.
+        bytes: usize,
+        /// The name of the child, if it has one.
+        name: Option<String>,
+    },
     /// Starts a child that belongs to another child.
     Nested {
         /// The child's number in the plan.
@@ -340,6 +375,36 @@ pub enum ChildAdmin {
         /// The child's number in the plan.
         child: u32,
     },
+}
+
+/// A request about the cluster as a whole.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum OperatorRequest {
+    /// Removes a member.
+    Evict {
+        /// The machine of the member.
+        node: Host,
+        /// Whether the member is removed without handing over its children.
+        at_once: bool,
+    },
+    /// Restricts the members to these machines, or lifts that restriction.
+    SetMembers(Option<Vec<Host>>),
+    /// Cordons or drains the node of a machine, or reopens it.
+    Cordon(Host, Option<Cordon>),
+    /// Pauses or resumes the moves of children.
+    PauseMoves(bool),
+    /// Sets the percentage of counters that run the new version, or ends the rollout.
+    Rollout(Option<u8>),
+    /// Joins the node of a machine.
+    Join(Host),
+    /// Waits until other members hold the node's writes.
+    Replicate(Replicas),
+    /// Waits until the node has the last write that any node has confirmed.
+    CatchUp,
+    /// Waits until a majority of the members is up.
+    AwaitMajority,
+    /// Waits until the cluster has converged.
+    Converged,
 }
 
 /// A write other than the registration of a name.

@@ -3,13 +3,16 @@
 use std::fmt;
 use std::str::FromStr;
 
+use ordu_core::internal::Random;
+use ordu_sim::internal::one_of;
 use serde::{Deserialize, Serialize};
 
-use self::Profile::{DigestsOnly, EdgeTiming, Full, Leases, Minorities, NoFaults, PushOnly};
+use self::Profile::{DigestsOnly, EdgeTiming, Full, Leases, Long, Minorities, NoFaults, PushOnly};
 use crate::base::catalog::{UnknownName, find};
 use crate::plan::directed::Aim;
 
-/// The kind of a run.
+/// The kind of a run. All but `Directed` and `Long` are small: their faults last for 40 s, on three
+/// or four machines.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub enum Profile {
     /// Faults of every kind.
@@ -28,10 +31,12 @@ pub enum Profile {
     Leases,
     /// Faults of every kind, with nodes that stop children in a minority.
     Minorities,
+    /// Eight minutes of faults of every kind, on up to seven machines, in any mode.
+    Long,
 }
 
 /// The profiles without an aim, each with its name and its description.
-const RANDOM: [(Profile, &str, &str); 7] = [
+const RANDOM: [(Profile, &str, &str); 8] = [
     (Full, "full", "faults of every kind; each seed draws a subset and its rates"),
     (PushOnly, "push-only", "no digests: pushes replicate all state while nothing is lost"),
     (DigestsOnly, "digests-only", "no pushes: digests replicate all state"),
@@ -39,6 +44,7 @@ const RANDOM: [(Profile, &str, &str); 7] = [
     (EdgeTiming, "edge-timing", "faults that last as long as a timeout, within two milliseconds"),
     (Leases, "leases", "faults of every kind, with children under leases"),
     (Minorities, "minorities", "faults of every kind, with children that stop in a minority"),
+    (Long, "long", "eight minutes of faults of every kind, on up to seven machines"),
 ];
 
 impl Profile {
@@ -77,9 +83,11 @@ impl FromStr for Profile {
 /// How a soak assigns profiles to its seeds.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum ProfileChoice {
-    /// Each seed draws its own profile: half are full, a quarter directed.
+    /// Each seed draws its own profile. Of a hundred, one is long, and fifteen are directed.
     #[default]
     Any,
+    /// Like [`Any`](Self::Any), but without the long profile.
+    Small,
     /// Every seed is directed, and the aims take turns.
     Directed,
     /// All seeds have the same profile.
@@ -87,14 +95,28 @@ pub enum ProfileChoice {
 }
 
 impl ProfileChoice {
-    /// Returns the profile of `seed`, or `None` if the seed draws it.
-    pub fn profile(self, seed: u64) -> Option<Profile> {
-        match self {
-            Self::Any => None,
-            Self::Directed => {
-                Some(Profile::Directed(Aim::ALL[(seed % Aim::ALL.len() as u64) as usize]))
+    /// Returns the profile of `seed`. `random` must follow from the seed.
+    pub(super) fn profile(self, seed: u64, random: &mut Random) -> Profile {
+        // Each choice makes the same draws, so that the rest of a plan does not depend on it.
+        let size = random.below(100);
+        let aim = one_of(&Aim::ALL, random);
+        let small = match random.below(100) {
+            0..42 => Full,
+            42..64 => Leases,
+            64..80 => Minorities,
+            80..86 => EdgeTiming,
+            86..90 => PushOnly,
+            90..94 => DigestsOnly,
+            _ => NoFaults,
+        };
+        match (self, size) {
+            (Self::Any, 0) => Long,
+            (Self::Any | Self::Small, 1..16) => Profile::Directed(aim),
+            (Self::Any | Self::Small, _) => small,
+            (Self::Directed, _) => {
+                Profile::Directed(Aim::ALL[(seed % Aim::ALL.len() as u64) as usize])
             }
-            Self::One(profile) => Some(profile),
+            (Self::One(profile), _) => profile,
         }
     }
 }
@@ -102,10 +124,11 @@ impl ProfileChoice {
 impl FromStr for ProfileChoice {
     type Err = UnknownName;
 
-    /// Parses `any`, `directed`, or the name of a profile.
+    /// Parses `any`, `small`, `directed`, or the name of a profile.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "any" => Ok(Self::Any),
+            "small" => Ok(Self::Small),
             "directed" => Ok(Self::Directed),
             profile => profile.parse().map(Self::One),
         }
@@ -118,13 +141,15 @@ mod tests {
 
     #[test]
     fn choices_parse_from_their_names() {
-        let profile_of = |text: &str, seed| text.parse::<ProfileChoice>().unwrap().profile(seed);
+        let choice = |text: &str| text.parse::<ProfileChoice>().unwrap();
+        let profile_of = |text: &str, seed| choice(text).profile(seed, &mut Random::new(seed));
         for profile in Profile::all() {
-            assert_eq!(profile_of(&profile.to_string(), 3), Some(profile));
+            assert_eq!(profile_of(&profile.to_string(), 3), profile);
         }
         for (seed, aim) in (0..).zip(Aim::ALL.repeat(2)) {
-            assert_eq!(profile_of("directed", seed), Some(Profile::Directed(aim)));
+            assert_eq!(profile_of("directed", seed), Profile::Directed(aim));
         }
-        assert_eq!(profile_of("any", 3), None);
+        assert_eq!(choice("any"), ProfileChoice::Any);
+        assert_eq!(choice("small"), ProfileChoice::Small);
     }
 }

@@ -8,7 +8,7 @@ use ordu_sim::internal::{
 };
 use ordu_sim::{Host, Network};
 
-use crate::plan::{Action, ClientRequest, Plan, Profile, WorldFault};
+use crate::plan::{Action, ClientRequest, OperatorRequest, Plan, Profile, WorldFault};
 
 impl Plan {
     /// Checks that the plan can be run.
@@ -38,11 +38,9 @@ impl Plan {
 
     fn retain_hosts(&mut self, visit: HostVisitor<'_>) {
         self.steps.retain_mut(|step| match &mut step.action {
-            Action::ClientRequest {
-                host,
-                client_request: ClientRequest::ChangeVoters { voter, .. },
-            } => visit(host) && visit(voter),
-            Action::ClientRequest { host, .. } => visit(host),
+            Action::ClientRequest { host, client_request } => {
+                visit(host) && client_request.retain_hosts(visit)
+            }
             Action::Fault(fault) => retain_hosts_of(fault, visit),
             Action::WorldFault(fault) => match fault {
                 WorldFault::ClockGain(host, _) | WorldFault::SetPace(host, _) => visit(host),
@@ -52,6 +50,28 @@ impl Plan {
         });
         self.ending.core.retain_mut(&mut *visit);
         self.setup.unsupported.retain_mut(|(host, _)| visit(host));
+        self.setup.roles.retain_mut(|(host, _)| visit(host));
+        self.setup.upgraded.retain_mut(visit);
+    }
+}
+
+impl ClientRequest {
+    /// Visits the machines that the request names. Returns whether the request remains.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "the other requests name no machine")]
+    fn retain_hosts(&mut self, visit: HostVisitor<'_>) -> bool {
+        match self {
+            Self::ChangeVoters { voter: host, .. }
+            | Self::Operator(
+                OperatorRequest::Evict { node: host, .. }
+                | OperatorRequest::Cordon(host, _)
+                | OperatorRequest::Join(host),
+            ) => visit(host),
+            Self::Operator(OperatorRequest::SetMembers(Some(hosts))) => {
+                hosts.retain_mut(visit);
+                true
+            }
+            _ => true,
+        }
     }
 }
 
@@ -77,10 +97,12 @@ impl Shrinkable for Plan {
     }
 
     fn simplifications(&self) -> Vec<Simplification<Self>> {
-        let mut changes: Vec<Simplification<Self>> = Vec::new();
-        for place in (0..self.tampers.len()).rev() {
-            changes.push(Box::new(move |plan| _ = plan.tampers.remove(place)));
-        }
+        let mut changes: Vec<Simplification<Self>> = vec![
+            Box::new(|plan| plan.model.before = 0),
+            Box::new(|plan| plan.model.after /= 2),
+            Box::new(|plan| plan.setup.roles.clear()),
+            Box::new(|plan| plan.setup.upgraded.clear()),
+        ];
         for host in (1..=self.setup.hosts).rev().map(Host::new) {
             changes.push(Box::new(move |plan| plan.remove_host(host)));
         }

@@ -1,16 +1,19 @@
-//! The last phase of a run, in which the repaired machines (the "core") must converge.
+//! The phase after the faults, in which the repaired machines (the "core") must converge.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ordu_core::internal::NodeInternals;
-use ordu_core::{ChildId, Command, Event, ExitReason, LeaveError, Node, NodeId, Reply, StateLoss};
+use ordu_core::{ChildId, Command, Event, LeaveError, Node, NodeId, Reply, StateLoss};
 use ordu_sim::Host;
-use ordu_sim::internal::{Ending, Fate};
+use ordu_sim::internal::{Ending, Fate, pairs};
 
+use crate::base::coverage::Precondition;
 use crate::base::shorthands::{name, scope};
 use crate::invariants::convergence::{self, Core};
+use crate::invariants::members::s56_honest_peers_are_not_blamed::REFUSES_INCARNATIONS;
 use crate::plan::{Plan, Profile};
+use crate::run::restrictions::lift_restrictions;
 use crate::state::requests::REQUEST_TIMEOUT;
 use crate::world::World;
 
@@ -26,6 +29,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_millis(100);
 const LATE_NAME: &str = "late";
 /// How long the nodes of a converged core may take to copy a new entry.
 const COPY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a node is started before it must stay in the cluster.
+const BOOTS_MAX: u32 = 5;
 /// How long the core must stay converged.
 const STABLE_FOR: Duration = Duration::from_secs(20);
 
@@ -38,7 +43,7 @@ pub(super) struct Finale<'a> {
 impl Finale<'_> {
     /// Checks that the repaired `hosts` converge, and stores how long that took in
     /// `converged_after`.
-    pub(super) fn check(mut self, hosts: BTreeSet<Host>, converged_after: &mut Option<Duration>) {
+    pub(super) fn check(&mut self, hosts: BTreeSet<Host>, converged_after: &mut Option<Duration>) {
         let Ending { core, others } = &self.plan.ending;
         let flaps = |host: &Host| *others == Fate::Flap && !core.contains(host);
         let flapping = hosts.iter().copied().filter(flaps).collect();
@@ -61,24 +66,71 @@ impl Finale<'_> {
         self.check_leave(&mut core);
     }
 
-    /// Runs the world until the core has converged. Nodes that leave are removed from the core. If
-    /// none remains, the core becomes all nodes that are up.
+    /// Reconnects and starts all machines, also those outside the core, and checks that they
+    /// converge.
+    pub(super) fn repair_all(&mut self) {
+        self.world.repair_links();
+        let all = BTreeSet::from_iter(self.plan.hosts());
+        // A node exits again if it meets an old member list before someone has lifted that.
+        for _ in 0..BOOTS_MAX {
+            for host in
+                Vec::from_iter(all.iter().copied().filter(|it| !self.world.host(*it).is_up()))
+            {
+                self.world.restart(host);
+            }
+            let mut core = Core::of(all.clone());
+            self.wait_for_convergence(&mut core);
+            if core.hosts == all {
+                return;
+            }
+        }
+        self.world.violate("L9", "nodes keep exiting, although the cluster is open to all");
+    }
+
+    /// Runs the world until the core has converged, and lifts the operators' restrictions. Nodes
+    /// that exit are removed from the core. If no member remains, the core becomes all nodes that
+    /// are up.
     fn wait_for_convergence(&mut self, core: &mut Core) {
-        let end = self.world.now() + CONVERGENCE_TIMEOUT;
-        while let Err((promise, reason)) = convergence::check(self.world, core) {
-            if end <= self.world.now() {
-                self.world.violate(promise, reason);
+        let half_time = self.world.now() + CONVERGENCE_TIMEOUT / 2;
+        let mut end = self.world.now() + CONVERGENCE_TIMEOUT;
+        loop {
+            let mut is_restricted = false;
+            for &host in &core.hosts {
+                is_restricted |= lift_restrictions(self.world, host);
+            }
+            self.remove_exited(core);
+            match convergence::check(self.world, core) {
+                Ok(()) if !is_restricted => return self.heal_flapping(core),
+                Ok(()) if end <= self.world.now() => {
+                    self.world.violate("L10", "a restriction of an operator cannot be lifted");
+                }
+                Err((promise, reason)) if end <= self.world.now() => {
+                    self.world.violate(promise, reason);
+                }
+                Ok(()) | Err(_) => {}
             }
             self.toggle_links(core);
-            if self.world.now() == end.saturating_sub(CONVERGENCE_TIMEOUT / 2) {
+            if self.world.now() == half_time {
+                let faults = self.world.faults();
                 self.restart_if_state_is_gone(core);
+                self.restart_if_locked_out(core);
+                if faults < self.world.faults() {
+                    end = half_time + CONVERGENCE_TIMEOUT;
+                }
             }
             self.world.run_for(CHECK_INTERVAL);
-            let has_left = |host: Host| self.world.exited(host) == Some(&ExitReason::Left);
-            core.hosts.retain(|&host| !has_left(host));
-            if core.hosts.is_empty() {
-                core.hosts = self.world.up().into_iter().collect();
-            }
+        }
+    }
+
+    fn remove_exited(&mut self, core: &mut Core) {
+        let before = core.hosts.len();
+        core.hosts.retain(|&host| self.world.exited(host).is_none());
+        let counts = |host: &Host| self.plan.setup.role(*host).counts();
+        if core.hosts.len() < before && !core.hosts.iter().any(counts) {
+            // Clients cannot be a cluster by themselves.
+            std::mem::take(&mut core.hosts).into_iter().for_each(|client| self.world.kill(client));
+            let up = self.world.up();
+            core.hosts.extend(up.iter().filter(|_| up.iter().any(counts)));
         }
     }
 
@@ -94,6 +146,28 @@ impl Finale<'_> {
             core.hosts.iter().for_each(|&host| self.world.restart(host));
             // The restarted nodes have forgotten the part of the state that they had copied.
             self.world.give_up_others(&Vec::from_iter(core.hosts.iter().copied()));
+        }
+    }
+
+    /// Restarts the nodes that cannot rejoin by themselves, as the guide tells operators: one of two
+    /// that have evicted each other, and one that was twice taken off the list while it was cut off.
+    fn restart_if_locked_out(&mut self, core: &Core) {
+        for (a, b) in pairs(&Vec::from_iter(core.hosts.clone()), &self.world.up()) {
+            let reports = |by: Host| {
+                self.world
+                    .events()
+                    .iter()
+                    .filter(move |(_, host, _)| *host == by)
+                    .map(|(.., event)| event)
+            };
+            let has_retired = |by: Host, other: Host| {
+                let other = self.world.node(other).and_then(Node::member_id);
+                reports(by).any(|event| matches!(event, Event::MemberRetired { member_id } if Some(member_id) == other))
+            };
+            let is_refused = reports(a).any(|event| matches!(event, Event::Refused { reason, .. } if reason.contains(REFUSES_INCARNATIONS)));
+            if a != b && has_retired(b, a) && (is_refused || has_retired(a, b)) {
+                self.world.restart(a);
+            }
         }
     }
 
@@ -124,15 +198,27 @@ impl Finale<'_> {
         }
     }
 
+    fn heal_flapping(&mut self, core: &Core) {
+        for (host, other) in
+            pairs(&Vec::from_iter(core.flapping.clone()), &Vec::from_iter(core.hosts.clone()))
+        {
+            if self.world.links.is_cut(host, other) {
+                self.world.heal_link(host, other);
+            }
+        }
+    }
+
     fn terminate_unsteady(&mut self, core: &Core) {
         let Some(host) = core.first() else { return };
         let children = self.world.children(host).into_iter();
         let failing = children.filter(|(_, view)| !self.world.processes.is_steady(&view.kind));
         let failing: Vec<ChildId> = failing.map(|(child, _)| child).collect();
-        for child in failing {
+        for &child in &failing {
             self.world.request(host, Command::Terminate { scope: scope(), child });
         }
-        self.world.run_for(TERMINATION_TIMEOUT);
+        if !failing.is_empty() {
+            self.world.run_for(TERMINATION_TIMEOUT);
+        }
     }
 
     /// Checks that a graceful leave completes promptly, even if the node writes once more after
@@ -141,10 +227,12 @@ impl Finale<'_> {
         let index = (self.plan.seed % core.hosts.len() as u64) as usize;
         let Some(&host) = core.hosts.iter().nth(index) else { return };
         // If some nodes lack a kind, the children may have no other node to run on.
-        let is_alone = core.hosts.len() < 2 || !self.plan.setup.unsupported.is_empty();
+        let members = core.hosts.iter().filter(|host| self.plan.setup.role(**host).counts());
+        let is_alone = members.count() < 2 || !self.plan.setup.unsupported.is_empty();
         if is_alone || !core.flapping.is_empty() {
             return;
         }
+        self.world.timeline.count(Precondition::FinalLeave);
         let process = self.world.spawn(host);
         if let Err(error) = self.world.register(host, LATE_NAME, &process) {
             let reason = format!("{host} has converged, but cannot register a name: {error}");
@@ -204,6 +292,7 @@ impl Finale<'_> {
 
     fn check_reported_convergence(&mut self, core: &Core) {
         for &host in &core.hosts {
+            self.world.timeline.count(Precondition::AskedToConverge);
             if let Err(error) = self.world.converged(host) {
                 let reason = format!("{host} reports that the cluster has not converged: {error}");
                 self.world.violate("L10", reason);

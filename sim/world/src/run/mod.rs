@@ -1,31 +1,39 @@
 //! Runs a plan, from the start of the cluster to the verdict.
 //!
-//! Every run has the same phases. First the cluster forms on a healthy network. Then the plan's
-//! faults and requests are applied, and every safety promise is checked at every step. At the end,
-//! a subset of the machines, called the core, is repaired, while the others keep the plan's final
-//! fault. The core must converge in time, and stay converged.
+//! Every run has the same phases, and every safety promise is checked at every step of each:
+//!
+//! 1. The cluster forms on a healthy network, and the [model](crate::model) checks its answers.
+//! 2. The plan's faults and requests are applied.
+//! 3. A subset of the machines, called the core, is repaired, while the others keep the plan's
+//!    final fault. The core must converge in time, and stay converged.
+//! 4. All machines are repaired, and the model checks the answers again.
+//! 5. All children end, after which the nodes must forget them and become idle.
 
+pub(crate) mod coverage;
 mod digests;
 mod ending;
+mod healthy;
+mod restrictions;
+mod subject;
 mod tally;
 pub(crate) mod tier;
 
 use std::io::{self, Write};
-use std::pin::pin;
 use std::sync::mpsc;
-use std::task::{Context, Poll, Waker};
 
 use ordu_core::Time;
 use ordu_sim::internal::catch_silently;
 use ordu_sim::{Class, Violation};
 
+use crate::base::coverage::Precondition;
 use crate::base::trace::Listener;
 use crate::base::verdict::Verdict;
-use crate::invariants::marks::Marks;
 use crate::plan::Plan;
+use crate::run::coverage::{Check, Coverage};
 use crate::run::ending::Finale;
+use crate::run::healthy::HealthyPhases;
 pub use crate::run::tally::Tally;
-use crate::run::tier::PlanRun;
+use crate::run::tier::{PlanRun, at_once};
 use crate::world::World;
 
 /// How many trace lines a run may be ahead of their consumer.
@@ -38,8 +46,8 @@ pub struct Report {
     pub verdict: Verdict,
     /// A hash of the trace. The same plan and the same code give the same hash.
     pub trace_hash: u64,
-    /// The sometimes-assertions that the run reached.
-    pub marks: Marks,
+    /// How often each check has applied.
+    pub coverage: Coverage,
     /// Counts of what happened.
     pub tally: Tally,
     /// The last lines of the trace.
@@ -54,7 +62,8 @@ pub fn run(plan: &Plan) -> Report {
 /// Runs `plan` twice, and returns the report of the first run. If the runs differ, the verdict is a
 /// failure of the class [`NonDeterminism`](Class::NonDeterminism).
 pub fn replay(plan: &Plan) -> Report {
-    let first = run(plan);
+    let mut first = run(plan);
+    first.coverage.record(Check::Invariant(Precondition::Repetition), 1);
     let second = run(plan);
     let a = first.trace_hash;
     let b = second.trace_hash;
@@ -88,10 +97,17 @@ pub fn run_traced(plan: &Plan, mut file: impl Write) -> io::Result<Report> {
 pub(crate) fn run_watched(plan: &Plan, listener: Option<Listener>) -> (Report, World) {
     let mut run = PlanRun::new(plan, listener);
     let mut converged_after = None;
+    let mut healthy = HealthyPhases::new(plan, &run.world);
     let outcome = catch_silently(|| {
         run.form_cluster(plan);
-        let core = at_once(run.execute(plan));
-        Finale { plan, world: &mut run.world }.check(core, &mut converged_after);
+        healthy.before_faults(plan, &mut run.world);
+        let core = at_once(run.execute(plan)).expect("a world reports a violation by a panic");
+        let mut finale = Finale { plan, world: &mut run.world };
+        finale.check(core, &mut converged_after);
+        if healthy.has_model() {
+            finale.repair_all();
+            healthy.after_faults(plan, &mut run.world);
+        }
     });
     let world = run.world;
     let violation = outcome.err().map(|panic| {
@@ -101,18 +117,9 @@ pub(crate) fn run_watched(plan: &Plan, listener: Option<Listener>) -> (Report, W
     let report = Report {
         verdict: violation.map_or(Verdict::Passed, Verdict::Failed),
         trace_hash: world.trace_hash(),
-        marks: world.marks(),
+        coverage: Coverage::of_run(&world, healthy.steps()),
         tally: Tally::of(&world, converged_after),
         tail: world.tail(),
     };
     (report, world)
-}
-
-/// Runs an interpreter's future to completion with a single poll. That is enough because a world
-/// never returns `Pending`, and reports failures by panicking.
-pub(crate) fn at_once<T>(work: impl Future<Output = Result<T, Violation>>) -> T {
-    let Poll::Ready(Ok(output)) = pin!(work).poll(&mut Context::from_waker(Waker::noop())) else {
-        unreachable!("a world neither waits nor returns an error")
-    };
-    output
 }

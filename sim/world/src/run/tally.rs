@@ -25,9 +25,6 @@ pub struct Tally {
     pub conflicts: u64,
     /// The number of answered requests and messages, and of monitors that have ended.
     pub answers: u64,
-    /// The number of messages that tampering could have hit.
-    #[serde(default)]
-    pub messages: u64,
     /// The longest time that a core took to converge, in milliseconds.
     pub convergence_ms_max: u64,
 }
@@ -42,7 +39,6 @@ impl Tally {
         self.downs += other.downs;
         self.conflicts += other.conflicts;
         self.answers += other.answers;
-        self.messages += other.messages;
         self.convergence_ms_max = self.convergence_ms_max.max(other.convergence_ms_max);
     }
 
@@ -59,7 +55,6 @@ impl Tally {
             downs: count(world.events().iter().filter(down).count()),
             conflicts: count(world.runs().iter().filter(lost).count()),
             answers: count(world.requests.answered() + world.messages.answered()),
-            messages: world.tampering.sent(),
             convergence_ms_max: u64::try_from(convergence_ms)
                 .expect("the duration fits into 64 bits"),
         }

@@ -1,18 +1,20 @@
 //! Implements `Tier` for a world, so that the interpreter can run plans on it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use ordu_core::{Blob, ChildId, Command, ProcessId, Reply, Target, Time};
+use ordu_core::{Blob, CausalToken, ChildId, Command, ProcessId, Reply, Target, Time};
 use ordu_sim::internal::{Interpreter, Status, Tier, zone_label};
 use ordu_sim::plan::Fault;
 use ordu_sim::{Host, Violation};
 
 use crate::base::behaviour::{Behaviour, Replies};
-use crate::base::network::tampering::TamperedMessage;
 use crate::base::pace::Pace;
 use crate::base::shorthands::scope;
 use crate::base::trace::Listener;
+use crate::model::COUNTER;
 use crate::plan::commands::Directory;
 use crate::plan::{Action, ClientRequest, Plan, ProcessRef, Profile, WorldFault};
 use crate::run::digests::digests_only_maker;
@@ -31,8 +33,12 @@ pub(crate) struct PlanRun {
     processes: BTreeMap<u32, ProcessId>,
     /// The start requests that are waiting for a reply, each with the child's number in the plan.
     starts: Vec<(u32, RequestHandle)>,
-    /// The faults for individual messages, and when to arm them. `None` once they are armed.
-    tampers: Option<(Time, Vec<TamperedMessage>)>,
+    /// The other requests that are waiting for a reply.
+    others: Vec<RequestHandle>,
+    last_token: Option<CausalToken>,
+    /// The number of messages so far. Each adds its own number to a counter, so that the checks can
+    /// tell messages apart.
+    messages: u64,
 }
 
 impl PlanRun {
@@ -53,6 +59,10 @@ impl PlanRun {
             .configure(move |host, config| {
                 let (key, zone) = zone_label(host);
                 config.labels.insert(key, zone).expect("a zone is a valid label");
+                config.role = setup.role(host);
+                if setup.upgraded.contains(&host) {
+                    config.versions = vec![(COUNTER.to_owned(), 2)];
+                }
                 setup.configure(config);
             });
         for (host, &gain_ppm) in plan.hosts().zip(&plan.setup.gains_ppm) {
@@ -68,16 +78,23 @@ impl PlanRun {
         if let Some(leases) = plan.setup.leases {
             world.set_disk_latency(Duration::from_millis(leases.disk_ms));
         }
-        let children = BTreeMap::new();
-        let processes = BTreeMap::new();
-        Self { world, children, processes, starts: Vec::new(), tampers: None }
+        Self {
+            world,
+            children: BTreeMap::new(),
+            processes: BTreeMap::new(),
+            starts: Vec::new(),
+            others: Vec::new(),
+            last_token: None,
+            messages: 0,
+        }
     }
 
-    /// Waits until the nodes have found each other. All times in `plan` count from that moment.
+    /// Waits until the nodes have found each other.
     pub(crate) fn form_cluster(&mut self, plan: &Plan) {
         self.world.form_cluster(FORMATION_TIMEOUT);
-        let armed_at = self.world.now() + Duration::from_millis(plan.tampers_ms);
-        self.tampers = Some((armed_at, plan.tampers.clone()));
+        if plan.profile == Profile::DigestsOnly {
+            self.world.note(None, "all deltas that nobody has requested are lost");
+        }
     }
 
     /// Executes the steps of `plan` and its ending. Returns the machines that must converge.
@@ -114,7 +131,13 @@ impl PlanRun {
         if let Some(process) = self.world.view(host).process(&target) {
             self.world.monitor(host, &process);
         }
-        self.world.begin_call(host, target, Blob::from("1"));
+        let payload = self.next_payload();
+        self.world.begin_call(host, target, Blob::from(payload.as_str()));
+    }
+
+    fn next_payload(&mut self) -> String {
+        self.messages += 1;
+        self.messages.to_string()
     }
 
     #[allow(clippy::wildcard_enum_match_arm, reason = "no other command needs care")]
@@ -132,7 +155,7 @@ impl PlanRun {
             Command::ChangeVoters { .. } => {
                 self.world.request_within(host, command, VOTER_CHANGE_TIMEOUT);
             }
-            _ => drop(self.world.request(host, command)),
+            _ => self.others.push(self.world.request(host, command)),
         }
     }
 
@@ -159,11 +182,13 @@ impl Tier for PlanRun {
     }
 
     async fn pass_until(&mut self, at: Time) -> Result<(), Violation> {
-        if let Some((armed_at, tampers)) = self.tampers.take_if(|(armed_at, _)| *armed_at <= at) {
-            self.world.run_tampered(armed_at);
-            self.world.tamper(&tampers);
-        }
-        self.world.run_tampered(at);
+        self.world.run_for(at.since(self.world.now()));
+        self.others.retain(|&request| {
+            if let Some(Reply::Write(Ok(token))) = self.world.reply(request) {
+                self.last_token = Some(token.clone());
+            }
+            self.world.requests.is_open(request)
+        });
         self.starts.retain(|&(number, request)| {
             if let Some(Reply::Start(Ok(started))) = self.world.reply(request) {
                 self.children.insert(number, started.child);
@@ -174,34 +199,21 @@ impl Tier for PlanRun {
     }
 
     fn inject(&mut self, fault: &Fault) {
-        let world = &mut self.world;
-        match fault {
-            Fault::Kill(host) => world.kill(*host),
-            Fault::CrashSilently(host) => world.crash_machine(*host),
-            Fault::Boot(host) => world.start(*host),
-            Fault::Pause(host) => world.pause(*host),
-            Fault::Thaw(host) => world.thaw(*host),
-            Fault::Cut(shape) => world.shape(shape),
-            Fault::Restore(shape) => world.unshape(shape),
-            Fault::Heal(a, b) => world.heal_link(*a, *b),
-            Fault::SetNetwork(network) => world.set_network(network.clone()),
-            Fault::BreakSession(a, b) => world.break_session(*a, *b),
-            Fault::BulkLag(a, b, ms) => world.set_bulk_lag(*a, *b, Duration::from_millis(*ms)),
-            Fault::WallOffset(host, offset_ms) => world.set_wall_offset_ms(*host, *offset_ms),
-            // A world does not simulate stores, deployments or outside services.
-            Fault::Store(..) | Fault::EraseDisk(_) | Fault::Deploy(..) | Fault::Services(_) => {}
-            Fault::Restart(_) | Fault::Disconnect(_) | Fault::ResetNetwork => {
-                unreachable!("{fault:?} consists of other faults")
-            }
-            // The enum is not exhaustive outside its crate.
-            _ => unreachable!("a world does not know the fault {fault:?}"),
-        }
+        self.world.inject(fault);
     }
 
     #[allow(clippy::wildcard_enum_match_arm, reason = "the other requests are commands")]
     fn request(&mut self, host: Host, request: &ClientRequest) {
         match request {
-            ClientRequest::Publish { group } => drop(self.world.publish(host, group, "1")),
+            ClientRequest::Publish { group } => {
+                let payload = self.next_payload();
+                drop(self.world.publish(host, group, &payload));
+            }
+            ClientRequest::SendChild { child } => {
+                let Some(child) = self.child(*child) else { return };
+                let payload = self.next_payload();
+                drop(self.world.send(host, Target::Child(scope(), child), &payload));
+            }
             ClientRequest::CallName { name } => self.call(host, self.world.target(host, name)),
             ClientRequest::CallChild { child } => {
                 let Some(child) = self.child(*child) else { return };
@@ -247,4 +259,17 @@ impl Directory for PlanRun {
         let holder = self.world.lookup(host, name)?;
         Some((holder.process.clone(), holder.value.clone()))
     }
+
+    fn last_token(&self) -> Option<CausalToken> {
+        self.last_token.clone()
+    }
+}
+
+/// Runs a future to completion with a single poll. That is enough because a world lets its time
+/// pass within a call, and so never returns `Pending`.
+pub(crate) fn at_once<T>(work: impl Future<Output = T>) -> T {
+    let Poll::Ready(output) = pin!(work).poll(&mut Context::from_waker(Waker::noop())) else {
+        unreachable!("a world never waits")
+    };
+    output
 }

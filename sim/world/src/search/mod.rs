@@ -1,6 +1,5 @@
 //! Runs many plans in search of failures, and shrinks and explains those that it finds.
 
-mod enumerate;
 pub mod explain;
 pub(crate) mod failure;
 pub mod shrink;

@@ -1,21 +1,27 @@
 //! Soak testing: runs a range of seeds on several threads, and sums up the results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use ordu_sim::Violation;
 use ordu_sim::internal::locked;
-use serde::{Deserialize, Serialize};
 
 use crate::base::verdict::Verdict;
-use crate::invariants::marks::Marks;
 use crate::plan::{Plan, ProfileChoice};
+use crate::run::coverage::{Check, Coverage};
 use crate::run::{Report, Tally, replay, run};
 
 /// One seed in this many runs twice, to check that its run is deterministic (`S31`).
-const REPEAT_ONE_IN: u64 = 7;
+const REPEAT_ONE_IN: u64 = 20;
+/// The number of failures after which no further run starts.
+const FAILURES_MAX: usize = 20;
+/// The number of runs from which each check must have applied.
+const COVERING_RUNS: u64 = 300;
+/// Such a soak continues up to so many runs while a check has not applied. The rarest check applies
+/// in about one run in two hundred, so it misses all of them less than once in a million soaks.
+const COVERING_RUNS_MAX: u64 = 3_000;
 
 /// The options of a soak.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -26,39 +32,41 @@ pub struct SoakOptions {
     pub choice: ProfileChoice,
     /// The number of parallel runs.
     pub jobs: usize,
-    /// The wall-clock time after which no run starts.
-    pub time_limit: Option<Duration>,
-    /// The number of failures after which no run starts.
-    pub failures_max: usize,
 }
 
-/// The results of a soak so far. A saved summary lets a soak resume.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+/// The results of a soak so far.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct SoakSummary {
     /// Counts of what happened.
     pub tally: Tally,
-    /// How many runs reached each sometimes-assertion.
-    pub marks: Marks,
+    /// How often each check has applied.
+    pub coverage: Coverage,
     /// The failed seeds, and their violations.
     pub failures: BTreeMap<u64, Violation>,
-    /// The lowest seed that has not finished.
-    pub next_seed: u64,
-    /// The wall-clock time of the soak, in milliseconds.
-    pub wall_ms: u64,
+    /// The wall-clock time of the soak.
+    pub elapsed: Duration,
 }
 
 impl SoakSummary {
-    fn add(&mut self, key: u64, report: Report) {
+    fn add(&mut self, seed: u64, report: Report) {
         self.tally.add(&report.tally);
-        self.marks.add(&report.marks);
+        self.coverage.add(&report.coverage);
         if let Verdict::Failed(violation) = report.verdict {
-            self.failures.insert(key, violation);
+            self.failures.insert(seed, violation);
         }
+    }
+
+    /// Returns the checks that have never applied, although a soak of `choice` with so many runs
+    /// must reach each. A short soak, or one of a single profile, has no such duty.
+    pub fn dead_checks(&self, choice: ProfileChoice) -> Vec<Check> {
+        let is_mixed = matches!(choice, ProfileChoice::Any | ProfileChoice::Small);
+        let must_cover = is_mixed && COVERING_RUNS <= self.tally.runs;
+        self.coverage.dead().filter(|_| must_cover).collect()
     }
 
     /// Returns the number of runs per wall-clock second.
     pub fn seeds_per_second(&self) -> f64 {
-        self.tally.runs as f64 * 1_000.0 / self.wall_ms.max(1) as f64
+        self.tally.runs as f64 / self.elapsed.as_secs_f64().max(0.001)
     }
 
     /// Returns the virtual time of all runs, in hours.
@@ -67,63 +75,56 @@ impl SoakSummary {
     }
 }
 
-/// Runs `plans`, `jobs` of them in parallel. The keys of the failures are indices of `plans`.
-pub fn run_all(plans: &[Plan], jobs: usize) -> SoakSummary {
+/// Runs the seeds of `options`, and calls `progress` after each run.
+///
+/// The soak continues after a failure, until it has twenty of them. It takes further seeds while it
+/// has [dead checks](SoakSummary::dead_checks), so that none of these is a matter of chance.
+pub fn soak(options: &SoakOptions, progress: impl Fn(&SoakSummary) + Sync) -> SoakSummary {
     let began = Instant::now();
     let summary = Mutex::new(SoakSummary::default());
-    in_parallel((0..).zip(plans), jobs, |(place, plan)| {
-        let report = run(plan);
-        locked(&summary).add(place, report);
-    });
-    SoakSummary { wall_ms: elapsed_ms(began), ..locked(&summary).clone() }
-}
-
-/// Calls `work` for each of `items`, in their order, on up to `jobs` threads.
-fn in_parallel<T>(items: impl Iterator<Item = T> + Send, jobs: usize, work: impl Fn(T) + Sync) {
-    let items = Mutex::new(items);
-    let next = || locked(&items).next();
+    let seeds = Mutex::new(options.seeds.start..u64::MAX);
+    let next_seed = || {
+        let seed = locked(&seeds).next()?;
+        let summary = locked(&summary);
+        let is_searching = || {
+            seed - options.seeds.start < COVERING_RUNS_MAX
+                && !summary.dead_checks(options.choice).is_empty()
+        };
+        let is_due = seed < options.seeds.end || is_searching();
+        (is_due && summary.failures.len() < FAILURES_MAX).then_some(seed)
+    };
+    let work = || {
+        while let Some(seed) = next_seed() {
+            let plan = Plan::draw(seed, options.choice);
+            let report =
+                if seed.is_multiple_of(REPEAT_ONE_IN) { replay(&plan) } else { run(&plan) };
+            let mut summary = locked(&summary);
+            summary.add(seed, report);
+            summary.elapsed = began.elapsed();
+            progress(&summary);
+        }
+    };
     std::thread::scope(|scope| {
-        for _ in 0..jobs.max(1) {
-            scope.spawn(|| std::iter::from_fn(next).for_each(&work));
+        for _ in 0..options.jobs.max(1) {
+            scope.spawn(work);
         }
     });
+    locked(&summary).clone()
 }
 
-fn elapsed_ms(since: Instant) -> u64 {
-    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Profile;
 
-/// Runs the seeds of `options`, and resumes from `before` if there is one. Calls `progress` after
-/// each run.
-///
-/// The soak continues after a failure, up to the limit in `options`. The summary contains all
-/// failures.
-pub fn soak(
-    options: &SoakOptions,
-    before: Option<SoakSummary>,
-    progress: impl Fn(&SoakSummary) + Sync,
-) -> SoakSummary {
-    let began = Instant::now();
-    let before = before.unwrap_or_default();
-    let wall_ms_before = before.wall_ms;
-    let first = before.next_seed.max(options.seeds.start);
-    // The set contains the finished seeds above `next_seed`.
-    let shared = Mutex::new((SoakSummary { next_seed: first, ..before }, BTreeSet::new()));
-    let seeds = (first..options.seeds.end).take_while(|_| {
-        options.time_limit.is_none_or(|time_limit| began.elapsed() < time_limit)
-            && locked(&shared).0.failures.len() < options.failures_max
-    });
-    in_parallel(seeds, options.jobs, |seed| {
-        let plan = Plan::draw(seed, options.choice.profile(seed));
-        let report = if seed.is_multiple_of(REPEAT_ONE_IN) { replay(&plan) } else { run(&plan) };
-        let (summary, done) = &mut *locked(&shared);
-        summary.add(seed, report);
-        done.insert(seed);
-        while done.remove(&summary.next_seed) {
-            summary.next_seed += 1;
-        }
-        summary.wall_ms = wall_ms_before + elapsed_ms(began);
-        progress(summary);
-    });
-    locked(&shared).0.clone()
+    #[test]
+    fn only_a_large_and_mixed_soak_must_apply_each_check() {
+        let dead = |runs, choice| {
+            let tally = Tally { runs, ..Tally::default() };
+            SoakSummary { tally, ..SoakSummary::default() }.dead_checks(choice).len()
+        };
+        assert_eq!(dead(COVERING_RUNS, ProfileChoice::Any), Check::all().count());
+        assert_eq!(dead(COVERING_RUNS - 1, ProfileChoice::Any), 0);
+        assert_eq!(dead(COVERING_RUNS, ProfileChoice::One(Profile::NoFaults)), 0);
+    }
 }

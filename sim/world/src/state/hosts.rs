@@ -10,6 +10,7 @@ use ordu_core::{Config, ExitReason, Input, Output, Time, WallTime};
 use ordu_sim::Host;
 
 use crate::base::clock::Clock;
+use crate::base::coverage::Precondition;
 use crate::base::machine::{Machine, MachineMaker};
 use crate::base::pace::Pace;
 use crate::base::trace::TraceEvent;
@@ -314,6 +315,7 @@ impl HostState {
         let wakes = if at == now { wakes + 1 } else { 1 };
         running.timeout_count = (now, wakes);
         let timeout = running.machine.poll_timeout();
+        timeline.count_if(1 < wakes, Precondition::RepeatedTimeout);
         if wakes as usize > wakes_max {
             let reason = format!("{host} handled its timeout, but its timer stays at {timeout:?}");
             timeline.violate("S32", reason);
@@ -347,6 +349,7 @@ impl HostState {
                 timeline.violate("S28", reason);
             }
         }
+        timeline.count_if(10 < outputs.len(), Precondition::ManyOutputs);
         self.update_wake();
         let count = u32::try_from(outputs.len()).unwrap_or(u32::MAX);
         self.busy_until = self.busy_until.max(now) + self.pace.per_output.saturating_mul(count);

@@ -29,7 +29,6 @@ use ordu_core::{
 use ordu_sim::internal::{Breach, Links};
 use ordu_sim::{Host, Network};
 
-use crate::base::network::tampering::Tampering;
 use crate::base::shorthands::{name, scope};
 use crate::state::event_queue::EventQueue;
 use crate::state::hosts::{HostState, Hosts, RunningNode};
@@ -47,7 +46,6 @@ pub struct WorldState {
     pub(crate) hosts: Hosts,
     pub(crate) links: Links,
     pub(crate) sessions: Sessions,
-    pub(crate) tampering: Tampering,
     pub(crate) processes: Processes,
     pub(crate) requests: Requests,
     pub(crate) messages: Messages,
@@ -55,6 +53,10 @@ pub struct WorldState {
     event_queue: EventQueue,
     events: Vec<(Time, Host, NodeEvent)>,
     deaths: Vec<(Host, Time)>,
+    /// The numbers of faults and of deaths at the last moment at which the cluster was healthy.
+    when_healthy: (u64, usize),
+    /// The machines that have sent a Byzantine message.
+    liars: BTreeSet<Host>,
 }
 
 /// Queries for tests.
@@ -189,11 +191,6 @@ impl WorldState {
         self.timeline.control_count
     }
 
-    /// Returns whether no fault or repair has been applied, and all links behave like a LAN.
-    pub(crate) fn is_faultless(&self) -> bool {
-        self.faults() == 0 && self.is_lan()
-    }
-
     /// Returns the reason if the node of `host` has stopped by itself.
     pub fn exited(&self, host: Host) -> Option<&ExitReason> {
         self.host(host).node()?.exit()
@@ -259,7 +256,6 @@ impl WorldState {
             hosts,
             links,
             sessions: Sessions::default(),
-            tampering: Tampering::default(),
             processes,
             requests: Requests::new(1),
             messages: Requests::new(FIRST_ID),
@@ -267,6 +263,8 @@ impl WorldState {
             event_queue: EventQueue::default(),
             events: Vec::new(),
             deaths: Vec::new(),
+            when_healthy: (0, 0),
+            liars: BTreeSet::new(),
         }
     }
 
@@ -301,6 +299,26 @@ impl WorldState {
     /// Returns the machine and the true time of every kill, crash or exit of a node so far.
     pub(crate) fn deaths(&self) -> &[(Host, Time)] {
         &self.deaths
+    }
+
+    /// Returns the number of faults and repairs since the cluster was last healthy.
+    pub(crate) fn recent_faults(&self) -> u64 {
+        self.faults() - self.when_healthy.0
+    }
+
+    /// Returns the deaths since the cluster was last healthy.
+    pub(crate) fn recent_deaths(&self) -> &[(Host, Time)] {
+        &self.deaths[self.when_healthy.1..]
+    }
+
+    /// Returns whether all links behave like a LAN, and there has been no fault since the cluster
+    /// was last healthy. Nodes may have left.
+    pub(crate) fn is_faultless(&self) -> bool {
+        self.recent_faults() == 0 && self.is_lan()
+    }
+
+    pub(crate) fn has_lied(&self, host: Host) -> bool {
+        self.liars.contains(&host)
     }
 
     /// Returns the node of `host`, even if it has exited.
@@ -359,11 +377,25 @@ impl WorldState {
     }
 
     pub(crate) fn transport(&mut self) -> Transport<'_> {
-        let Self { sessions, tampering, timeline, hosts, links, .. } = self;
-        Transport { sessions, tampering, timeline, hosts, links }
+        let Self { sessions, timeline, hosts, links, .. } = self;
+        Transport { sessions, timeline, hosts, links }
+    }
+
+    /// Records that the whole cluster has recovered from all faults so far.
+    pub(crate) fn set_healthy(&mut self) {
+        self.when_healthy = (self.faults(), self.deaths.len());
+    }
+
+    pub(crate) fn record_lie(&mut self, host: Host) {
+        self.liars.insert(host);
     }
 
     pub(crate) fn record_event(&mut self, host: Host, event: NodeEvent) {
+        // A client that joins again drops its copy of the cluster's state, like one that has died.
+        if matches!(event, NodeEvent::Joined { .. }) && !self.host(host).config().role.counts() {
+            let known = self.children_known_to(|other| other != host);
+            self.oracle.children.forget_unknown(&known);
+        }
         self.events.push((self.now(), host, event));
     }
 

@@ -10,6 +10,7 @@ use ordu_core::{
 use ordu_sim::Host;
 
 use crate::base::behaviour::{Behaviour, Replies, Starting};
+use crate::base::coverage::Precondition;
 use crate::base::network::up_to;
 use crate::state::event::Event;
 use crate::state::timeline::Timeline;
@@ -66,8 +67,11 @@ pub(crate) struct Processes {
     /// The runs of each child that have not ended.
     of_child: BTreeMap<ChildId, BTreeSet<usize>>,
     starts: BTreeMap<ChildId, u64>,
-    /// The sum of the numbers that were delivered to each child.
+    /// For each child, the sum of the numbers that were delivered to it, and of those from which
+    /// its processes have started without a state.
     delivered: BTreeMap<ChildId, u64>,
+    /// How often each payload was added to a counter.
+    handled: BTreeMap<Blob, u64>,
     runs: Vec<Run>,
     rounds: u64,
 }
@@ -120,6 +124,11 @@ impl Processes {
         if let Some(((_, twin), _)) = on_host.find(|(_, process)| is_twin(process)) {
             let reason = format!("child {child} starts twice on {host}, as {twin} and {number}");
             timeline.violate("S17", reason);
+        }
+        let ran_here = |run: &Run| run.host == host && run.child == Some(child);
+        timeline.count_if(self.runs.last().is_some_and(ran_here), Precondition::StartAgain);
+        if start.state.is_none() {
+            *self.delivered.entry(child).or_default() += number_in(&start.args).unwrap_or(0);
         }
         let starts = self.starts.entry(start.child).or_default();
         *starts += 1;
@@ -246,7 +255,7 @@ impl Processes {
         match self.live.get_mut(&(host, number)) {
             None => answer(host, call, Err(CallFailure::NoProcess), timeline),
             Some(process) if process.phase == Phase::Running => {
-                answer(host, call, process.reply(&payload), timeline);
+                answer(host, call, process.reply(&payload, &mut self.handled), timeline);
             }
             Some(process) => process.mailbox.push_back((payload, call)),
         }
@@ -318,14 +327,18 @@ impl Processes {
         self.live.get(&(host, number)).map(|process| process.total)
     }
 
-    /// Returns whether a counter's total exceeds its initial value plus all the numbers delivered
-    /// to its child, which means that something was counted twice.
+    /// Returns whether a counter's total exceeds all that its child was given, which means that
+    /// something was counted twice.
     pub(crate) fn has_excess(&self, host: Host, number: u64) -> bool {
         let Some(Process { start: Some(start), total, .. }) = self.live.get(&(host, number)) else {
             return false;
         };
-        let delivered = self.delivered.get(&start.child).copied().unwrap_or(0);
-        delivered.saturating_add(number_in(&start.args).unwrap_or(0)) < *total
+        self.delivered.get(&start.child).copied().unwrap_or(0) < *total
+    }
+
+    /// Returns how often counters have added `payload`.
+    pub(crate) fn handled(&self, payload: &Blob) -> u64 {
+        self.handled.get(payload).copied().unwrap_or(0)
     }
 
     pub(crate) fn child_of(&self, host: Host, number: u64) -> Option<ChildId> {
@@ -353,7 +366,7 @@ impl Processes {
             timeline.plan(lifetime, host, Event::Process { number, round: process.round, event });
         }
         while let Some((payload, call)) = process.mailbox.pop_front() {
-            answer(host, call, process.reply(&payload), timeline);
+            answer(host, call, process.reply(&payload, &mut self.handled), timeline);
         }
     }
 
@@ -378,19 +391,35 @@ impl Process {
     /// Returns the state for the next process of the child.
     fn state(&self) -> Option<Blob> {
         match self.behaviour.replies {
-            Replies::Count if self.run.is_some() => Some(self.total.to_string().as_str().into()),
+            Replies::Count if self.run.is_some() => Some(self.padded_total()),
             Replies::Ballast => Some(self.ballast.clone().into()),
             Replies::Count | Replies::None | Replies::Echo => None,
         }
     }
 
-    fn reply(&mut self, payload: &Blob) -> Result<Blob, CallFailure> {
+    /// Returns the total as text, and after it as many bytes as the arguments ask for.
+    fn padded_total(&self) -> Blob {
+        let mut state = self.total.to_string().into_bytes();
+        let padding = self.start.as_ref().and_then(|start| word(&start.args, 1));
+        if let Some(bytes) = padding {
+            state.push(b' ');
+            state.extend(pattern(bytes as usize));
+        }
+        state.into()
+    }
+
+    fn reply(
+        &mut self,
+        payload: &Blob,
+        handled: &mut BTreeMap<Blob, u64>,
+    ) -> Result<Blob, CallFailure> {
         let malformed = |reason: &str| CallFailure::Malformed { reason: reason.into() };
         match self.behaviour.replies {
             Replies::None => Err(malformed("no methods")),
             Replies::Echo => Ok(payload.clone()),
             Replies::Count => {
                 self.total += number_in(payload).ok_or_else(|| malformed("no number"))?;
+                *handled.entry(payload.clone()).or_default() += 1;
                 Ok(self.total.to_string().as_str().into())
             }
             Replies::Ballast => Ok(self.ballast.len().to_string().as_str().into()),
@@ -402,15 +431,25 @@ fn ballast(start: &Start, behaviour: &Behaviour) -> Vec<u8> {
     match &start.state {
         _ if behaviour.replies != Replies::Ballast => Vec::new(),
         Some(state) => state.to_vec(),
-        None => {
-            let bytes = number_in(&start.args).unwrap_or(0) as usize;
-            Vec::from_iter(0..251).repeat(bytes / 251 + 1)[..bytes].to_vec()
-        }
+        None => pattern(number_in(&start.args).unwrap_or(0) as usize),
     }
 }
 
+/// Returns `length` bytes whose period divides no chunk, so that a misplaced chunk changes them.
+fn pattern(length: usize) -> Vec<u8> {
+    let mut bytes = Vec::from_iter(0..251).repeat(length / 251 + 1);
+    bytes.truncate(length);
+    bytes
+}
+
+/// Returns the decimal number with which `bytes` begin.
 pub(crate) fn number_in(bytes: &Blob) -> Option<u64> {
-    std::str::from_utf8(bytes).ok()?.parse().ok()
+    word(bytes, 0)
+}
+
+/// Returns the word at `index` as a decimal number. Spaces separate the words.
+fn word(bytes: &[u8], index: usize) -> Option<u64> {
+    std::str::from_utf8(bytes.split(|byte| *byte == b' ').nth(index)?).ok()?.parse().ok()
 }
 
 fn failed(reason: &str) -> ProcessEvent {

@@ -49,6 +49,13 @@ pub(crate) struct Answered<Q = Command, R = Reply> {
     pub(crate) reply: R,
 }
 
+impl Answered {
+    /// Returns whether the reply is the error of a start or of a write.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self.reply, Reply::Start(Err(_)) | Reply::Write(Err(_)))
+    }
+}
+
 impl<Q: Clone + fmt::Debug, R: Clone + fmt::Debug> Requests<Q, R> {
     /// Creates an empty set. Its ids start at `first`.
     pub(crate) fn new(first: u64) -> Self {

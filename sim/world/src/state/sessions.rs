@@ -11,7 +11,6 @@ use ordu_core::{Address, Backoff, NodeId, Time, wire};
 use ordu_sim::Host;
 use ordu_sim::internal::{Links, happens};
 
-use crate::base::network::tampering::{MESSAGE_DELAY, Tamper, Tampering};
 use crate::base::network::{Trips, after};
 use crate::state::event::{Event, ScheduledEvent};
 use crate::state::hosts::Hosts;
@@ -47,7 +46,6 @@ struct Endpoint {
 /// only schedules events, and never calls a node.
 pub(crate) struct Transport<'a> {
     pub(super) sessions: &'a mut Sessions,
-    pub(super) tampering: &'a mut Tampering,
     pub(super) timeline: &'a mut Timeline,
     pub(super) hosts: &'a Hosts,
     pub(super) links: &'a Links,
@@ -254,17 +252,8 @@ impl Transport<'_> {
     pub(crate) fn send_envelope(&mut self, host: Host, to: &NodeId, envelope: &Envelope) {
         let frame = wire::encode_frame(envelope);
         let lane = envelope.message.lane();
-        let Some((peer, session)) = self.session_with(host, to, &frame) else { return };
+        let Some(peer) = self.receiver(host, to, &frame) else { return };
         self.sessions.sent_bytes += frame.len() as u64;
-        let copy = || Event::Frame { session, from: host, lane, frame: frame.clone() };
-        match self.tampering.handle_message(host, peer, &envelope.message) {
-            Some(Tamper::Lose) => return,
-            Some(Tamper::Delay) => return self.timeline.plan(MESSAGE_DELAY, peer, copy()),
-            Some(Tamper::Repeat) => {
-                self.timeline.plan(self.links.network(host, peer).delay * 2, peer, copy())
-            }
-            Some(Tamper::KillSender | Tamper::KillReceiver | Tamper::Cut) | None => {}
-        }
         let is_sent = self.transmit(host, peer, lane, &frame);
         if !is_sent || needs_session(&envelope.message) {
             return;
@@ -278,14 +267,13 @@ impl Transport<'_> {
 
     /// Sends a frame of a router. Without a session it is lost.
     pub(crate) fn send_data(&mut self, host: Host, to: &NodeId, frame: &[u8]) {
-        if let Some((peer, _)) = self.session_with(host, to, frame) {
+        if let Some(peer) = self.receiver(host, to, frame) {
             self.transmit(host, peer, Lane::Bulk, frame);
         }
     }
 
-    /// Returns the machine of the node `to`, and its session with `host`. Returns `None` if `frame`
-    /// cannot arrive.
-    fn session_with(&mut self, host: Host, to: &NodeId, frame: &[u8]) -> Option<(Host, u64)> {
+    /// Returns the machine of the node `to`, or `None` if `frame` cannot get there from `host`.
+    fn receiver(&mut self, host: Host, to: &NodeId, frame: &[u8]) -> Option<Host> {
         if frame.len() > FRAME_BYTES_MAX {
             let reason = format!("{host} sends a frame of {} bytes", frame.len());
             self.timeline.violate("S28", reason);
@@ -303,7 +291,7 @@ impl Transport<'_> {
             self.reset(host, peer, session);
             return None;
         }
-        (!self.links.is_cut(host, peer)).then_some((peer, session))
+        (!self.links.is_cut(host, peer)).then_some(peer)
     }
 
     /// Sends a frame over the open session with `peer`. The link may lose or repeat it. Returns

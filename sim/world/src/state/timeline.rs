@@ -10,6 +10,7 @@ use ordu_core::internal::Random;
 use ordu_sim::internal::replay_command;
 use ordu_sim::{Host, Violation};
 
+use crate::base::coverage::{Counts, Precondition};
 use crate::base::promises::class_of;
 use crate::base::trace::{Listener, Trace, TraceEvent};
 use crate::state::event::{Event, ScheduledEvent};
@@ -34,6 +35,7 @@ pub(crate) struct Timeline {
     pub(crate) control_count: u64,
     /// The broken promise that ended the run.
     violation: Cell<Option<Violation>>,
+    counts: Counts,
 }
 
 impl Timeline {
@@ -49,6 +51,7 @@ impl Timeline {
             trace: Trace::new(seed, listener),
             control_count: 0,
             violation: Cell::new(None),
+            counts: Counts::new(),
         }
     }
 
@@ -81,8 +84,8 @@ impl Timeline {
     }
 
     /// Traces an event that does not count as an intervention, such as a dropped message.
-    pub(crate) fn remark(&mut self, host: Host, remark: &str) {
-        self.record(host, TraceEvent::Note(remark.into()));
+    pub(crate) fn remark(&mut self, host: impl Into<Option<Host>>, remark: &str) {
+        self.trace.record(self.now, host.into(), TraceEvent::Note(remark.into()));
     }
 
     pub(crate) fn incarnation(&self, host: Host) -> u64 {
@@ -130,6 +133,21 @@ impl Timeline {
         }
         let due = || Some(self.queue.first_entry().filter(|of| of.key().0 <= self.now)?.remove());
         Some(std::iter::from_fn(due).collect())
+    }
+
+    /// Records that a check applies, because its `precondition` holds.
+    pub(crate) fn count(&self, precondition: Precondition) {
+        self.counts.add(precondition);
+    }
+
+    pub(crate) fn count_if(&self, holds: bool, precondition: Precondition) {
+        if holds {
+            self.count(precondition);
+        }
+    }
+
+    pub(crate) fn counts(&self) -> &Counts {
+        &self.counts
     }
 
     /// Records that `promise` is broken, and panics.

@@ -8,8 +8,8 @@
 //! 3. `plan/references.rs`: list the machines that it refers to, so that plans can shrink.
 //! 4. `plan/episode.rs`: add a `FaultKind` that generates its beginning and its end. Random plans
 //!    use only the kinds in `ALL`.
-//! 5. `run/tier.rs`: call the method from `inject`. If the fault persists, end it in `repair_host`
-//!    or `repair_links`, which run after the last step.
+//! 5. This file: call the method from `inject`. If the fault persists, end it in `repair_host` or
+//!    `repair_links` of `run/tier.rs`, which run after the last step.
 //!
 //! If the fault needs a running node, say so in `is_possible` (`plan/interpreter.rs`). Reports show
 //! its `Debug` output unless you add a description to `plan/words.rs`.
@@ -23,12 +23,13 @@
 
 use std::time::Duration;
 
-use ordu_core::{Config, Input, ProcessId, Time};
+use ordu_core::{Config, Input, ProcessId};
 use ordu_sim::internal::pairs;
+use ordu_sim::plan::Fault;
 use ordu_sim::{Host, Network, Topology};
 
+use crate::base::coverage::Precondition;
 use crate::base::network::byzantine::Byzantine;
-use crate::base::network::tampering::{TamperedMessage, TriggeredFault};
 use crate::base::pace::Pace;
 use crate::state::event::Event;
 use crate::world::World;
@@ -185,6 +186,10 @@ impl World {
 
     /// Changes the delay, loss and duplication of frames on all links. Cut links stay cut.
     pub fn set_network(&mut self, network: Network) {
+        // Each plan begins by setting its network. If that changes nothing, it is no fault.
+        if network == Network::lan() && self.is_lan() {
+            return;
+        }
         self.note(None, format!("all links: {network:?}"));
         self.state.links.set_all(network);
     }
@@ -276,30 +281,50 @@ impl World {
             byzantine.envelope(sender.member_id()?, receiver)
         });
         if let Some(envelope) = forged {
+            self.timeline.count(Precondition::HostileInput);
+            self.state.record_lie(host);
             self.state.transport().send_envelope(host, &to.id(), &envelope);
         }
     }
 
-    pub(crate) fn tamper(&mut self, plan: &[TamperedMessage]) {
-        self.state.tampering.arm(plan);
-    }
-
-    /// Runs the world until `until`, with the kills and cuts that tampered messages trigger.
-    pub(crate) fn run_tampered(&mut self, until: Time) {
-        while self.run_until(until.since(self.now()), |world| world.tampering.has_triggered()) {
-            for fault in self.state.tampering.take_triggered() {
-                match fault {
-                    TriggeredFault::Kill(host) if self.host(host).has_node() => self.kill(host),
-                    TriggeredFault::Kill(_) => {}
-                    TriggeredFault::Cut(from, to) => self.cut_link(from, to),
-                }
+    /// Injects a fault of a plan, which must be possible and not composite.
+    pub(crate) fn inject(&mut self, fault: &Fault) {
+        match fault {
+            Fault::Kill(host) => self.kill(*host),
+            Fault::CrashSilently(host) => self.crash_machine(*host),
+            Fault::Boot(host) => self.start(*host),
+            Fault::Pause(host) => self.pause(*host),
+            Fault::Thaw(host) => self.thaw(*host),
+            Fault::Cut(shape) => self.shape(shape),
+            Fault::Restore(shape) => self.unshape(shape),
+            Fault::Heal(a, b) => self.heal_link(*a, *b),
+            Fault::SetNetwork(network) => self.set_network(network.clone()),
+            Fault::BreakSession(a, b) => self.break_session(*a, *b),
+            Fault::BulkLag(a, b, ms) => self.set_bulk_lag(*a, *b, Duration::from_millis(*ms)),
+            Fault::WallOffset(host, offset_ms) => self.set_wall_offset_ms(*host, *offset_ms),
+            // A world does not simulate stores, deployments or outside services.
+            Fault::Store(..) | Fault::EraseDisk(_) | Fault::Deploy(..) | Fault::Services(_) => {}
+            Fault::Restart(_) | Fault::Disconnect(_) | Fault::ResetNetwork => {
+                unreachable!("{fault:?} consists of other faults")
             }
+            // The enum is not exhaustive outside its crate.
+            _ => unreachable!("a world does not know the fault {fault:?}"),
         }
     }
 
-    /// Heals all links, and stops tampering with messages.
+    /// Declares that all machines are up and have converged. The checks that need a cluster without
+    /// faults then apply again.
+    pub(crate) fn declare_healthy(&mut self) {
+        self.state.set_healthy();
+    }
+
+    /// Writes `text` into the trace. Unlike a fault, it disables no check.
+    pub(crate) fn remark(&mut self, text: &str) {
+        self.state.timeline.remark(None, text);
+    }
+
+    /// Heals all links.
     pub(crate) fn repair_links(&mut self) {
-        self.state.tampering.disarm();
         self.heal();
         // A withheld frame that arrives later would be another fault.
         self.state.timeline.drop_withheld();
@@ -321,7 +346,8 @@ impl World {
         self.running(host);
     }
 
-    fn note(&mut self, host: impl Into<Option<Host>>, note: impl AsRef<str>) {
+    /// Traces a fault or a repair, and counts it.
+    pub(crate) fn note(&mut self, host: impl Into<Option<Host>>, note: impl AsRef<str>) {
         self.state.timeline.note(host.into(), note.as_ref());
     }
 }

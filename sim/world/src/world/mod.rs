@@ -15,11 +15,11 @@ use ordu_core::{
 };
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::base::machine::MachineMaker;
 use crate::base::trace::TraceEvent;
 use crate::invariants::checker::Checker;
 use crate::invariants::convergence::{self, Core};
-use crate::invariants::marks::Marks;
 use crate::state::WorldState;
 use crate::state::event::{Event, ScheduledEvent};
 use crate::state::messages::{MessageResult, is_result};
@@ -170,10 +170,6 @@ impl World {
     pub(crate) fn audit(&mut self) {
         self.checker.audit(&self.state);
     }
-
-    pub(crate) fn marks(&self) -> Marks {
-        self.checker.marks(self)
-    }
 }
 
 /// The event loop.
@@ -316,6 +312,7 @@ impl World {
             let frame = Blob::from(frame);
             return self.route(host, RouterInput::Frame { from, frame });
         }
+        self.timeline.count(Precondition::Frame);
         match wire::decode_frame(frame) {
             Ok(Some(envelope)) => {
                 let from = self.host(from).config().id.clone();
@@ -426,6 +423,8 @@ impl World {
         }
         match self.state.requests.handle_reply(host, request_id, reply, is_answer) {
             Ok(answered) => {
+                self.timeline.count(Precondition::Reply);
+                self.timeline.count_if(answered.is_refusal(), Precondition::Refusal);
                 let runs = matches!(&answered.command, Command::Register { process, .. }
                     if self.runs_in_current_incarnation(process));
                 self.state.oracle.handle_answer(host, &answered, runs);
@@ -489,8 +488,7 @@ impl World {
             // The simulated network duplicates and reorders frames on purpose.
             RouterOutput::Gap | RouterOutput::OutOfOrder { .. } => (),
             RouterOutput::Dropped { number, failure } => {
-                let remark = format!("a message to process {number} was dropped: {failure}");
-                self.state.timeline.remark(host, &remark);
+                self.state.record_event(host, NodeEvent::MessageDropped { number, failure });
             }
         }
     }
@@ -500,9 +498,7 @@ impl World {
         let answered = answered.unwrap_or_else(|wrong| {
             self.violate("S46", format!("{host}: {wrong}"));
         });
-        if let (since, RouterInput::Monitor { process, .. }) = &answered.command {
-            Checker::handle_reported_end(self, host, process, *since);
-        }
+        self.checker.handle_result(&self.state, host, &answered.command, &answered.reply);
     }
 }
 

@@ -43,6 +43,10 @@ impl World {
         timeout: Duration,
     ) -> RequestHandle {
         self.occupy(host, &command);
+        if let Command::Evict { node, at_once: true } = &command {
+            // For the other nodes, that is like a crash.
+            self.note(host, format!("evicts {node} at once"));
+        }
         let WorldState { requests, oracle, hosts, timeline, .. } = &mut self.state;
         oracle.handle_request(&command);
         let handle = requests.open(host, command.clone(), timeout, hosts, timeline);

@@ -67,30 +67,15 @@ fn same_seed_prints_same_hash() {
 }
 
 #[test]
-fn soak_prints_summary_and_resumes() {
-    let scratch = scratch("soak");
-    let summary = scratch.join("summary.json");
-    let junit = scratch.join("junit.xml");
-    let soak = |seeds: &str| {
-        let options = ["--base-seed", "40", "--profile", "crossing-names", "--seeds", seeds];
-        let files = ["--summary", summary.to_str().unwrap(), "--junit", junit.to_str().unwrap()];
-        json(&[&["soak"][..], &options, &files].concat())
-    };
-    assert_eq!(soak("2")["seeds"], 2);
-    let all = soak("5");
-    assert_eq!(all["seeds"], 5, "the summary does not include both runs");
-    assert!(all["failures"].as_object().unwrap().is_empty());
-    assert!(all["seeds_per_s"].as_f64().unwrap() > 0.0);
-    assert!(all["sim_hours"].as_f64().unwrap() > 0.0);
-    assert!(all["marks_missed"].as_array().is_some());
-    assert!(fs::read_to_string(&junit).unwrap().contains("5 seeds that passed"));
-}
-
-#[test]
-fn missed_mark_fails_soak_with_all_marks() {
-    let arguments =
-        ["soak", "--seeds", "1", "--base-seed", "1", "--profile", "quick-restart", "--all-marks"];
-    assert_eq!(ordu_sim(&arguments).status.code(), Some(128));
+fn soak_counts_how_often_each_check_applies() {
+    let soak = json(&["soak", "--base-seed", "40", "--profile", "crossing-names", "--seeds", "2"]);
+    assert_eq!(soak["seeds"], 2);
+    assert!(soak["failures"].as_object().unwrap().is_empty());
+    assert!(soak["seeds_per_s"].as_f64().unwrap() > 0.0);
+    assert!(soak["sim_hours"].as_f64().unwrap() > 0.0);
+    let counts = Vec::from_iter(soak["checks"].as_object().unwrap().values());
+    assert!(counts.iter().any(|count| **count == 0) && counts.iter().any(|count| **count != 0));
+    assert!(soak["dead_checks"].as_array().unwrap().is_empty(), "two runs cannot apply each check");
 }
 
 #[test]
@@ -107,11 +92,10 @@ fn failure_file_is_replayed_and_explained() {
 #[test]
 fn invalid_command_reports_reason() {
     let missing = scratch("missing").join("none.json");
-    let cases: [(&[&str], &str); 8] = [
+    let cases: [(&[&str], &str); 7] = [
         (&[], "requires a subcommand"),
         (&["soak", "--seeds", "many"], "many"),
         (&["run", "--profile", "ful"], "unknown profile \"ful\", expected one of: full"),
-        (&["enumerate", "--protocol", "lent"], "\"lent\", expected one of: start, register"),
         (&["sleep"], "unrecognized subcommand 'sleep'"),
         (&["replay"], "<file>"),
         (&["replay", missing.to_str().unwrap()], "none.json"),

@@ -5,13 +5,19 @@
 use ordu_world::plan::ProfileChoice;
 use ordu_world::soak::{SoakOptions, soak};
 
+fn run(count: u64, choice: ProfileChoice) {
+    let summary = soak(&SoakOptions { seeds: ordu_sim::seeds(count), choice, jobs: 2 }, |_| {});
+    println!("{:?}", summary.tally);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+}
+
 /// After the last fault a cluster converges with all children and names that it accepted.
 #[test]
 fn clusters_converge_after_random_faults() {
-    let seeds = ordu_sim::seeds(36);
-    let choice = ProfileChoice::Directed;
-    let orders = SoakOptions { seeds, choice, jobs: 2, time_limit: None, failures_max: usize::MAX };
-    let summary = soak(&orders, None, |_| {});
-    println!("{:?}", summary.tally);
-    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    run(36, ProfileChoice::Directed);
+}
+
+#[test]
+fn small_clusters_answer_like_the_model_before_and_after_random_faults() {
+    run(960, ProfileChoice::Small);
 }

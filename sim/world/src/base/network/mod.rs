@@ -1,7 +1,6 @@
-//! What the links of a world do to frames: delays, losses, tampering and forgeries.
+//! What the links of a world do to frames: delays, losses and forgeries.
 
 pub(crate) mod byzantine;
-pub(crate) mod tampering;
 
 use std::time::Duration;
 

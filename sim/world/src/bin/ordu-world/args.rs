@@ -3,15 +3,14 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
-use ordu_world::plan::{Plan, ProfileChoice, Protocol};
+use ordu_world::plan::{Plan, ProfileChoice};
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 if all promises held; 127 after a panic; 128 if an expected state was not reached;
-129 if a forbidden state was reached; 130 if two runs of one seed differed; 131 if a limit was
-exceeded; 2 if the command line or an input file is invalid.";
+Exit codes: 0 if all promises held; 127 after a panic; 128 if an expected state was not reached,
+or a check has never applied; 129 if a forbidden state was reached; 130 if two runs of one seed
+differed; 131 if a limit was exceeded; 2 if the command line or an input file is invalid.";
 
 pub(crate) struct Args<'a>(pub(crate) &'a ArgMatches);
 
@@ -39,7 +38,7 @@ impl Args<'_> {
     }
 
     pub(crate) fn plan(&self, seed: u64) -> Plan {
-        Plan::draw(seed, self.value::<ProfileChoice>("profile").profile(seed))
+        Plan::draw(seed, self.value("profile"))
     }
 }
 
@@ -60,8 +59,10 @@ pub(crate) fn command() -> Command {
         Arg::new("file").help("A plan file or failure file").value_parser(value_parser!(PathBuf));
     let seed = option::<u64>("seed", "The seed that determines the run");
     let json = flag("json", "Prints JSON");
-    let profile =
-        option::<ProfileChoice>("profile", "`any`, `directed`, or a profile shown by `list`");
+    let profile = option::<ProfileChoice>(
+        "profile",
+        "`any`, `small`, `directed`, or a profile shown by `list`",
+    );
     let profile = profile.default_value("any");
     let jobs = option::<NonZeroUsize>("jobs", "The number of parallel runs");
     let trace = path("trace", "Writes the trace to this file");
@@ -74,21 +75,9 @@ pub(crate) fn command() -> Command {
         Command::new("soak").about("Runs many seeds").args(&saving).args([
             option::<u64>("seeds", "The number of seeds").default_value("100"),
             option::<u64>("base-seed", "The first seed; by default derived from the commit"),
-            Arg::new("minutes").long("minutes").help("Time limit in minutes").value_parser(minutes),
-            option::<NonZeroUsize>("failures-max", "Stops after this many failures")
-                .default_value("20"),
-            path("summary", "Saves the progress in this file, and resumes from there"),
-            path("junit", "Writes the results to this file, as JUnit XML"),
-            flag("all-marks", "Also fails if an expected coverage mark is never reached"),
             profile.clone(),
-            jobs.clone(),
+            jobs,
         ]),
-        Command::new("enumerate")
-            .about("Injects each kind of fault into each message of some short protocols")
-            .args(&saving)
-            .args([&seed, &jobs])
-            .arg(option::<Protocol>("protocol", "Selects one protocol"))
-            .arg(flag("pairs", "Also injects each pair of faults")),
         Command::new("run").about("Runs one seed").args(&saving).args([&seed, &profile, &trace]),
         Command::new("replay")
             .about("Replays a plan or a failure, and checks determinism")
@@ -106,14 +95,8 @@ pub(crate) fn command() -> Command {
         Command::new("shrink")
             .about("Shrinks a failing plan, and saves the result in the same folder")
             .args([&file.required(true), &json]),
-        Command::new("list").about("Prints the profiles, networks, promises and marks").arg(json),
+        Command::new("list").about("Prints the profiles, networks, promises and checks").arg(json),
     ];
     let command = Command::new("ordu-world").subcommand_required(true).after_help(EXIT_CODES);
     command.subcommands(commands)
-}
-
-/// Parses a number of minutes, which may be fractional.
-fn minutes(text: &str) -> Result<Duration, String> {
-    let minutes: f64 = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
-    Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())
 }

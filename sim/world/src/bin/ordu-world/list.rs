@@ -1,9 +1,9 @@
-//! `ordu-world list`: prints the profiles, network presets, promises and marks.
+//! `ordu-world list`: prints the profiles, network presets, promises and checks.
 
 use std::collections::BTreeMap;
 
 use ordu_sim::Network;
-use ordu_world::Mark;
+use ordu_world::Check;
 use ordu_world::invariants::{Promise, promises};
 use ordu_world::plan::Profile;
 use serde_json::json;
@@ -14,7 +14,7 @@ use crate::output::{Outcome, print};
 pub(crate) fn list(args: &Args) -> Outcome {
     let profiles = || Profile::all().map(|profile| (profile.to_string(), profile.about()));
     let networks = Vec::from_iter(Network::presets().iter().map(|(name, _)| *name));
-    let marks = || Mark::ALL.iter().map(|mark| (mark.name().to_owned(), mark.about()));
+    let checks = Vec::from_iter(Check::all().map(|check| check.to_string()));
     let row = |(name, about): (String, &str)| format!("  {name:20} {about}\n");
     let mut text = String::from("profiles\n");
     let mut listed = Vec::new();
@@ -29,13 +29,12 @@ pub(crate) fn list(args: &Args) -> Outcome {
             "class": class.to_string(),
         }));
     }
-    text += "\nmarks\n";
-    text.extend(marks().map(row));
+    text += &format!("\nchecks, and when they apply\n  {}\n", checks.join("\n  "));
     let json = json!({
         "profiles": BTreeMap::from_iter(profiles()),
         "networks": networks,
         "promises": listed,
-        "marks": BTreeMap::from_iter(marks()),
+        "checks": checks,
     });
     print(args, json, &text)
 }

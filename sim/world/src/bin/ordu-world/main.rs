@@ -21,7 +21,6 @@ fn main() -> ExitCode {
     let args = &Args(args);
     let result = match command {
         "soak" => soak::soak(args),
-        "enumerate" => soak::enumerate(args),
         "run" => run::run(args),
         "replay" => replay::replay(args, &args.value::<PathBuf>("file")),
         "explain" => run::explain(args),

@@ -18,8 +18,6 @@ pub(crate) enum CommandError {
     Output(#[from] io::Error),
     #[error("cannot access {path}: {source}", path = path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("invalid summary file {path}: {source}", path = path.display())]
-    Summary { path: PathBuf, source: serde_json::Error },
     #[error("{0}")]
     Usage(&'static str),
 }

@@ -73,7 +73,9 @@ pub(crate) fn save_failure(
     report: &Report,
     args: &Args,
 ) -> Result<Option<PathBuf>, CommandError> {
-    let Some(failure) = Failure::of(plan, report, &commit()) else { return Ok(None) };
+    // Only a failure needs the commit, and git takes longer than a small run.
+    let failure = report.verdict.violation().and_then(|_| Failure::of(plan, report, &commit()));
+    let Some(failure) = failure else { return Ok(None) };
     let failure =
         if args.has("no-shrink") { failure } else { ordu_world::shrink::shrink(&failure) };
     let path = failure.write(&args.value::<PathBuf>("failures"))?;

@@ -1,5 +1,6 @@
 //! Promises about the placement, the restarts and the states of children.
 
+mod removed_members;
 pub(crate) mod s33_ring_decides_placement;
 pub(crate) mod s34_replicated_children_are_on_two_nodes;
 pub(crate) mod s35_restarts_follow_the_policy;
@@ -9,3 +10,5 @@ pub(crate) mod s40_max_children_is_respected;
 pub(crate) mod s48_moved_states_arrive;
 pub(crate) mod s51_generations_stay_apart;
 pub(crate) mod s54_planned_moves_are_invisible;
+pub(crate) mod s55_ended_children_never_return;
+pub(crate) mod s57_reported_losses_are_real;

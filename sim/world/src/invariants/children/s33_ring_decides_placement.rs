@@ -9,6 +9,7 @@ use ordu_core::ring::{Ring, Weight};
 use ordu_core::{CandidateView, ChildId, Event, MemberStatus, MemberView, NodeId, Output, Start};
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 
 /// Rebuilds the ring from the members that readers see.
@@ -85,6 +86,7 @@ impl Invariant for RingDecidesPlacement {
         let child = start.child;
         // A node that was granted the lease may run the child in place of an owner that could not
         // get one.
+        context.count_if(start.lease.is_none(), Precondition::Placement);
         if owner == Some(context.host.id()) || start.lease.is_some() {
             return Ok(());
         }

@@ -9,6 +9,7 @@ use ordu_core::{
 };
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// Records the machines that ever saw each child, and the highest journal versions that each
@@ -43,6 +44,7 @@ impl ReplicatedChildrenAreOnTwoNodes {
         let Some(own) = context.node.member_id().filter(|_| others.next().is_some()) else {
             return Ok(());
         };
+        context.count(Precondition::ConfirmedEnd);
         let mut copies = self.heads.iter().filter(|(host, _)| **host != context.host);
         if copies.any(|(_, heads)| heads.get(own).is_some_and(|head| before < *head)) {
             return Ok(());
@@ -107,10 +109,11 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
         let seen = self.seen.get(&started.child).into_iter().flatten();
         // A terminated child is exempt, because a node that learns of the termination before the
         // specification never shows the child.
-        if !started.replicated
-            || self.ended.contains(&started.child)
-            || seen.into_iter().any(|host| *host != context.host)
-        {
+        if !started.replicated || self.ended.contains(&started.child) {
+            return Ok(());
+        }
+        context.count(Precondition::ReplicatedStart);
+        if seen.into_iter().any(|host| *host != context.host) {
             return Ok(());
         }
         Err(format!("only {} ever knew of child {}", context.host, started.child))

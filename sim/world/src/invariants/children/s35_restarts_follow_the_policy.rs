@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::{Generation, Input, Output, ProcessEvent, Restart, StartReason, StopReason};
 
+use crate::base::coverage::Precondition;
+use crate::invariants::children::removed_members::RemovedMembers;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// Records the restart policy of each generation of a child, and how its processes ended.
@@ -11,6 +13,7 @@ use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 pub(crate) struct RestartsFollowThePolicy {
     restarts: BTreeMap<Generation, Restart>,
     nodes: PerIncarnation<Endings>,
+    members: RemovedMembers,
 }
 
 #[derive(Default)]
@@ -19,6 +22,8 @@ struct Endings {
     process_ids: BTreeSet<u64>,
     /// The children of the processes that were not told to stop.
     children: BTreeMap<u64, Generation>,
+    /// The children of the other processes. A second request can change the reason for a stop.
+    stopping: BTreeMap<u64, Generation>,
     /// Children with a process that exited normally, and children with a process that failed.
     succeeded: BTreeSet<Generation>,
     failed: BTreeSet<Generation>,
@@ -31,6 +36,10 @@ impl Invariant for RestartsFollowThePolicy {
         let Input::Process { number, event } = input else { return Ok(()) };
         let node = self.nodes.of(context);
         let generation = node.children.get(number).copied();
+        let restart = generation.and_then(|generation| self.restarts.get(&generation));
+        let is_final = restart.is_some_and(|restart| *restart != Restart::Permanent);
+        let has_exited = matches!(event, ProcessEvent::Exited { .. });
+        context.count_if(is_final && has_exited, Precondition::FinalExit);
         match event {
             ProcessEvent::Exited { failure: None } => node.succeeded.extend(generation),
             ProcessEvent::Exited { .. } | ProcessEvent::StartFailed { .. } => {
@@ -42,10 +51,12 @@ impl Invariant for RestartsFollowThePolicy {
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
+        self.members.handle_output(context, output);
         let node = self.nodes.of(context);
         // A process that exits after a stop request did not exit by itself.
         if let Output::Stop { number, reason, .. } = output {
-            let generation = node.children.remove(number);
+            node.stopping.extend(node.children.remove_entry(number));
+            let generation = node.stopping.get(number).copied();
             node.restarting.extend(generation.filter(|_| *reason == StopReason::Restarting));
             node.failed.extend(generation.filter(|_| *reason == StopReason::Escalated));
         }
@@ -67,7 +78,7 @@ impl Invariant for RestartsFollowThePolicy {
                 !has_succeeded && (!has_failed || start.state.is_some())
             }
         };
-        if !node.restarting.remove(&generation) && !may_start {
+        if !node.restarting.remove(&generation) && !may_start && !self.members.has_returned {
             return Err(format!("{host} restarts child {child} against its policy: {reason:?}"));
         }
         if !node.process_ids.insert(start.number) && reason != StartReason::Resumed {

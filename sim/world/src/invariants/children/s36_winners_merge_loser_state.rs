@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ordu_core::StopReason::{Escalated, LeaseExpired, Restarting};
 use ordu_core::{Blob, Event, Input, Output, ProcessEvent, ProcessId, StateLoss};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// Records the states of stopped processes, and the states that winners merged.
@@ -46,10 +47,14 @@ impl Invariant for WinnersMergeLoserState {
             self.states.of(context).remove(number);
         } else if let Output::Event(Event::Merged { winner, loser }) = output
             && let Some(state) = self.states.of(context).get(loser)
-            && !self.merged.contains(&(winner.clone(), state.clone()))
         {
-            let host = context.host;
-            return Err(format!("{host} releases process {loser}, but {winner} lacks its state"));
+            context.count(Precondition::ReleasedLoser);
+            if !self.merged.contains(&(winner.clone(), state.clone())) {
+                let host = context.host;
+                return Err(format!(
+                    "{host} releases process {loser}, but {winner} lacks its state"
+                ));
+            }
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ordu_core::internal::message::{Message, Operation};
 use ordu_core::{ChildId, Command, Input, Output, ProcessEvent, StartReason, Time};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 #[derive(Default)]
@@ -46,6 +47,7 @@ impl Invariant for RestartBudgetsAreKept {
         // Node clocks differ slightly from true time.
         let within = budget.within * 9 / 10;
         failures.retain(|at| context.now.since(*at) < within);
+        context.count_if(!failures.is_empty(), Precondition::Budget);
         if failures.len() <= usize::from(budget.failures) {
             return Ok(());
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ordu_core::{Input, Output, ProcessEvent};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 #[derive(Default)]
@@ -28,6 +29,7 @@ impl Invariant for MaxChildrenIsRespected {
         running.insert(start.number);
         let host = context.host;
         let here = running.len();
+        context.count_if(context.config.max_children == Some(here), Precondition::FullNode);
         let Some(most) = context.config.max_children.filter(|most| *most < here) else {
             return Ok(());
         };

@@ -14,6 +14,7 @@ use ordu_core::{
     Scope, Start, StateLoss, StopReason, Time,
 };
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
 
 /// Records the hashes of the states that processes returned on stopping, and of those that arrived.
@@ -83,6 +84,8 @@ impl MovedStatesArrive {
         let host = context.host;
         let child = start.child;
         if let Some(state) = &start.state {
+            context.count(Precondition::StartFromState);
+            context.count_if(CHUNK_BYTES_MAX < state.len(), Precondition::LargeState);
             if !self.left.contains(&(child, hash64(state))) {
                 return Err(format!("{host} starts {child} from a state that no process has left"));
             }
@@ -103,6 +106,7 @@ impl NodeRecord {
         reason: StateLoss,
     ) -> CheckResult {
         let Some(run) = self.processes.get_mut(&number) else { return Ok(()) };
+        context.count(Precondition::CauseOfLoss);
         run.is_reported = true;
         self.has_lost_on_leave |=
             self.leave_ends.is_some() && run.is_moving && reason != StateLoss::ChildEnded;
@@ -184,6 +188,8 @@ impl Invariant for MovedStatesArrive {
             node.check_loss(context, *number, *reason)?;
         } else if let Output::Reply { reply: Reply::Leave(Ok(())), .. } = output {
             let node = &self.nodes[&key];
+            let has_moved = node.processes.values().any(|run| run.is_moving && run.state.is_some());
+            context.count_if(has_moved, Precondition::CleanLeave);
             let is_dropped = |run: &ProcessRecord| self.is_open(context, run);
             if node.has_lost_on_leave || node.processes.values().any(is_dropped) {
                 return Err(format!("{host} leaves without an error, but a state has not arrived"));

@@ -9,6 +9,7 @@ use ordu_core::{
     Start, StopReason, ViewChange,
 };
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
 
 /// Records the generations that each node has known, and the final states of their processes.
@@ -113,6 +114,8 @@ impl Invariant for GenerationsStayApart {
             && let Some(process) = context.process(start.number)
         {
             self.processes.insert(process, (start.scope, start.child, start.generation));
+            let is_later = self.earlier.get(&start.generation).is_some_and(|it| !it.is_empty());
+            context.count_if(is_later && start.state.is_some(), Precondition::LaterGeneration);
             self.check_start(start)?;
         } else if let Output::Event(Event::Conflict(conflict)) = output
             && context.node.member_id() == Some(&conflict.winner.process.member_id)
@@ -121,12 +124,12 @@ impl Invariant for GenerationsStayApart {
         } else if let Output::Stop { number, reason: StopReason::Terminated, .. } = output
             && let Some((_, child, generation)) = self.process(context, *number)
             && self.plain_kinds.get(&child).is_some_and(Option::is_some)
-            && !self.may_end.contains(&generation)
         {
-            return Err(format!(
-                "{} ends a generation of {child} that no node had to end",
-                context.host
-            ));
+            context.count(Precondition::EndedGeneration);
+            if !self.may_end.contains(&generation) {
+                let host = context.host;
+                return Err(format!("{host} ends a generation of {child} that no node had to end"));
+            }
         }
         Ok(())
     }

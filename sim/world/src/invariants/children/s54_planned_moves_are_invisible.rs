@@ -9,6 +9,7 @@ use ordu_core::{
     ViewChange,
 };
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// How long a node must wait before it interrupts work during a leave that nobody requested, as
@@ -106,8 +107,14 @@ impl Invariant for PlannedMovesAreInvisible {
             node.processes.entry(*number).and_modify(|process| process.has_started = true);
             return Ok(());
         }
-        let process = node.processes.remove(number).filter(|process| process.is_moving(context));
-        let Some(process) = process else { return Ok(()) };
+        let Some(process) = node.processes.remove(number) else { return Ok(()) };
+        let was_told = process.stop.as_ref().is_some_and(StopReason::is_planned_move);
+        let has_finished = *event == ProcessEvent::Exited { failure: None };
+        context.count_if(was_told && has_finished, Precondition::FinishedInMove);
+        if !process.is_moving(context) {
+            return Ok(());
+        }
+        context.count(Precondition::PlannedStop);
         let host = context.host;
         let child = process.start.child;
         let may_cut_off = process.stop == Some(StopReason::Leaving)

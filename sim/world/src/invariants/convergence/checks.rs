@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::slice;
 
 use ordu_core::internal::{NodeInternals, Tables};
+use ordu_core::placement::Move;
 use ordu_core::quorum::Quorum;
 use ordu_core::{ChildId, MemberId, MemberStatus, Node, ProcessId};
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::base::shorthands::scope;
 use crate::invariants::convergence::Core;
 use crate::invariants::{CheckResult, compare};
@@ -44,6 +46,8 @@ pub(crate) fn members_are_live_nodes(world: &WorldState, core: &Core) -> CheckRe
             // never a `Down`.
             let flaps = [host, other].iter().any(|end| core.flapping.contains(end));
             let late = flaps && status == Some(MemberStatus::Suspect);
+            let is_outsider = status.is_some() && !core.hosts.contains(&other);
+            world.timeline.count_if(is_outsider, Precondition::Outsider);
             if alive == core.hosts.contains(&other) || itself || late {
                 continue;
             }
@@ -71,6 +75,7 @@ fn journals_are_equal(world: &WorldState, core: &Core) -> CheckResult {
     }
     for (host, _, node) in in_core() {
         for (member_id, &(owner, head, fingerprint)) in &owned {
+            world.timeline.count_if(owner != host, Precondition::JournalCopy);
             let copy = node.journal(member_id);
             let held = copy.map_or((0, 0), |copy| (copy.head(), copy.fingerprint()));
             if held != (head, fingerprint) {
@@ -90,6 +95,7 @@ fn views_are_equal(world: &WorldState, core: &Core) -> CheckResult {
     let Some(first) = core.first() else { return Ok(()) };
     let view = world.view(first);
     for &other in &core.hosts {
+        world.timeline.count_if(other != first, Precondition::TwoViews);
         let theirs = world.view(other);
         let differs = |what, wrong| format!("on {first} and {other}, the {what} {wrong}");
         compare(&view.names, &theirs.names).map_err(|wrong| differs("name", wrong))?;
@@ -109,6 +115,7 @@ fn names_have_running_holders(world: &WorldState, core: &Core) -> CheckResult {
         if is_between_processes(world, first, process) {
             continue;
         }
+        world.timeline.count(Precondition::VisibleName);
         check_process(world, core, process).map_err(|wrong| format!("name {name}: {wrong}"))?;
     }
     Ok(())
@@ -136,10 +143,15 @@ fn nodes_agree_on_quorum(world: &WorldState, core: &Core) -> CheckResult {
         let Some(quorum) = view.mode.quorum() else { break };
         let judged = (view.may_run, view.up, view.of);
         let (other, alike) = *first.get_or_insert((host, judged));
-        if judged != alike {
+        // A node that has missed a member list still counts the dead member that the list omitted.
+        let know_the_same = world.members(host).keys().eq(world.members(other).keys());
+        if judged != alike && know_the_same {
             return Err(format!("by {quorum:?} {host} reports {judged:?}, but {other} {alike:?}"));
         }
-        if expected_quorum(world, core, quorum).is_some_and(|is_met| is_met != view.may_run) {
+        let expected = expected_quorum(world, core, quorum);
+        world.timeline.count_if(expected.is_some(), Precondition::KnownQuorum);
+        world.timeline.count_if(!view.may_run, Precondition::NoQuorum);
+        if expected.is_some_and(|is_met| is_met != view.may_run) {
             return Err(format!("{host} wrongly reports {judged:?} by {quorum:?}"));
         }
         let mut runs = world.processes.running().filter(|run| run.host == host);
@@ -178,6 +190,7 @@ fn visible_children_run(world: &WorldState, core: &Core) -> CheckResult {
             }
             continue;
         };
+        world.timeline.count(Precondition::VisibleChild);
         check_process(world, core, process).map_err(|wrong| format!("child {child}: {wrong}"))?;
         let hosts = hosts_of.remove(&Some(*child)).unwrap_or_default();
         if Host::of(process.node()).as_ref().map(slice::from_ref) != Some(&hosts) {
@@ -211,12 +224,16 @@ fn every_child_runs_once(world: &WorldState, core: &Core) -> CheckResult {
         && world.moves_actively()
         && let plan = node.moves(scope(), None)
         && !plan.paused
-        && let Some(odd) = plan.moves.iter().find(|odd| is_placed_by_ring(node, odd.child))
     {
-        return Err(format!("child {} runs on {}, but belongs on {}", odd.child, odd.from, odd.to));
+        world.timeline.count_if(!children.is_empty(), Precondition::Rebalanced);
+        let misplaced = plan.moves.iter().find(|odd| is_placed_by_ring(node, odd.child));
+        if let Some(Move { child, from, to, .. }) = misplaced {
+            return Err(format!("child {child} runs on {from}, but belongs on {to}"));
+        }
     }
     for (child, kind) in world.oracle.children.due() {
         let must_run = world.processes.is_steady(kind) && core.can_run(world, child);
+        world.timeline.count_if(must_run, Precondition::DueChild);
         if must_run && !children.contains_key(&child) {
             return Err(format!("accepted child {child} of kind {kind} does not run"));
         }
@@ -234,8 +251,13 @@ fn is_placed_by_ring(node: &Node, child: ChildId) -> bool {
 ///
 /// Checks that no child runs without a majority of the voters. The other case is L6.
 fn leases_are_granted_by_a_majority(world: &WorldState, core: &Core) -> CheckResult {
+    if core.may_run(world) {
+        return Ok(());
+    }
+    let is_exclusive = |host| world.quorum(host).mode.is_exclusive();
+    world.timeline.count_if(core.first().is_some_and(is_exclusive), Precondition::NoMajority);
     let running = core.runs(world).find_map(|run| Some((run.host, run.child?)));
-    let Some((host, child)) = running.filter(|_| !core.may_run(world)) else { return Ok(()) };
+    let Some((host, child)) = running else { return Ok(()) };
     Err(format!("{host} runs {child} without a majority of the voters"))
 }
 
@@ -248,6 +270,7 @@ fn no_name_is_lost(world: &WorldState, core: &Core) -> CheckResult {
         if owner.is_none_or(|owner| !core.hosts.contains(&owner)) {
             continue;
         }
+        world.timeline.count(Precondition::Registration);
         for &host in &core.hosts {
             let holder = world.view(host).names.get(&(*scope, name.clone()));
             if holder.is_none_or(|holder| holder.process != *process) {
@@ -266,6 +289,7 @@ fn stopped_journals_are_removed(world: &WorldState, core: &Core) -> CheckResult 
     if core.hosts.len() < world.hosts.len() {
         return Ok(());
     }
+    world.timeline.count_if(!world.deaths().is_empty(), Precondition::WholeAfterStop);
     for (host, _, node) in world.nodes() {
         let members = world.members(host);
         for (member_id, journal) in node.journals() {
@@ -291,7 +315,9 @@ fn no_pending_work(world: &WorldState, core: &Core) -> CheckResult {
             // unreachable node delays that.
             tables.merged_losers = 0;
         }
-        let pending = pending_work(&tables, has_failing_children(world, host), open);
+        let is_failing = has_failing_children(world, host);
+        world.timeline.count_if(!is_failing, Precondition::Tables);
+        let pending = pending_work(&tables, is_failing, open);
         if pending != Tables::default() {
             let contested: Vec<_> = node.contested().collect();
             return Err(format!("{host} still has {pending:?}; contested: {contested:?}"));

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::Message;
-use ordu_core::{Input, MemberId};
+use ordu_core::{Event, Input, MemberId, Output};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
 use crate::state::WorldState;
 
@@ -30,7 +31,18 @@ impl Invariant for HeadsOnlyGrow {
         let Input::Message { envelope, .. } = input else { return Ok(()) };
         let Message::Delta(delta) = &envelope.message else { return Ok(()) };
         let head = context.head(&delta.member_id);
-        self.check_head((context.host, context.incarnation), &delta.member_id, head)
+        let node = (context.host, context.incarnation);
+        let is_known = self.heads.contains_key(&(node, delta.member_id.clone()));
+        context.count_if(is_known, Precondition::KnownHead);
+        self.check_head(node, &delta.member_id, head)
+    }
+
+    fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
+        // A client forgets all journals when it joins again.
+        if matches!(output, Output::Event(Event::Joined { .. })) && !context.config.role.counts() {
+            self.heads.retain(|((host, _), _), _| *host != context.host);
+        }
+        Ok(())
     }
 
     fn audit(&mut self, world: &WorldState) -> CheckResult {

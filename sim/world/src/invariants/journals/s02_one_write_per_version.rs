@@ -7,6 +7,7 @@ use ordu_core::internal::hash64_seeded;
 use ordu_core::internal::message::Message;
 use ordu_core::{MemberKey, Output};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 
 /// Keeps a hash of every write that was sent.
@@ -28,6 +29,7 @@ impl Invariant for OneWritePerVersion {
                 Written::Value(value) => hash64_seeded(value, 2),
             };
             let hash = hash64_seeded(&entry.key, value);
+            context.count_if(writes.contains_key(&version), Precondition::RepeatedVersion);
             if *writes.entry(version).or_insert(hash) != hash {
                 let host = context.host;
                 let member_id = &delta.member_id;

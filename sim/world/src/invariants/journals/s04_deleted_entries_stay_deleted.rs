@@ -7,6 +7,7 @@ use ordu_core::crdt::Journal;
 use ordu_core::internal::NodeInternals;
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant};
 use crate::state::WorldState;
 
@@ -51,6 +52,7 @@ impl Invariant for DeletedEntriesStayDeleted {
                 let mut snapshot = before.remove(&key).unwrap_or_else(|| Snapshot::of(journal));
                 if (snapshot.head, snapshot.fingerprint) != (journal.head(), journal.fingerprint())
                 {
+                    world.timeline.count(Precondition::ChangedCopy);
                     if let Some(version) = snapshot.first_returned(journal) {
                         let had = format!("which had all up to {} without it", snapshot.head);
                         return Err(format!(

@@ -5,6 +5,7 @@ use ordu_core::crdt::{Delta, Journal};
 use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::Message;
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 
 #[derive(Default)]
@@ -32,6 +33,7 @@ impl Invariant for DeltasMatchTheJournal {
         if journal.head() != delta.until || journal.floor() != delta.floor {
             return Ok(());
         }
+        context.count(Precondition::Delta);
         let Some(version) = difference(delta, journal) else { return Ok(()) };
         Err(format!(
             "{} sends {:?} from {} to {}, which differs from its journal at {version}",

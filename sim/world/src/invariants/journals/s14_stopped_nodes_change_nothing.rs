@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ordu_core::internal::NodeInternals;
 use ordu_core::{Event, Input, MemberId, Node, Output};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// The head and fingerprint of each journal of the other nodes.
@@ -29,6 +30,7 @@ impl Invariant for StoppedNodesChangeNothing {
             member_id.node() == from && member_id.incarnation() == envelope.incarnation
         };
         if self.stopped.of(context).iter().any(is_it) {
+            context.count(Precondition::StoppedSender);
             self.before = Some(held(context));
         }
         Ok(())

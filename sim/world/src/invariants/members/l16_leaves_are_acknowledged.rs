@@ -7,6 +7,7 @@ use ordu_core::internal::message::{Ack, Message};
 use ordu_core::{Incarnation, Input, LeaveError, MemberId, NodeId, Output, Reply};
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::invariants::members::visible_incarnations::VisibleIncarnations;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
@@ -144,6 +145,7 @@ impl Invariant for LeavesAreAcknowledged {
         }
         let Output::Reply { reply: Reply::Leave(Err(error)), .. } = output else { return Ok(()) };
         let LeaveError::TimedOut { remaining: 0, unaware, .. } = error else { return Ok(()) };
+        context.count_if(!unaware.is_empty(), Precondition::UnacknowledgedLeave);
         let counts = &*self.counts.of(context);
         let is_deaf = |node: &&NodeId| counts.get(*node).is_some_and(MessageCounts::lack_acks);
         let Some(node) = unaware.iter().find(is_deaf) else { return Ok(()) };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ordu_core::{Event, Incarnation, Input, MemberId, Output};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 #[derive(Default)]
@@ -29,6 +30,7 @@ impl IncarnationsAreUnique {
         }
         let host = context.host;
         let now = context.incarnation;
+        context.count_if(1 < now, Precondition::NextIncarnation);
         let Some(before) = self.started.insert(member_id.clone(), now) else { return Ok(()) };
         Err(format!("start {now} of {host} reuses {member_id:?} of start {before}"))
     }

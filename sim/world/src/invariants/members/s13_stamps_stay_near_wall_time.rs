@@ -3,6 +3,7 @@
 use ordu_core::internal::{HybridClock, NodeInternals};
 use ordu_core::{Input, Stamp, WallTime};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 #[derive(Default)]
@@ -37,6 +38,7 @@ impl Invariant for StampsStayNearWallTime {
         let Input::WallTime(wall) = input else { return Ok(()) };
         let readings = self.clocks.of(context);
         readings.wall = readings.wall.max(*wall);
+        context.count_if(readings.wall < readings.last.wall(), Precondition::StampAhead);
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 
 use ordu_core::{ExitReason, MemberStatus, Output, ViewChange};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 
 #[derive(Default)]
@@ -18,6 +19,7 @@ impl Invariant for NodesSeeThemselvesAlive {
         let Output::View(ViewChange::Member { node, view: Some(view) }) = output else {
             return Ok(());
         };
+        context.count_if(*node == host.id(), Precondition::OwnStatus);
         let is_silent = matches!(view.status, MemberStatus::Suspect | MemberStatus::Down);
         if is_silent && *node == host.id() {
             return Err(format!("{host} sees itself as {:?}", view.status));

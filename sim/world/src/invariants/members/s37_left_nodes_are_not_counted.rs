@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ordu_core::internal::message::Message;
 use ordu_core::{Input, MemberStatus, NodeId, Output, Reply};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::members::visible_incarnations::VisibleIncarnations;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
@@ -25,7 +26,9 @@ impl LeftNodesAreNotCounted {
             // A later incarnation of the peer may never have met the leaving node.
             let is_the_same = self.visible.incarnation(node, node) == Some(view.incarnation);
             let counts_us = self.visible.incarnation(node, &me) == Some(own.incarnation);
-            if view.status == MemberStatus::Alive && is_the_same && counts_us {
+            let is_reached = view.status == MemberStatus::Alive && is_the_same;
+            context.count_if(is_reached, Precondition::CompletedLeave);
+            if is_reached && counts_us {
                 return Err(format!("{me} was told that it has left, but {node} still counts it"));
             }
         }

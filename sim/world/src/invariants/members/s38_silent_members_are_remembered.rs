@@ -7,6 +7,7 @@ use ordu_core::{
     Event, Incarnation, Input, MemberId, MemberStatus, NodeId, Output, Time, ViewChange,
 };
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// How much faster than true time a clock may run, in percent.
@@ -33,6 +34,7 @@ impl SilentMembersAreRemembered {
             return Ok(());
         }
         let Some(&received) = self.received.of(context).get(&member_id) else { return Ok(()) };
+        context.count(Precondition::Forgotten);
         let silence = context.now.since(received);
         let mut promised = context.config.forget_after;
         if view.role == ordu_core::Role::Client {
@@ -78,6 +80,10 @@ impl Invariant for SilentMembersAreRemembered {
         }
         if let Output::Event(Event::MemberRetired { member_id }) = output {
             self.stopped.of(context).insert(member_id.clone());
+        }
+        // A client drops its copy of the cluster's state when it joins again.
+        if matches!(output, Output::Event(Event::Joined { .. })) && !context.config.role.counts() {
+            self.received.of(context).clear();
         }
         if let Output::View(ViewChange::Member { node, view: None }) = output {
             return self.check(context, node);

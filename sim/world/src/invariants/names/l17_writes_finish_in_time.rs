@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ordu_core::{Command, Input, Output, Reply, Time, WaitError, WriteError};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
-use crate::state::WorldState;
 
 /// Requests with a shorter timeout may expire without a fault.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -14,13 +14,13 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct WritesFinishInTime {
     pending: PerIncarnation<BTreeMap<u64, (Time, Command)>>,
-    first_timeout: Option<String>,
 }
 
 impl Invariant for WritesFinishInTime {
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
         if let Input::Request { request_id, timeout, command } = input
             && TIMEOUT_MIN <= *timeout
+            && is_undisturbed(context)
         {
             self.pending.of(context).insert(*request_id, (context.now, command.clone()));
         }
@@ -30,17 +30,20 @@ impl Invariant for WritesFinishInTime {
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
         let Output::Reply { request_id, reply } = output else { return Ok(()) };
         let pending = self.pending.of(context).remove(request_id);
-        if let Some((at, command)) = pending.filter(|_| has_timed_out(reply)) {
-            let host = context.host;
-            self.first_timeout.get_or_insert(format!("{command:?} to {host} at {at} timed out"));
+        let Some((at, command)) = pending.filter(|_| is_undisturbed(context)) else {
+            return Ok(());
+        };
+        context.count_if(matches!(reply, Reply::Write(_)), Precondition::FaultlessWrite);
+        if has_timed_out(reply) {
+            return Err(format!("{command:?} to {} at {at} timed out", context.host));
         }
         Ok(())
     }
+}
 
-    fn audit(&mut self, world: &WorldState) -> CheckResult {
-        let all_are_up = world.hosts.values().all(|state| state.is_up());
-        self.first_timeout.take().filter(|_| all_are_up && world.is_faultless()).map_or(Ok(()), Err)
-    }
+/// Returns whether there has been no fault, and no node has left.
+fn is_undisturbed(context: &NodeContext<'_>) -> bool {
+    context.world.is_faultless() && context.world.hosts.values().all(|state| state.is_up())
 }
 
 /// Returns whether a write, or a request that waits only for writes, timed out.

@@ -6,6 +6,7 @@ use ordu_core::{Command, Input, MemberStatus, Output, ProcessId, Reply, ViewChan
 use ordu_core::{Name, ProcessEvent, Scope, WriteError};
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 
 /// Compares successful replies with the view of the node's readers.
@@ -37,6 +38,7 @@ impl CallersReadTheirWrites {
         let Some(registration) = self.names.remove(&(context.host, request_id)) else {
             return Ok(());
         };
+        context.count(Precondition::ReadName);
         let holder = context.view.names.get(&registration.key);
         if holder.is_some_and(|holder| holder.process == registration.process)
             || registration.may_be_gone
@@ -132,6 +134,7 @@ impl Invariant for CallersReadTheirWrites {
         let scope = self.starts.remove(&request);
         let Reply::Start(Ok(started)) = reply else { return Ok(()) };
         let Some(scope) = scope else { return Ok(()) };
+        context.count(Precondition::ReadChild);
         let view = context.view.children.get(&(scope, started.child));
         let process = view.and_then(|view| view.process.as_ref());
         // The input that reported the start may also have ended the child.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::{Output, ProcessId, Reply, StartReason, StopReason};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 
 #[derive(Default)]
@@ -62,6 +63,7 @@ impl Invariant for LosersAreNotifiedOnce {
         if let Output::Stop { number, reason: StopReason::Conflict(conflict), .. } = output
             && let Some(loser) = context.process(*number)
         {
+            context.count(Precondition::Loser);
             return self.notify(loser, &conflict.winner);
         }
         Ok(())

@@ -6,6 +6,7 @@ use ordu_core::internal::hash64;
 use ordu_core::internal::message::{Forward, Message, Operation};
 use ordu_core::{Input, Name, Output, Scope, ViewChange};
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// Records the forwarded operations that took effect on each node.
@@ -49,12 +50,13 @@ fn took_effect(operation: &Operation, change: &ViewChange, context: &NodeContext
 }
 
 impl Invariant for OperationsRunOnce {
-    fn handle_input(&mut self, _: &NodeContext<'_>, input: &Input) -> CheckResult {
+    fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
         self.current = None;
         if let Input::Message { from, envelope } = input
             && let Message::Forward(Forward { id, operation }) = &envelope.message
         {
             let id = hash64(&ordu_core::wire::encode(&(from, envelope.incarnation, id)));
+            context.count_if(self.done.of(context).contains(&id), Precondition::RepeatedOperation);
             self.current = Some((operation.clone(), id));
         }
         Ok(())

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use ordu_core::internal::message::Message;
-use ordu_core::{Input, Output};
+use ordu_core::{Input, Output, ProcessEvent};
 use ordu_sim::Host;
 
+use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 use crate::state::WorldState;
 
@@ -64,6 +65,7 @@ impl Invariant for MessagesAreBounded {
     fn audit(&mut self, world: &WorldState) -> CheckResult {
         let peers = u64::try_from(world.hosts.len().max(2) - 1).expect("hosts are few");
         let faults = world.faults() - self.faults;
+        world.timeline.count_if(faults == 0, Precondition::QuietInterval);
         let late = peers * self.earlier_events * LATE_SENDS_PER_EVENT;
         let most = most_sends(peers, self.events, faults) + late;
         let loud = self.sends.iter().find(|(_, sends)| most * PARTS_PER_MESSAGE < **sends);
@@ -75,17 +77,22 @@ impl Invariant for MessagesAreBounded {
             ));
         }
         *self = Self { faults: world.faults(), earlier_events: self.events, ..Self::default() };
-        if world.is_faultless() {
-            let mut running = BTreeMap::new();
-            for run in world.processes.running() {
-                let Some(child) = run.child else { continue };
-                let has_met = |twin: &Host| world.members(*twin).contains_key(&run.host.id());
-                if let Some(twin) = running.insert(child, run.host).filter(has_met) {
-                    let host = run.host;
-                    return Err(format!("child {child} runs on {twin} and {host} without a fault"));
-                }
-            }
-        }
         Ok(())
+    }
+
+    /// Checks that a process which begins to run without a fault is the only one of its child.
+    fn handle_step(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
+        let NodeContext { world, host, .. } = *context;
+        let Input::Process { number, event: ProcessEvent::Started } = *input else { return Ok(()) };
+        let child = world.processes.child_of(host, number);
+        // Full nodes that get room at the same moment each take the others for full.
+        let is_exact = world.is_faultless() && context.config.max_children.is_none();
+        let Some(child) = child.filter(|_| is_exact) else { return Ok(()) };
+        context.count(Precondition::FaultlessStart);
+        let has_met = |twin: &Host| *twin != host && world.members(*twin).contains_key(&host.id());
+        match world.running_child(child).into_iter().find(has_met) {
+            None => Ok(()),
+            Some(twin) => Err(format!("child {child} runs on {twin} and {host} without a fault")),
+        }
     }
 }

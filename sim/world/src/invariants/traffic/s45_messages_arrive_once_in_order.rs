@@ -35,6 +35,10 @@ impl MessagesArriveOnceInOrder {
         }
     }
 
+    pub(crate) fn sender(&self) -> Option<Host> {
+        self.sender
+    }
+
     pub(crate) fn check(
         &mut self,
         member_id: &MemberId,

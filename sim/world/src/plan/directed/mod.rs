@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::catalog::catalog;
 use crate::plan::directed::script::Script;
-use crate::plan::{Plan, Profile};
+use crate::plan::{ModelSteps, Plan, Profile};
 
 /// Defines [`Aim`]. A row has the name, the function that writes one round, and the description.
 macro_rules! aims {
@@ -108,5 +108,7 @@ pub(super) fn plan(seed: u64, aim: Aim, random: Random) -> Plan {
     for _ in 0..2 + script.below(4) {
         aim.write_round(&mut script);
     }
-    Plan { profile: Profile::Directed(aim), ..script.finish() }
+    // A schedule relies on the cluster's state, so the model adds nothing before it.
+    let model = ModelSteps { before: 0, after: 20 };
+    Plan { profile: Profile::Directed(aim), model, ..script.finish() }
 }

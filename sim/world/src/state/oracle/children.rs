@@ -90,6 +90,8 @@ impl ChildOracle {
                 let origin = (!started.replicated).then_some(host);
                 self.accepted.insert(started.child, Accepted { spec: spec.clone(), origin, since });
             }
+            // Only a client can know no member, and it drops the child if it has to join again.
+            Err(StartChildError::NoEligibleMember { members, .. }) if members.is_empty() => (),
             Err(
                 StartChildError::TimedOut { child }
                 | StartChildError::NoEligibleMember { child, .. }
@@ -159,6 +161,11 @@ impl ChildOracle {
         self.failed.extend(died);
         self.accepted
             .retain(|child, accepted| accepted.origin != Some(host) && known.contains(child));
+    }
+
+    /// Stops expecting the children that are not among the `known` ones.
+    pub(crate) fn forget_unknown(&mut self, known: &BTreeSet<ChildId>) {
+        self.accepted.retain(|child, _| known.contains(child));
     }
 
     /// Records what the readers of a node see. A node that considers another one down ends the

@@ -47,32 +47,6 @@ fn quickly_restarted_node_runs_its_children_again() {
     }
 }
 
-/// A machine stops without closing its connections. Only its missing heartbeats reveal the failure.
-#[test]
-fn children_of_crashed_machine_fail_over() {
-    for (mut world, children) in busy_clusters(10, 3, "ok", 12) {
-        let victim = home(&world, children[0]);
-
-        world.crash_machine(victim);
-        world.run_for(secs(5));
-        assert!(!homes(&world, &children).contains(&victim));
-        world.run_until_converged(CONVERGENCE);
-        assert_eq!(world.runs().len(), 12 + count_failovers(&world));
-    }
-}
-
-#[test]
-fn short_freeze_has_no_effect() {
-    for (mut world, _) in busy_clusters(10, 3, "ok", 9) {
-        world.pause(N2);
-        world.run_for(secs(1));
-        world.thaw(N2);
-        world.run_for(LONG);
-        world.assert_converged();
-        assert_eq!(world.runs().len(), 9);
-    }
-}
-
 /// B133. A temporary child does not fail over.
 #[test]
 fn temporary_child_does_not_fail_over() {

@@ -16,7 +16,7 @@ fn end_child_without_n2(world: &mut World, remove: impl FnOnce(&mut World)) -> C
     assert_eq!(world.terminate(N3, child), Ok(()));
     world.run_for(2 * LONG);
     for host in [N1, N3] {
-        let journals = world.node(host).unwrap().journals();
+        let journals = world.node(host).expect("the node runs").journals();
         let entries: usize = journals.map(|(_, journal)| journal.live_count()).sum();
         assert_eq!(entries, 3, "only two members and the removal remain");
     }

@@ -1,0 +1,132 @@
+//! The events that the current step must cause, and those that it may cause.
+
+use std::collections::BTreeSet;
+
+use ordu_core::{ChildId, Event, NodeId, ProcessId, StateLoss};
+use ordu_sim::Host;
+use ordu_sim::internal::CheckResult;
+
+/// An event, without the details that the model cannot predict, such as durations.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum Report {
+    Joined,
+    Ready,
+    Up(NodeId),
+    Suspect(NodeId),
+    Down(NodeId),
+    Retired(NodeId),
+    Conflict { winner: ProcessId, loser: ProcessId },
+    Merged { winner: ProcessId, loser: u64 },
+    StateMoved { child: ChildId, number: u64, to: NodeId },
+    StateLost { child: Option<ChildId>, number: u64, reason: StateLoss },
+    ChildFailed(ChildId),
+    GivenUp { child: ChildId, given_up_by: usize, quarantined: bool },
+    Stranded(ChildId),
+    VotersChanged(BTreeSet<NodeId>),
+    LeaseExpired(ChildId),
+    Quorum { of_voters: bool, met: bool },
+    MessageDropped { number: u64 },
+}
+
+impl Report {
+    /// Returns `None` for an event that no step of the model causes.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "all other events are unexpected")]
+    fn of(event: Event) -> Option<Self> {
+        Some(match event {
+            Event::Joined { .. } => Self::Joined,
+            Event::Ready { .. } => Self::Ready,
+            Event::MemberUp { member_id } => Self::Up(member_id.node().clone()),
+            Event::MemberSuspect { member_id } => Self::Suspect(member_id.node().clone()),
+            Event::MemberDown { member_id, .. } => Self::Down(member_id.node().clone()),
+            Event::MemberRetired { member_id } => Self::Retired(member_id.node().clone()),
+            Event::Conflict(conflict) => {
+                Self::Conflict { winner: conflict.winner.process, loser: conflict.loser.process }
+            }
+            Event::Merged { winner, loser } => Self::Merged { winner, loser },
+            Event::StateMoved { child, number, to, .. } => Self::StateMoved { child, number, to },
+            Event::StateLost { child, number, reason } => Self::StateLost { child, number, reason },
+            Event::ChildFailed { child, .. } => Self::ChildFailed(child),
+            Event::ChildGivenUp { child, given_up_by, quarantined, .. } => {
+                Self::GivenUp { child, given_up_by, quarantined }
+            }
+            Event::ChildStranded { child, .. } => Self::Stranded(child),
+            Event::VotersChanged { voter_set } => Self::VotersChanged(voter_set.nodes),
+            Event::LeaseExpired(child) => Self::LeaseExpired(child),
+            Event::Quorum { supervisor, met, .. } => {
+                Self::Quorum { of_voters: supervisor.is_none(), met }
+            }
+            Event::MessageDropped { number, .. } => Self::MessageDropped { number },
+            _ => return None,
+        })
+    }
+}
+
+/// The events of one step. Any other event is a violation.
+#[derive(Debug, Default)]
+pub(super) struct Events {
+    /// Each of these must occur once, on its machine, or on any machine if that is `None`.
+    due: Vec<(Option<Host>, Report)>,
+    /// These depend on timing. For example, a crashed member is only suspected if no refused
+    /// connection has shown first that it is down.
+    allowed: Vec<(Host, Report)>,
+    /// The children whose moves, conflicts and merges the model cannot predict.
+    unpredictable: BTreeSet<ChildId>,
+    /// All events since the step began.
+    seen: Vec<(Host, Event)>,
+}
+
+impl Events {
+    pub(super) fn expect(&mut self, host: Host, report: Report) {
+        self.due.push((Some(host), report));
+    }
+
+    pub(super) fn expect_anywhere(&mut self, report: Report) {
+        self.due.push((None, report));
+    }
+
+    /// Lets `host` make `report` any number of times, until the step ends.
+    pub(super) fn allow(&mut self, host: Host, report: Report) {
+        self.allowed.push((host, report));
+    }
+
+    pub(super) fn ignore_handovers_of(&mut self, child: ChildId) {
+        self.unpredictable.insert(child);
+    }
+
+    fn is_ignored(&self, event: &Event) -> bool {
+        // Nothing else causes conflicts in such a step.
+        let is_merge = matches!(event, Event::Conflict(_) | Event::Merged { .. });
+        is_merge && !self.unpredictable.is_empty()
+            || matches!(event, Event::StateMoved { child, .. } if self.unpredictable.contains(child))
+    }
+
+    pub(super) fn handle(&mut self, host: Host, event: Event) -> CheckResult {
+        if self.is_ignored(&event) {
+            return Ok(());
+        }
+        let report = Report::of(event.clone());
+        let is_due = |(place, due): &(Option<Host>, Report)| {
+            place.is_none_or(|place| place == host) && Some(due) == report.as_ref()
+        };
+        if let Some(index) = self.due.iter().position(is_due) {
+            self.due.remove(index);
+        } else if !report.is_some_and(|report| self.allowed.contains(&(host, report))) {
+            return Err(format!("{host} reports {event:?}, but the model expects {:?}", self.due));
+        }
+        self.seen.push((host, event));
+        Ok(())
+    }
+
+    /// Fails if an expected event has not occurred yet.
+    pub(super) fn check_complete(&self) -> CheckResult {
+        match self.due.first() {
+            None => Ok(()),
+            Some((Some(host), report)) => Err(format!("{host} does not report {report:?}")),
+            Some((None, report)) => Err(format!("no node reports {report:?}")),
+        }
+    }
+
+    pub(super) fn seen(&self) -> impl DoubleEndedIterator<Item = &Event> {
+        self.seen.iter().map(|(_, event)| event)
+    }
+}

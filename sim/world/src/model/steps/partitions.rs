@@ -1,0 +1,250 @@
+//! Steps that cut links or freeze a machine, and then repair that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ordu_core::messages::EndReason;
+use ordu_core::{
+    ChildId, LinkView, Mode, Node, ProcessId, Restart, StartChildError, StartReason, StateLoss,
+    Target,
+};
+use ordu_sim::internal::CheckResult;
+use ordu_sim::plan::Fault;
+use ordu_sim::{Host, Topology};
+
+use crate::base::shorthands::scope;
+use crate::model::events::Report;
+use crate::model::state::{Child, Counter, Place};
+use crate::model::steps::{Outcome, StepResult};
+use crate::model::subject::{Subject, host_of};
+use crate::model::trial::{EVENTUALLY, Trial, require};
+
+impl<S: Subject> Trial<'_, S> {
+    pub(super) async fn glitch(&mut self) -> StepResult {
+        let Some(node) = self.dispensable_host().await else { return Ok(Outcome::Impossible) };
+        self.allow_suspicions();
+        let settings = self.layout.settings();
+        let lease = settings.voters.as_ref().map(|voters| voters.lease);
+        if self.one_in(2) {
+            let limit = lease.unwrap_or(settings.failure_timeout).min(settings.failure_timeout);
+            self.subject.inject(&Fault::Pause(node));
+            self.subject.pass(limit / 4).await;
+            self.subject.inject(&Fault::Thaw(node));
+            // A node that has been frozen takes no children until it has heard of the others.
+            self.subject.pass(settings.failure_timeout).await;
+        } else {
+            let other = self.other_host(node);
+            let voters = self.voters().await.unwrap_or_default();
+            let is_needed = voters.contains(&other.id()) && voters.len() < 3;
+            // With few heartbeats per timeout, those that other nodes pass on can come too late.
+            if is_needed || settings.failure_timeout < 5 * settings.heartbeat_interval {
+                return Ok(Outcome::Impossible);
+            }
+            self.break_link(node, other).await?;
+        }
+        self.recover().await?;
+        Ok(Outcome::Taken)
+    }
+
+    async fn break_link(&mut self, a: Host, b: Host) -> CheckResult {
+        let settings = self.layout.settings();
+        let link = Topology::BrokenLink { a, b };
+        self.subject.inject(&Fault::Cut(link.clone()));
+        self.subject.pass(3 * settings.failure_timeout).await;
+        for host in self.present() {
+            let links = self.subject.inspect(host, Node::links).await;
+            // Each end of the link keeps the last report of the other end, however old it is.
+            let is_recent = |link: &&LinkView| link.age < settings.failure_timeout;
+            let broken = Vec::from_iter(links.iter().filter(is_recent).filter(|link| link.broken));
+            let ends = broken.iter().flat_map(|link| [&link.observer, &link.subject]);
+            let ends = BTreeSet::from_iter(ends.filter_map(Host::of));
+            require!((host, broken), (_, _) if ends == BTreeSet::from([a, b]));
+        }
+        self.subject.inject(&Fault::Restore(link));
+        // Nodes that have no session dial again with a backoff.
+        self.subject.pass(3 * settings.failure_timeout).await;
+        Ok(())
+    }
+
+    pub(super) async fn partition(&mut self) -> StepResult {
+        let node = self.dispensable_host().await;
+        let Some(node) = node.filter(|node| self.layout.workers().contains(node)) else {
+            return Ok(Outcome::Impossible);
+        };
+        // A temporary child ends on one side, and is then stopped on the other at the heal. Bound
+        // children are stranded. The step `crash` covers both. Of two generations, the older one
+        // wins a conflict, and the model cannot tell which one runs.
+        let is_special = |child: &&Child| {
+            child.spec.restart == Restart::Temporary
+                || child.bound_to().is_some()
+                || child.is_contested
+        };
+        for child in Vec::from_iter(self.state.children().filter(is_special).map(|child| child.id))
+        {
+            self.remove(child).await?;
+        }
+        let others = &self.present() - &BTreeSet::from([node]);
+        let split = Topology::Split { left: vec![node], right: others.iter().copied().collect() };
+        let before = self.state.counters.clone();
+        self.subject.inject(&Fault::Cut(split.clone()));
+        self.moves.may_rebalance = true;
+        self.expect_isolation(node, &others);
+        self.expect_replacements(node, &before);
+        self.settle(EVENTUALLY).await?;
+        self.use_both_sides(node).await?;
+
+        self.subject.inject(&Fault::Restore(split));
+        self.expect_heal(node, &others, &before);
+        self.recover().await?;
+        self.moves.is_healing = false;
+        self.moves.reunited.clear();
+        Ok(Outcome::Taken)
+    }
+
+    /// Records a third process of `child`. A node starts one if it sees the loser of a conflict
+    /// stop before it sees the winner's node again. That process must be merged too.
+    pub(in crate::model) fn expect_late_rival(
+        &mut self,
+        child: ChildId,
+        process: ProcessId,
+    ) -> CheckResult {
+        let counter = self.state.child(child).cloned();
+        let (child, winner) = require!(counter,
+            Some(Counter { child, place: Place::Runs(winner), .. }) => (child.clone(), winner.clone()));
+        self.state.counters.push(Counter::new(child, Place::Runs(process.clone())));
+        self.expect_merge(&winner, &process);
+        Ok(())
+    }
+
+    /// Lets members be suspected and trusted again, as they are while sessions open and close.
+    fn allow_suspicions(&mut self) {
+        for host in self.present() {
+            for other in self.present() {
+                self.events.allow(host, Report::Suspect(other.id()));
+                self.events.allow(host, Report::Up(other.id()));
+            }
+        }
+    }
+
+    fn expect_isolation(&mut self, node: Host, others: &BTreeSet<Host>) {
+        self.state.isolated = Some(node);
+        for (host, other) in others.iter().flat_map(|other| [(node, *other), (*other, node)]) {
+            self.events.allow(host, Report::Suspect(other.id()));
+            self.events.expect(host, Report::Down(other.id()));
+        }
+        for report in self.layout.quorum_reports(false) {
+            self.events.expect(node, report);
+        }
+        for monitor in &mut self.monitors {
+            if !self.state.are_connected(monitor.host, host_of(&monitor.process)) {
+                monitor.reasons = vec![EndReason::NodeDown];
+            }
+        }
+    }
+
+    /// Records what becomes of the children when `node` is cut off. In the eventual mode, each side
+    /// starts the children of the other. In the other modes, `node` stops its own instead.
+    fn expect_replacements(&mut self, node: Host, counters: &[Counter]) {
+        let mode = self.layout.mode();
+        for counter in counters {
+            let Some((child, process)) = counter.child.as_ref().zip(counter.process()) else {
+                continue;
+            };
+            self.allow_delay(child.id);
+            let mut hosts = self.eligible(child);
+            hosts.retain(|host| !self.state.are_connected(*host, host_of(process)));
+            let place = Place::Starts { reason: StartReason::FailedOver, hosts };
+            if mode == Mode::Eventual {
+                self.state.counters.push(Counter::new(Some(child.clone()), place));
+            } else if host_of(process) == node {
+                self.state.child_mut(child.id).reset(place);
+                self.expect_stop_in_minority(child.id, process);
+                if !mode.is_exclusive() {
+                    self.state.kept.push(counter.clone());
+                }
+            }
+        }
+    }
+
+    fn expect_stop_in_minority(&mut self, child: ChildId, process: &ProcessId) {
+        let node = host_of(process);
+        for monitor in self.monitors.iter_mut().filter(|it| it.host == node) {
+            if monitor.process == *process {
+                // The shell of a whole node ends a process by itself when its lease expires.
+                monitor.reasons =
+                    vec![EndReason::Stopped, EndReason::Failed("its lease ended".into())];
+            }
+        }
+        if self.layout.mode().is_exclusive() {
+            let number = process.number;
+            let reason = StateLoss::Interrupted;
+            self.events.expect(node, Report::LeaseExpired(child));
+            self.events.expect(node, Report::StateLost { child: Some(child), number, reason });
+        }
+    }
+
+    /// Calls each child from each side on which it runs, and checks the quorum of both sides.
+    async fn use_both_sides(&mut self, node: Host) -> CheckResult {
+        for counter in self.state.counters.clone() {
+            let Some((child, process)) = counter.id().zip(counter.process()) else { continue };
+            let host = if host_of(process) == node { node } else { self.other_host(node) };
+            self.add_through(host, Target::Child(scope(), child), process).await?;
+        }
+        let is_eventual = self.layout.mode() == Mode::Eventual;
+        for host in self.present() {
+            let quorum = self.subject.inspect(host, |node| node.quorum_of(scope())).await;
+            require!((host, quorum), (_, quorum) if quorum.may_run == (is_eventual || host != node));
+        }
+        if !is_eventual {
+            let spec = self.plain_spec();
+            let result = self.start_through(node, spec).await?;
+            require!(result, Err(StartChildError::NoQuorum { child: None, .. }));
+        }
+        Ok(())
+    }
+
+    /// Records the outcome of the heal. `before` has the counters as they were before the cut.
+    fn expect_heal(&mut self, node: Host, others: &BTreeSet<Host>, before: &[Counter]) {
+        self.state.isolated = None;
+        self.moves.reunited = std::mem::take(&mut self.state.kept);
+        self.moves.is_healing = self.layout.mode() == Mode::Eventual;
+        self.allow_suspicions();
+        for other in others {
+            self.events.expect(node, Report::Up(other.id()));
+            self.events.expect(*other, Report::Up(node.id()));
+        }
+        let mode = self.layout.mode();
+        for report in self.layout.quorum_reports(true) {
+            self.events.expect(node, report);
+        }
+        let with_id = |counter: &Counter| Some((counter.id()?, counter.process()?.clone()));
+        // The replacement of a child comes after the original in the list.
+        let latest = BTreeMap::from_iter(self.state.counters.iter().filter_map(with_id));
+        for counter in before {
+            let Some((child, original)) = with_id(counter) else { continue };
+            let replacement = &latest[&child];
+            if mode == Mode::Eventual {
+                self.expect_merge(&original, replacement);
+            } else if *replacement != original && !mode.is_exclusive() {
+                // The node has kept the state that it could not hand over.
+                self.state.counter_mut(replacement).sum += counter.sum;
+                self.events.ignore_handovers_of(child);
+            }
+        }
+    }
+
+    /// Takes the process of each reunited child from the cluster, with the names that it has kept.
+    ///
+    /// The isolated node hands the state to the replacement. But if it regains its quorum before it
+    /// sees the replacement, it resumes the child, and the two are merged. Only the sum is certain.
+    pub(in crate::model) fn follow_reunited(&mut self) {
+        for kept in self.moves.reunited.clone() {
+            let Some((child, host)) = kept.id().zip(kept.host()) else { continue };
+            let view = self.subject.view(host);
+            let Some(process) = view.process(&Target::Child(scope(), child)) else { continue };
+            let counter = self.state.child_mut(child);
+            counter.place = Place::Runs(process);
+            (counter.names, counter.groups) = (kept.names, kept.groups);
+            counter.keep_shown(&view);
+        }
+    }
+}
