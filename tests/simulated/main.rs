@@ -17,6 +17,7 @@ mod kit;
 mod membership;
 mod messages;
 mod mixed;
+mod model;
 mod names;
 mod releases;
 mod runtime;
