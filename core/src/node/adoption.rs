@@ -20,13 +20,12 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use crate::Role;
 use crate::crdt::{Dot, Version, Write};
 use crate::effect::Effect;
 use crate::node::cluster::{Cluster, entry_bytes};
 use crate::ring::Ring;
 use crate::supervisor::{Child, Creation, End};
-use crate::types::{Blob, Map, MemberId, NodeId, PeerTimeout, Set, Time};
+use crate::types::{Blob, Map, MemberId, NodeId, PeerTimeout, Role, Set, Time};
 use crate::wire::entry::{Entry as _, Key, SharedKey};
 
 /// The time limit for a member to copy a stopped member's entry into its own journal. If no copy

@@ -390,8 +390,8 @@ impl Replication {
     }
 
     /// Reports the changes from a completed transfer of `member_id`'s journal. Schedules an
-    /// acknowledgement of the new version to the journal's owner, to `sender`, and to the peers that
-    /// have asked for one.
+    /// acknowledgement of the new version to the journal's owner, to `sender`, and to the peers
+    /// that have asked for one.
     fn closed(&mut self, sender: NodeId, member_id: MemberId, changes: Vec<Change>) {
         // Reuse the stored id to save memory. Each decoded delta allocates its own `MemberId`,
         // which claims and specifications would otherwise keep alive.

@@ -2,9 +2,9 @@
 //! [`ordu_sim`] instead.
 //!
 //! A [`World`] contains several machines and the network between them. Each machine has a node of
-//! `ordu-core`, its own clocks and simulated processes. The network can delay, lose and repeat frames,
-//! and links can be cut. The world is a single value that runs in one thread on virtual time. One
-//! hour of a cluster takes about a second, and the same seed always produces the same run.
+//! `ordu-core`, its own clocks and simulated processes. The network can delay, lose and repeat
+//! frames, and links can be cut. The world is a single value that runs in one thread on virtual
+//! time. One hour of a cluster takes a few seconds, and the same seed always produces the same run.
 //!
 //! ```no_run
 //! use std::time::Duration;

@@ -94,10 +94,12 @@ impl Events {
     }
 
     fn is_ignored(&self, event: &Event) -> bool {
+        if let Event::StateMoved { child, .. } = event {
+            return self.unpredictable.contains(child);
+        }
         // Nothing else causes conflicts in such a step.
         let is_merge = matches!(event, Event::Conflict(_) | Event::Merged { .. });
         is_merge && !self.unpredictable.is_empty()
-            || matches!(event, Event::StateMoved { child, .. } if self.unpredictable.contains(child))
     }
 
     pub(super) fn handle(&mut self, host: Host, event: Event) -> CheckResult {

@@ -149,26 +149,31 @@ impl Finale<'_> {
         }
     }
 
-    /// Restarts the nodes that cannot rejoin by themselves, as the guide tells operators: one of two
-    /// that have evicted each other, and one that was twice taken off the list while it was cut off.
+    /// Restarts the nodes that cannot rejoin by themselves, as the guide tells operators: one of
+    /// two that have evicted each other, and one that has twice missed its removal from the list.
     fn restart_if_locked_out(&mut self, core: &Core) {
         for (a, b) in pairs(&Vec::from_iter(core.hosts.clone()), &self.world.up()) {
-            let reports = |by: Host| {
-                self.world
-                    .events()
-                    .iter()
-                    .filter(move |(_, host, _)| *host == by)
-                    .map(|(.., event)| event)
-            };
-            let has_retired = |by: Host, other: Host| {
-                let other = self.world.node(other).and_then(Node::member_id);
-                reports(by).any(|event| matches!(event, Event::MemberRetired { member_id } if Some(member_id) == other))
-            };
-            let is_refused = reports(a).any(|event| matches!(event, Event::Refused { reason, .. } if reason.contains(REFUSES_INCARNATIONS)));
-            if a != b && has_retired(b, a) && (is_refused || has_retired(a, b)) {
+            let is_refused = self.has_reported(a, |event| {
+                let Event::Refused { reason, .. } = event else { return false };
+                reason.contains(REFUSES_INCARNATIONS)
+            });
+            if a != b && self.has_retired(b, a) && (is_refused || self.has_retired(a, b)) {
                 self.world.restart(a);
             }
         }
+    }
+
+    /// Returns whether the node on `by` has retired the current incarnation of `other`.
+    fn has_retired(&self, by: Host, other: Host) -> bool {
+        let Some(member_id) = self.world.node(other).and_then(Node::member_id).cloned() else {
+            return false;
+        };
+        let retired = Event::MemberRetired { member_id };
+        self.has_reported(by, |event| *event == retired)
+    }
+
+    fn has_reported(&self, by: Host, is_wanted: impl Fn(&Event) -> bool) -> bool {
+        self.world.events().iter().any(|(_, host, event)| *host == by && is_wanted(event))
     }
 
     /// Checks that the core is still converged.

@@ -73,7 +73,8 @@ impl ReportedLossesAreReal {
             && let Some(next) = context.view.children.get(key).and_then(|it| it.process.as_ref())
             && *next.node() != host.id()
             // A node stops confirming a state once it has removed the source from the cluster.
-            && Host::of(next.node()).is_some_and(|by| context.world.members(by).contains_key(&host.id()))
+            && let Some(target) = Host::of(next.node())
+            && context.world.members(target).contains_key(&host.id())
             && self.first_states.get(next).is_some_and(|(first, at)| first == hash && ended <= at)
         {
             return Err(format!("{host} reports a loss, but {next} has that state: {reason}"));

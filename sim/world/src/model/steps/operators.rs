@@ -190,7 +190,8 @@ impl<S: Subject> Trial<'_, S> {
                 calls.push((self.subject.begin(host, call), counter.sum));
             }
             for (ticket, expected) in calls {
-                require!(self.answer(ticket, EVENTUALLY).await?, Answer::Sum(Ok(sum)) if *sum == expected);
+                let answer = self.answer(ticket, EVENTUALLY).await?;
+                require!(answer, Answer::Sum(Ok(sum)) if *sum == expected);
             }
         }
         Ok(())
@@ -241,7 +242,8 @@ impl<S: Subject> Trial<'_, S> {
     /// Sends a write of an operator through `host`, and waits until all nodes have it.
     async fn write_everywhere(&mut self, host: Host, command: Command) -> CheckResult {
         let reply = self.command(host, command).await?;
-        let token = require!(reply, Reply::Write(Ok(token)) | Reply::PauseMoves(Ok(token)) => token.clone());
+        let token = require!(reply,
+            Reply::Write(Ok(token)) | Reply::PauseMoves(Ok(token)) => token.clone());
         for other in self.present() {
             let reply = self
                 .command_within(other, Command::CatchUp { token: token.clone() }, PROMPT)

@@ -109,7 +109,8 @@ impl<S: Subject> Trial<'_, S> {
     ) -> CheckResult {
         let counter = self.state.child(child).cloned();
         let (child, winner) = require!(counter,
-            Some(Counter { child, place: Place::Runs(winner), .. }) => (child.clone(), winner.clone()));
+            Some(Counter { child, place: Place::Runs(winner), .. })
+                => (child.clone(), winner.clone()));
         self.state.counters.push(Counter::new(child, Place::Runs(process.clone())));
         self.expect_merge(&winner, &process);
         Ok(())
@@ -192,7 +193,8 @@ impl<S: Subject> Trial<'_, S> {
         let is_eventual = self.layout.mode() == Mode::Eventual;
         for host in self.present() {
             let quorum = self.subject.inspect(host, |node| node.quorum_of(scope())).await;
-            require!((host, quorum), (_, quorum) if quorum.may_run == (is_eventual || host != node));
+            let may_run = is_eventual || host != node;
+            require!((host, quorum), (_, quorum) if quorum.may_run == may_run);
         }
         if !is_eventual {
             let spec = self.plain_spec();

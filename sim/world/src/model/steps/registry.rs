@@ -52,7 +52,8 @@ impl<S: Subject> Trial<'_, S> {
         }
         let reply = self.command(host, register(&name, &process, &value, replicas)).await?;
         if let Some(taken) = holder {
-            require!(reply, Reply::Write(Err(WriteError::NameTaken { holder, .. })) if *holder == taken);
+            require!(reply,
+                Reply::Write(Err(WriteError::NameTaken { holder, .. })) if *holder == taken);
             return Ok(Outcome::Taken);
         }
         require!(reply, Reply::Write(Ok(_)));
@@ -238,7 +239,8 @@ impl<S: Subject> Trial<'_, S> {
     async fn spawn_on(&mut self, host: Host) -> Result<ProcessId, String> {
         let reply =
             self.command(host, Command::Spawn { precedence: Precedence::default() }).await?;
-        let process = require!(reply, Reply::Spawn(Ok(process)) if host_of(process) == host => process.clone());
+        let process = require!(reply,
+            Reply::Spawn(Ok(process)) if host_of(process) == host => process.clone());
         self.state.counters.push(Counter::new(None, Place::Runs(process.clone())));
         Ok(process)
     }
