@@ -72,6 +72,21 @@ fn crashing_child_is_quarantined_after_three_nodes() {
     }
 }
 
+/// Each node reports the last failure of the child, and the third also reports the quarantine.
+#[test]
+fn nodes_report_children_they_give_up() {
+    for (world, child) in quarantined(4, with_budget(spec("spent"))) {
+        let mut said = Vec::new();
+        for (_, _, event) in world.events() {
+            if let Event::ChildGivenUp { child: of, reason, given_up_by, quarantined } = event {
+                assert_eq!((*of, reason.as_str()), (child, "not yet"));
+                said.push((*given_up_by, *quarantined));
+            }
+        }
+        assert_eq!(said, [(1, false), (2, false), (3, true)]);
+    }
+}
+
 /// B125. A released child starts again, and keeps running once it works.
 #[test]
 fn released_child_restarts_with_a_full_budget() {

@@ -153,6 +153,21 @@ fn failing_family(seed: u64, escalates: bool) -> (World, ChildId, ChildId) {
     (world, parent, nested.child)
 }
 
+/// An escalating quarantine counts as a failure of the parent: it restarts, and the nested child
+/// with it.
+#[test]
+fn escalating_quarantine_restarts_parent_and_nested_child() {
+    for seed in seeds(5) {
+        let (mut world, parent, nested) = failing_family(seed, true);
+        let runs = world.runs_of(parent);
+        assert_eq!(runs.len(), 2, "the parent did not restart once");
+        assert_eq!(runs[0].stop, Some(StopReason::Escalated));
+        home(&world, nested);
+        assert_eq!(world.quarantined(N3), []);
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
 /// The quarantine also outlasts a restart of the parent. Only an escalating one ends with that.
 #[test]
 fn quarantine_without_escalation_does_not_affect_parent() {

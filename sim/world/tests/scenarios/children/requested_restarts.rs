@@ -4,6 +4,25 @@ use ordu_core::{ChildError, Target};
 
 use crate::*;
 
+/// The process stops within its grace period. Its successor runs on the same node, under the same
+/// name.
+#[test]
+fn any_node_can_restart_a_child() {
+    for mut world in clusters(10, 3) {
+        let (child, at) = place(&mut world, named("ok", "till"));
+
+        for (asked, host) in (1..).zip([N1, N2, N3]) {
+            let process = world.restart_child(host, child).unwrap();
+            let runs = world.runs_of(child);
+            assert_eq!(runs.len(), asked + 1);
+            assert_eq!(runs[asked - 1].stop, Some(StopReason::Restarting));
+            assert_eq!((home(&world, child), runs[asked].number), (at, process.number));
+            assert_eq!(world.find(host, "till"), Some(process));
+        }
+        world.run_until_converged(CONVERGENCE);
+    }
+}
+
 /// A restart does not wait for the backoff, and resets the budget.
 #[test]
 fn restart_skips_the_backoff() {
@@ -26,6 +45,24 @@ fn restart_skips_the_backoff() {
         world.restart_child(at, started.child).unwrap();
         assert_eq!(home(&world, started.child), at, "the child stays on its node");
         assert_eq!(world.quarantined(at), []);
+    }
+}
+
+/// The state of the old process is lost, and calls reach the new one.
+#[test]
+fn restarted_child_starts_without_old_state() {
+    for mut world in clusters(5, 3) {
+        let spec = ChildSpec { args: "40".into(), ..named("counter", "till") };
+        let started = world.start_child(N2, spec).unwrap();
+        world.run_until_converged(CONVERGENCE);
+        let target = || Target::Child(scope(), started.child);
+        assert_eq!(world.call(N3, target(), "2").unwrap().as_bytes(), b"42");
+
+        let process = world.restart_child(N3, started.child).unwrap();
+        assert_eq!(world.call(N3, target(), "2").unwrap().as_bytes(), b"42");
+        let runs = world.runs_of(started.child);
+        assert_eq!(runs[1].reason, Some(StartReason::Restarted));
+        assert_eq!(runs[1].number, process.number);
     }
 }
 
