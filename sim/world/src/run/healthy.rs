@@ -76,6 +76,12 @@ fn check_memory(plan: &Plan, world: &mut World) {
         return;
     }
     let mut children = BTreeSet::from_iter(world.runs().iter().filter_map(|run| run.child));
+    // A child that no node could run has no process, but its end must be cleaned up too.
+    for (_, _, event) in world.events() {
+        if let Event::ChildStranded { child, .. } = event {
+            children.insert(*child);
+        }
+    }
     for (_, _, event) in world.events().iter().filter(|_| !is_patient) {
         if let Event::ChildGivenUp { child, .. } = event {
             children.remove(child);
