@@ -32,7 +32,7 @@ impl<S: Shell> ShardEpoch<S> {
     pub(crate) fn add_to(&self, report: &mut Report, wall: WallTime) {
         report.halted.extend(self.is_halted().then(|| self.shard.clone()));
         report.awake += self.activations.len();
-        report.pinned_rows += self.pinned.len();
+        report.pinned_rows += self.pinned.len() + self.step_reads.rows();
         report.stuck.extend(self.stuck_calls(wall));
         report.message_delay = report.message_delay.max(self.message_delay(wall));
         if let OwnRecord::Known(own) = &self.own {

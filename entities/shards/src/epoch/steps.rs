@@ -44,6 +44,11 @@ impl StepReads {
         self.slot_of(key, sequence_number).is_some()
     }
 
+    /// Returns how many rows of steps are in memory.
+    pub(super) fn rows(&self) -> usize {
+        self.reads.values().flat_map(|read| &read.steps).map(Vec::len).sum()
+    }
+
     /// Drops the results that were not taken, for example because their message was discarded.
     pub(super) fn keep_house(&mut self) {
         self.reads.retain(|_, read| !read.is_complete);

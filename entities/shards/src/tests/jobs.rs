@@ -180,6 +180,23 @@ fn crash_counts_as_an_attempt_that_has_begun() {
 }
 
 #[test]
+fn restart_by_an_operator_is_complete_when_the_old_attempt_crashes() {
+    let mut world = World::simple();
+    world.call(0, &start(job(5_000)));
+    // The node crashes after the commit of the restart, and before it has stopped the attempt.
+    world.set_fate(Fate::Answer(0, 100));
+    let restart = Action::Repair(world.view(CallRole::Job).id, Repair::Restart);
+    let call = world.prepare(0, restart, 0);
+    world.attempt(0, call);
+    world.pass(50);
+    world.set_fate(Fate::Answer(0, 0));
+    world.restart();
+    world.pass(1_000);
+    assert_eq!(ask_as(&mut world, 1, action(&push(5))), reply(&[5]));
+    assert_eq!((endings(&mut world), world.attempts.len()), (vec![Ending::Done], 2));
+}
+
+#[test]
 fn refusal_counts_as_no_attempt() {
     let mut world = World::simple();
     world.refuses_jobs = true;
@@ -341,6 +358,8 @@ fn superseded_attempt_can_neither_call_its_entity_nor_end_its_job() {
     world.isolate(1);
     world.pass(50);
     assert_eq!(ask_as(&mut world, 0, action(&push(6))), Response::Superseded);
+    let message = world.sending(&push(6), None);
+    assert_eq!(ask_as(&mut world, 0, message), Response::Superseded);
     world.pass(400);
     assert!(matches!(world.attempts[0].report, JobReport::Finished(_)));
     assert_eq!(ask_as(&mut world, 0, action(&push(6))), Response::Superseded);

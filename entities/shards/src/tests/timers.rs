@@ -115,6 +115,20 @@ fn shard_that_cannot_commit_takes_no_capacity_for_timers() {
 }
 
 #[test]
+fn damaged_timer_fires_within_a_minute_of_its_repair() {
+    let mut world = World::simple();
+    world.call(0, &arm(1_000, push(1)));
+    let (place, sound) = world.store.rows.pop_first().unwrap();
+    world.store.rows.insert(place.clone(), "noise".into());
+    world.restart();
+    world.pass(10_000);
+    assert_eq!(world.tokens(0), []);
+    world.store.rows.insert(place, sound);
+    world.pass(52_000);
+    assert_eq!(world.tokens(0), [1]);
+}
+
+#[test]
 fn timer_of_a_damaged_record_rests_and_fires_once_the_record_is_repaired() {
     let mut world = World::simple();
     world.call(0, &code([Do::Arm(1, 1_000, push(1)), Do::Sleep]));

@@ -23,8 +23,8 @@ use crate::{
     Action, CallCommand, CallIds, CallRole, CallView, Config, Control, Correction, Delivery,
     EncodedCall, EntityCallId, EntityError, EntityId, Event, EventKind, FeedReply, IncomingRequest,
     Input, JobReport, KindConfig, KindReport, Next, Now, Output, Receiver, Repair, Repeat, Reply,
-    Report, Request, Response, Retries, ShardId, Shards, StateChange, Turn, TurnId, TurnOutcome,
-    UnknownCause, Work,
+    Report, Request, Response, Retries, ShardId, Shards, StateChange, Turn, TurnCause, TurnId,
+    TurnOutcome, UnknownCause, Work,
 };
 
 pub(super) const STORE_ID: u64 = 7;
@@ -150,6 +150,8 @@ pub(super) struct World {
     pub(super) sent: Vec<Tokens>,
     /// Each turn that has begun for a message, with its time in milliseconds.
     pub(super) deliveries: Vec<(u64, EntityId, Delivery)>,
+    /// The cause of each such turn, if its kind keeps a history.
+    pub(super) causes: Vec<TurnCause>,
     pub(super) attempts: Vec<RunnerAttempt>,
     /// The values and the effects that have not been dropped or sent.
     pub(super) alive: usize,
@@ -202,6 +204,7 @@ impl World {
             loses_verdicts: false,
             node: 0,
             deliveries: Vec::new(),
+            causes: Vec::new(),
             attempts: Vec::new(),
             start_hook: Code::default(),
             stop_hook: Code::default(),
@@ -664,6 +667,7 @@ impl World {
                 }
                 if let Work::Message(delivery) = &turn.work {
                     self.deliveries.push((self.millis(), turn.entity.clone(), *delivery.clone()));
+                    self.causes.extend(turn.cause.as_deref().cloned());
                 }
                 if self.is_broken && self.code_of(&turn.work).kills() {
                     self.schedule(0, Step::Kill(node));
