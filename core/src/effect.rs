@@ -6,7 +6,7 @@ use crate::api::{Event, NameConflict, Output};
 use crate::spec::ChildOutcome;
 use crate::types::{Blob, ChildKey, Generation, MemberId, Name, Scope, Stamp};
 use crate::wire::entry::{DeletionReason, EndedEntry, Entry, Key, RankInputs};
-use crate::wire::message::Message;
+use crate::wire::message::{ChunkId, Message};
 
 /// An action that a component of the node, such as the supervisor, requests. [`Node`](crate::Node)
 /// carries out effects in order.
@@ -21,6 +21,8 @@ pub(crate) enum Effect {
     Delete { key: Blob, reason: DeletionReason },
     /// Send a message to one incarnation of a node. Later incarnations ignore the message.
     SendToIncarnation { to: MemberId, message: Message },
+    /// Ask the member `from` for a chunk of a state. The request names this node's last write.
+    RequestChunk { from: MemberId, id: ChunkId },
     /// Pass an output to the caller of the node, unchanged.
     Emit(Output),
     /// The process of a child is starting, and can now join groups.

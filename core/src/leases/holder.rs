@@ -396,7 +396,8 @@ impl LeaseHolder {
 
     /// Counts the replies to the lease request `number`, once a majority of the voters has
     /// answered. Acquires or renews each lease that a majority has granted. Abandons a pending
-    /// claim if so many voters reject its ballot as too low that no majority can grant the lease.
+    /// claim if so many voters reject its ballot as too low that no majority can grant the lease,
+    /// or if a majority would grant a higher one.
     fn count(&mut self, number: u64) {
         let majority = self.voters.majority();
         let most_lost = self.voters.nodes.len() - majority;
@@ -410,8 +411,10 @@ impl LeaseHolder {
         let mut renews = false;
         let mut except = Vec::new();
         for (key, claim) in self.claims.iter_mut() {
-            let replies = whole.iter().filter(|reply| claim.version <= reply.have);
-            let grants = replies.filter(|reply| !reply.refused.contains_key(key)).count();
+            // Other replies are about an earlier claim, with another ballot.
+            let version = claim.version;
+            let replies = whole.iter().filter(|reply| version <= reply.have);
+            let grants = replies.clone().filter(|reply| !reply.refused.contains_key(key)).count();
             match claim.state {
                 ClaimState::Held { by, .. } if number <= by => (),
                 ClaimState::Held { until: before, .. } if grants >= majority => {
@@ -431,7 +434,9 @@ impl LeaseHolder {
                     let is_outbid = |reply: &&&VoterReply| {
                         reply.refused.get(key).is_some_and(|refusal| refusal.remaining_ms == 0)
                     };
-                    if most_lost < whole.iter().filter(is_outbid).count() {
+                    let outbid = replies.filter(is_outbid).count();
+                    // The voters that have not answered may be down, so don't wait for them.
+                    if most_lost < outbid || majority <= grants + outbid {
                         self.outputs.push_back(claim.give_up(true));
                     }
                 }

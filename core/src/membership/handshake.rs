@@ -7,14 +7,14 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{Event, ExitReason, Output};
-use crate::membership::peers::PeerSession;
+use crate::membership::peers::{Denial, PeerSession};
 use crate::membership::policy::exit_reason;
 use crate::membership::{
     JUMP_MAX, JoinPhase, Membership, MembershipOutput, MembershipSettings, printable,
 };
 use crate::spec::VoterSet;
 use crate::types::limits::MEMBERS_MAX;
-use crate::types::{Address, Incarnation, MemberId, NodeId, Stamp, Time, WallTime};
+use crate::types::{Address, Backoff, Incarnation, MemberId, NodeId, Stamp, Time, WallTime};
 use crate::wire::message::{Excluded, Hello, Message, Welcome};
 
 /// Minimum time between two heartbeats. A node sends its next heartbeat early when a session opens
@@ -343,8 +343,9 @@ impl Membership {
     /// Gives this node a new incarnation with a counter above `counter`. The peer `from` no longer
     /// counts this node as a member, and refuses its incarnations below `counter`.
     ///
-    /// Each peer can force only one new incarnation in the time that it takes to forget this node.
-    /// Otherwise, a faulty peer could restart this node endlessly.
+    /// A faulty peer must not restart this node endlessly, so each further demand of a peer waits
+    /// twice as long, up to the time that it takes to forget this node. An honest peer repeats its
+    /// demand until then, for example if an operator has removed and readmitted this node twice.
     fn handle_refused_incarnation(&mut self, from: &NodeId, counter: u64) {
         let now = self.now;
         let ours = self.members.incarnation().counter;
@@ -355,11 +356,15 @@ impl Membership {
             return;
         }
         let MembershipSettings { role, forget_after, forget_client_after, .. } = self.settings;
-        let period = if role.counts() { forget_after } else { forget_client_after };
-        if !self.peers.handle_denial(now, from, period) {
-            return self.report_refusal(from, "it refuses every new incarnation of this node");
+        let max = if role.counts() { forget_after } else { forget_client_after };
+        let pauses = Backoff { min: self.settings.failure_timeout, max };
+        match self.peers.handle_denial(now, from, pauses) {
+            Denial::Obey => self.take_new_incarnation(counter),
+            Denial::Wait => {}
+            Denial::Excessive => {
+                self.report_refusal(from, "it refuses every new incarnation of this node");
+            }
         }
-        self.take_new_incarnation(counter);
     }
 
     /// Sends the next heartbeat early, so that peers soon learn of a new session or a refused

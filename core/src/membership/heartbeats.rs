@@ -96,7 +96,36 @@ impl Membership {
         self.handle_rows(&heartbeat.rows);
         self.members.set_link_reports(self.now, from, heartbeat);
         self.update_isolated();
+        self.report_retired(from.node(), &heartbeat.rows);
         self.members.check();
+    }
+
+    /// Tells `peer` which of the silent members in its `rows` are retired.
+    ///
+    /// Members normally learn that from a journal. But the others delete that journal without
+    /// waiting for a node that has only just joined, and a member list can be lifted before it has
+    /// reached everyone. The peer would then count a member that no longer exists, and show its
+    /// children, until it forgets that member.
+    fn report_retired(&mut self, peer: &NodeId, rows: &[HeartbeatRow]) {
+        let is_missed = |row: &&HeartbeatRow| {
+            self.settings.failure_timeout <= Duration::from_millis(row.age_ms)
+                && self.members.has_retired(row.member_id)
+        };
+        let missed = rows.iter().take(INCARNATIONS_MAX).filter(is_missed);
+        let keys = Vec::from_iter(missed.map(|row| row.member_id));
+        if !keys.is_empty() {
+            self.send(peer, Message::Retired(keys));
+        }
+    }
+
+    /// Handles a [`Message::Retired`]. A member that this node still hears must leave by itself, so
+    /// that it hands over its children.
+    pub(crate) fn handle_retired(&mut self, keys: &[MemberKey]) {
+        for key in keys.iter().take(INCARNATIONS_MAX) {
+            if self.members.is_down(*key) {
+                self.retire(*key);
+            }
+        }
     }
 
     /// Asks `peer` for its rows about the members `keys`, unless its heartbeats have all rows.

@@ -43,8 +43,8 @@ pub(super) struct NodeRecord {
     /// incarnation.
     since: Time,
     /// The last time that the peer refused this node's incarnation, and so forced this node to
-    /// start a new one.
-    denied: Option<Time>,
+    /// start a new one, and the pause before it may do so again.
+    denied: Option<(Time, Duration)>,
     /// Limits the rate of events that report a problem with the peer's messages, settings or clock.
     complaints: TokenBucket,
 }
@@ -74,6 +74,16 @@ pub(super) struct PeerSession {
     next_greeting: Time,
     /// Whether the frames pass through other members.
     is_relayed: bool,
+}
+
+/// What a node does when a peer demands that it take a new incarnation.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Denial {
+    Obey,
+    /// The peer has made such a demand a moment ago.
+    Wait,
+    /// The peer has made so many demands that it must be faulty.
+    Excessive,
 }
 
 impl Peers {
@@ -188,11 +198,20 @@ impl Peers {
         reports
     }
 
-    /// Records that `peer` refuses this node's incarnation. Returns `false` if it has already done
-    /// so within the last `period`, or is unknown.
-    pub(super) fn handle_denial(&mut self, now: Time, peer: &NodeId, period: Duration) -> bool {
-        let Some(known) = self.nodes.get_mut(peer) else { return false };
-        is_first_within(&mut known.denied, now, period)
+    /// Records that `peer` refuses this node's incarnation, and decides whether to take a new one.
+    /// The pause between two of them doubles, up to `pauses.max`, and starts anew after a quiet
+    /// period of twice that length.
+    pub(super) fn handle_denial(&mut self, now: Time, peer: &NodeId, pauses: Backoff) -> Denial {
+        let Some(known) = self.nodes.get_mut(peer) else { return Denial::Wait };
+        let recent = known.denied.filter(|(at, _)| now.since(*at) < pauses.max.saturating_mul(2));
+        let pause = match recent {
+            None => pauses.min,
+            Some((at, pause)) if pause <= now.since(at) => pause.saturating_mul(2),
+            Some((_, pause)) if pause < pauses.max => return Denial::Wait,
+            Some(_) => return Denial::Excessive,
+        };
+        known.denied = Some((now, pause.min(pauses.max)));
+        Denial::Obey
     }
 
     /// Discounts a pause of this node that lasted for `gap`, so that peers do not appear silent

@@ -36,7 +36,7 @@ impl Answers<'_> {
         mode: Option<Mode>,
     ) -> Option<Reply> {
         // Another node may have made the write. Reply only once the user can read it on this node.
-        let is_here = version <= self.0.applied_head(journal);
+        let is_here = version <= self.0.shown_head(journal);
         let is_done = is_here
             && self.0.is_held_by(replicas, journal, version)
             && mode.is_none_or(|mode| self.0.is_on_majority(mode, journal, version));

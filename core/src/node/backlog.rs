@@ -5,7 +5,8 @@
 //! renew leases in between.
 //!
 //! Acknowledgements are queued behind the changes. Until the backlog is drained, the local copy of
-//! a journal is ahead of the view, so replies and leases use `Cluster::applied_head`.
+//! a journal is ahead of the view, so leases use `Cluster::applied_head`, and replies use
+//! `Cluster::shown_head`.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

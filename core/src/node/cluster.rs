@@ -169,12 +169,20 @@ impl<'a> Cluster<'a> {
         if lags { head.min(self.membership.table().closed(member_id)) } else { head }
     }
 
+    /// Returns the version up to which lookups reflect the journal of `member_id`. A reply must not
+    /// confirm a later write. This lags behind [`applied_head`](Self::applied_head) while the view
+    /// adds the entries of a member that was down.
+    pub(super) fn shown_head(self, member_id: &MemberId) -> Version {
+        let added = self.view.added_so_far(member_id).unwrap_or(Version::MAX);
+        self.applied_head(member_id).min(added)
+    }
+
     /// Finds a write that `token` lists but this node lacks, and returns its journal and version.
     /// Skips members that have stopped or were removed from the cluster, because their missing
     /// entries may never arrive.
     pub(super) fn missing_version(self, token: &CausalToken) -> Option<(MemberId, Version)> {
         let is_missing = |&(journal, version): &(&MemberId, Version)| {
-            self.applied_head(journal) < version
+            self.shown_head(journal) < version
                 && !self.view.has_stopped(journal)
                 && !self.replication.is_forgotten(journal)
         };

@@ -323,7 +323,7 @@ impl Node {
             Wait::CatchUp { behind: (journal, demanded), .. } => {
                 let journal = journal.clone();
                 let demanded = *demanded;
-                let here = self.cluster().applied_head(&journal);
+                let here = self.cluster().shown_head(&journal);
                 Reply::CatchUp(Err(WaitError::NotCaughtUp { journal, here, demanded }))
             }
             Wait::Leave => self.departure.reply(&cluster!(self), &self.adoption),

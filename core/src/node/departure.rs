@@ -41,7 +41,8 @@ impl Departure {
     }
 
     /// Returns the reason to exit, once the connected peers know that this node has left, and the
-    /// exit would lose no journal entries.
+    /// exit would lose no journal entries. A leave that no user has requested has no request that
+    /// could time out, so it also ends at its deadline.
     pub(super) fn exit_reason(
         &self,
         cluster: &Cluster<'_>,
@@ -49,8 +50,10 @@ impl Departure {
     ) -> Option<ExitReason> {
         let is_acknowledged =
             || self.unaware(cluster).is_empty() && self.unshared(cluster, adoption).is_empty();
-        let may_exit =
-            cluster.presence == MemberPhase::Left && (cluster.me.is_none() || is_acknowledged());
+        let deadline = cluster.supervisor.runs().leave_timer().deadline();
+        let is_late = self.reason.is_some() && deadline <= cluster.now;
+        let may_exit = cluster.presence == MemberPhase::Left
+            && (cluster.me.is_none() || is_late || is_acknowledged());
         may_exit.then(|| self.reason.clone().unwrap_or(ExitReason::Left))
     }
 

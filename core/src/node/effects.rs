@@ -44,7 +44,7 @@ use crate::types::{Blob, ChildKey, Generation, MemberId, MemberKey, NodeId};
 use crate::wire::entry::{
     DeletionReason, Entry as _, GivenUpEntry, KeptNameEntry, Key, MemberPhase, SharedKey,
 };
-use crate::wire::message::{Envelope, Message};
+use crate::wire::message::{ChunkRequest, Envelope, Message};
 
 /// The number of effects (actions that the node's state machines request) between two checks for an
 /// endless loop. If the queues of effects have not shrunk since the last check, two state machines
@@ -62,10 +62,7 @@ const FOLLOW_UPS: [FollowUp; 4] = [
     ),
     (|node| node.readiness.is_copying(), Node::check_bootstrap),
     (Node::is_placement_view_outdated, Node::handle_members),
-    (
-        |node| node.announcement.presence() != MemberPhase::Active && !node.has_stopped,
-        Node::check_leave,
-    ),
+    (|node| node.announcement.presence() != MemberPhase::Active, Node::check_leave),
 ];
 
 impl Node {
@@ -75,14 +72,14 @@ impl Node {
         let mut checked = 0;
         loop {
             self.carry_out_effects();
-            if self.add_configured_value() {
+            if self.has_stopped {
+                return;
+            } else if self.add_configured_value() {
                 // Apply this value before adding the next, since it counts towards the metadata
                 // limit of its registry.
             } else if let Some((_, follow_up)) = follow_ups.find(|(is_due, _)| is_due(self)) {
                 follow_up(self);
-            } else if !self.has_stopped
-                && let Some(id) = self.requests.reopen_outdated(&cluster!(self), &mut checked)
-            {
+            } else if let Some(id) = self.requests.reopen_outdated(&cluster!(self), &mut checked) {
                 self.check_requests([id]);
             } else {
                 return;
@@ -113,7 +110,11 @@ impl Node {
     fn carry_out_up_to(&mut self, rounds: u64) -> bool {
         let steps_max = self.steps_max();
         for _ in 0..rounds {
-            if self.carry_out_next() || self.handle_shared_change() || self.report_given_up() {
+            if self.has_stopped {
+                // An effect has stopped the node, and nothing may follow its `Output::Exit`.
+                return true;
+            } else if self.carry_out_next() || self.handle_shared_change() || self.report_given_up()
+            {
                 // Run `handle_shared_change` before assigning children to nodes. Placement must
                 // skip the nodes on which a child has exceeded its restart budget, and
                 // `handle_shared_change` updates the list of those nodes.
@@ -136,10 +137,7 @@ impl Node {
                     steps += conflicts.notify_due(own, steps_max - steps);
                 });
                 self.steps = steps;
-            } else if !self.placement_view.has_changed()
-                && !self.has_stopped
-                && self.supervisor.may_move(&self.config)
-            {
+            } else if !self.placement_view.has_changed() && self.supervisor.may_move(&self.config) {
                 self.steps += 1;
                 self.with_supervisor(Supervisor::move_next);
             } else if !self.readiness.is_copying()
@@ -162,7 +160,9 @@ impl Node {
     /// Carries out the next effect. Returns `false` if no effect is pending. This method never
     /// assigns children to nodes.
     pub(super) fn carry_out_next(&mut self) -> bool {
-        if let Some(output) = self.membership.poll_output() {
+        if self.has_stopped {
+            return false;
+        } else if let Some(output) = self.membership.poll_output() {
             self.carry_out_membership(output);
         } else if let Some(output) = self.replication.poll_output() {
             let steps_max = self.steps_max();
@@ -182,7 +182,7 @@ impl Node {
         true
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    pub(super) fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Put { key, value } => {
                 let own = self.me.as_ref().and_then(|me| self.replication.value(me, &key));
@@ -196,6 +196,10 @@ impl Node {
                 self.replication.delete(&key, reason.byte());
             }
             Effect::SendToIncarnation { to, message } => self.send_to_incarnation(&to, message),
+            Effect::RequestChunk { from, id } => {
+                let request = ChunkRequest { id, head: self.replication.head() };
+                self.send_to_incarnation(&from, Message::ChunkRequest(request));
+            }
             Effect::Emit(output) => self.emit(output),
             Effect::Starting { number, rank_inputs } => {
                 self.registry.handle_starting(number, rank_inputs);

@@ -147,5 +147,5 @@ fn member_entry<'a>(cluster: Cluster<'a>, node: &NodeId) -> Option<(&'a MemberId
     let member_id = table.current(node)?;
     let version = cluster.version_of(member_id, &Key::Member)?;
     let is_alive = table.member(node)?.status == MemberStatus::Alive;
-    (is_alive && version <= cluster.applied_head(member_id)).then_some((member_id, version))
+    (is_alive && version <= cluster.shown_head(member_id)).then_some((member_id, version))
 }

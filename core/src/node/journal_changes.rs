@@ -1,6 +1,6 @@
 //! Passes each change of a journal, local or remote, to the parts that derive state from it.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use crate::api::{Output, ViewChange};
@@ -224,7 +224,11 @@ impl Node {
             Key::Merged(loser, number) => {
                 let is_ours = self.me.as_ref().is_some_and(|me| me.key() == loser);
                 if let Some(entry) = decode(shown).filter(|_| is_ours) {
-                    self.conflicts.handle_merged(member_id, number, entry, &mut self.effects);
+                    // Release the loser now. If the same delta also ends the child, the node would
+                    // otherwise report the merged state as lost.
+                    let mut effects = VecDeque::new();
+                    self.conflicts.handle_merged(member_id, number, entry, &mut effects);
+                    effects.into_iter().for_each(|effect| self.carry_out(effect));
                 }
             }
             Key::Group(scope, group, number) if before.is_some() || shown.is_some() => {
@@ -408,6 +412,9 @@ impl Node {
             let has_stopped = self.view.has_stopped(&member_id);
             let after = Some(&value).filter(|_| !has_stopped);
             self.handle_owned(&member_id, key, (Some(&value), after), DeletionReason::NodeLost);
+        }
+        if !self.view.is_outdated(&member_id) {
+            self.check_journal_requests(&member_id);
         }
         true
     }

@@ -298,3 +298,21 @@ impl Node {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::node::tests::{bootstrap_node, member, peers};
+
+    /// The client admits the same incarnation again if the members still count it.
+    #[test]
+    fn client_that_starts_over_forgets_which_members_have_stopped() {
+        let mut node = bootstrap_node();
+        let me = node.me.clone().unwrap();
+        let peer = member(1, 1);
+        peers::join(&mut node, &peer);
+        node.retire(&peer);
+        assert!(node.view.has_stopped(&peer));
+        node.drop_copies(&me);
+        assert!(!node.view.has_stopped(&peer));
+    }
+}

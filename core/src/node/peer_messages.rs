@@ -15,7 +15,7 @@ use crate::quorum::Mode;
 use crate::spec::VoterSet;
 use crate::types::{MemberId, NodeId};
 use crate::wire::message::{
-    Ack, ChunkId, Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Hello, Message,
+    Ack, ChunkRequest, Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Hello, Message,
     Operation, Refusal, StateChunk, StateId,
 };
 
@@ -205,6 +205,7 @@ impl Node {
                 self.check_replicated_requests(from);
             }
             Message::RowRequest(keys) => self.membership.handle_row_request(from.node(), &keys),
+            Message::Retired(keys) => self.membership.handle_retired(&keys),
             Message::Rows(rows) => {
                 self.replication.handle_rows(now, from, &rows);
                 self.membership.handle_rows(&rows);
@@ -220,7 +221,7 @@ impl Node {
             Message::LoserState(offer) => {
                 self.with_conflicts(|conflicts, own| conflicts.handle_offer(own, from, offer));
             }
-            Message::ChunkRequest(id) => self.send_chunk(from, id),
+            Message::ChunkRequest(request) => self.send_chunk(from, request),
             Message::StateChunk(chunk) => self.handle_chunk(from, chunk),
             Message::Forward(forward) => self.handle_forward(from, forward),
             Message::Forwarded(forwarded) => {
@@ -285,10 +286,12 @@ impl Node {
         self.check_replicated_requests(from);
     }
 
-    fn send_chunk(&mut self, to: &MemberId, id: ChunkId) {
-        match id.state {
-            StateId::Moved(..) => self.with_runs(|runs, context| runs.send_chunk(context, to, id)),
-            StateId::Lost(..) => self.conflicts.send_chunk(to, id, &mut self.effects),
+    fn send_chunk(&mut self, to: &MemberId, request: ChunkRequest) {
+        match request.id.state {
+            StateId::Moved(..) => {
+                self.with_runs(|runs, context| runs.send_chunk(context, to, request));
+            }
+            StateId::Lost(..) => self.conflicts.send_chunk(to, request.id, &mut self.effects),
         }
     }
 

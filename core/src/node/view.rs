@@ -69,6 +69,12 @@ impl View {
         self.outdated.contains_key(member_id)
     }
 
+    /// Returns up to which version the view shows the entries of `member_id`, if that member has
+    /// just come up and the view has yet to add the rest.
+    pub(super) fn added_so_far(&self, member_id: &MemberId) -> Option<Version> {
+        self.outdated.get(member_id).copied().filter(|_| self.visible.contains(member_id))
+    }
+
     /// Returns whether the view reflects all entries that this node has received.
     pub(super) fn is_current(&self) -> bool {
         self.backlog.is_empty() && self.outdated.is_empty()

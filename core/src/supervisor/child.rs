@@ -45,6 +45,10 @@ impl ChildClaim {
         self.entry.rank_inputs.rank(&self.member_id)
     }
 
+    fn runs_under_lease(&self) -> bool {
+        self.entry.running && self.entry.rank_inputs.ballot.is_some()
+    }
+
     /// Returns the record that this node keeps after the claim is deleted. `released` is the reason
     /// for the deletion.
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
@@ -372,8 +376,12 @@ impl Child {
     /// moves since the last failover. The next start counts if it is a failover or a move.
     pub(super) fn succession(&self) -> (StartReason, u32, u64) {
         let Some(last) = self.last_claim() else { return (StartReason::Fresh, 0, 0) };
-        let is_lost =
-            matches!(last.released, DeletionReason::NodeLost | DeletionReason::LeaseExpired);
+        // While this node was cut off, another one can have run the child, and now moves it back.
+        // That claim is deleted before this node sees it, so only its state tells of the move.
+        let has_run_since =
+            || self.open_handovers().any(|it| last.claimed_at < it.entry.stamp.wall());
+        let is_lost = last.released == DeletionReason::NodeLost
+            || last.released == DeletionReason::LeaseExpired && !has_run_since();
         if is_lost || self.has_lost_state() {
             (StartReason::FailedOver, last.takeovers.saturating_add(1), 0)
         } else {
@@ -612,35 +620,51 @@ impl Child {
         let (place, before) = self.claims.take(|claim| claim.member_id == *member_id).unzip();
         if let Some(entry) = entry {
             self.ballot = self.ballot.max(entry.rank_inputs.ballot.unwrap_or(0));
-            if before.is_none() {
-                self.record_move(member_id, &entry);
+            match before {
+                None => self.record_move(member_id, &entry),
+                // A journal keeps only the last write of a key, so a request for the next lease can
+                // hide that this one has ended. A later deletion replaces this record.
+                Some(before) if before.runs_under_lease() && !entry.running => {
+                    self.record_deletion(&before, DeletionReason::LeaseExpired);
+                }
+                Some(_) => {}
             }
             let claim = ChildClaim { member_id: member_id.clone(), entry, visible };
             self.claims.insert(place.unwrap_or(self.claims.len()), claim);
-        } else if let Some(deleted) = before.map(|claim| claim.deleted(why))
-            && why != DeletionReason::Ungranted
-            && self.generations.end_of(deleted.generation).is_none()
-            && self.deleted_claim.as_ref().is_none_or(|last| {
-                last.epoch <= deleted.epoch
-                    // A claim can outlive a later one: it has won a conflict, or its node has
-                    // joined too late to see the later one. Its move is still the latest event.
-                    || last.has_rival && matches!(why, DeletionReason::Moved | DeletionReason::Left)
-                    || last.generation != deleted.generation
-                        && !self.generations.is_active(last.generation)
-            })
-        {
-            // Skip a claim that never got its lease (`Ungranted`), because no process ran under
-            // that claim.
-            let last = self.deleted_claim.take().filter(|it| it.generation == deleted.generation);
-            // Keep the loss, because the target of the move can withdraw its claim after it.
-            let state_lost_at = last.as_ref().and_then(|last| last.state_lost_at);
-            let epoch = last.map_or(0, |last| last.epoch).max(deleted.epoch);
-            self.deleted_claim = Some(Box::new(DeletedClaim { epoch, state_lost_at, ..deleted }));
+        } else if let Some(before) = before {
+            if why != DeletionReason::Ungranted {
+                self.record_deletion(&before, why);
+            } else if before.runs_under_lease() {
+                // The reason belongs to a later request, which this node has never seen.
+                self.record_deletion(&before, DeletionReason::LeaseExpired);
+            }
         }
         if let Some(deleted) = &mut self.deleted_claim {
             let is_rival = |claim: &ChildClaim| claim.visible && claim.entry.epoch < deleted.epoch;
             deleted.has_rival |= self.claims.iter().any(is_rival);
         }
+    }
+
+    /// Remembers that `claim` was deleted, unless a later claim has been deleted before.
+    fn record_deletion(&mut self, claim: &ChildClaim, why: DeletionReason) {
+        let deleted = claim.deleted(why);
+        let is_active = |claim: &DeletedClaim| self.generations.is_active(claim.generation);
+        let is_latest = self.deleted_claim.as_deref().is_none_or(|last| {
+            // A claim can arrive without its generation. It says nothing about the known ones.
+            last.epoch <= deleted.epoch && (is_active(&deleted) || !is_active(last))
+                // A claim can outlive a later one: it has won a conflict, or its node has joined
+                // too late to see the later one. Its move is still the latest event.
+                || last.has_rival && matches!(why, DeletionReason::Moved | DeletionReason::Left)
+                || last.generation != deleted.generation && !is_active(last)
+        });
+        if !is_latest || self.generations.end_of(deleted.generation).is_some() {
+            return;
+        }
+        let last = self.deleted_claim.take().filter(|it| it.generation == deleted.generation);
+        // Keep the loss, because the target of the move can withdraw its claim after it.
+        let state_lost_at = last.as_ref().and_then(|last| last.state_lost_at);
+        let epoch = last.map_or(0, |last| last.epoch).max(deleted.epoch);
+        self.deleted_claim = Some(Box::new(DeletedClaim { epoch, state_lost_at, ..deleted }));
     }
 
     /// Records that the member `by` has assigned the child to the member named in `entry`. `entry`

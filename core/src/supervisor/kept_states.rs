@@ -1,6 +1,7 @@
 //! The source of a move: keeps the final state of a child until its next process has received it.
 
 use crate::api::{Event, StateLoss};
+use crate::crdt::Version;
 use crate::effect::Effect;
 use crate::spec::Requirement;
 use crate::supervisor::Context;
@@ -10,7 +11,7 @@ use crate::supervisor::transfers::send_chunk;
 use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Generation, Map, MemberId, Time};
 use crate::wire::entry::{DeletionReason, HandoverEntry, Key};
-use crate::wire::message::{ChunkId, StateId};
+use crate::wire::message::{ChunkRequest, StateId};
 
 /// The final states of children that are moving away from this node. This node keeps each state so
 /// that the child's next node can fetch it.
@@ -30,9 +31,9 @@ struct KeptState {
     since: Time,
     /// The ballot of the lease that the child held when it produced the state.
     ballot: Option<u64>,
-    /// The member that last received a chunk of this state, and the time at which it requested that
-    /// chunk.
-    target: Option<(MemberId, Time)>,
+    /// The member that last received a chunk of this state, and the version of its journal when it
+    /// requested that chunk.
+    target: Option<(MemberId, Version)>,
     /// The number of chunks that were sent at least once.
     chunks_sent: u64,
 }
@@ -119,24 +120,23 @@ impl KeptStates {
         context: &mut Context<'_>,
         leave: &mut LeaveTimer,
         to: &MemberId,
-        id: ChunkId,
+        ChunkRequest { id, head }: ChunkRequest,
     ) {
         let StateId::Moved(scope, child, number) = id.state else { return };
         let key = (scope, child);
         let state = self.states.get_mut(&(key, number));
         let Some(state) = state else { return };
         let Some(child) = context.children.child(&key) else { return };
-        let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
-            // `target` is the last member to which this node sent a chunk of the state. Ignore
-            // requests from other members while `target` claims the child. Also ignore them for one
-            // heartbeat interval after sending the chunk, because the claim may still be in
-            // transit.
-            let is_recent = context.now.since(*at) < context.config.heartbeat_interval;
-            let has_claim = || child.visible_claims().any(|claim| claim.member_id == *target);
-            target != to && (is_recent || has_claim())
+        // Two processes that start from one state would count it twice when they merge. So the
+        // state is reserved while its last recipient claims the child. That claim can arrive long
+        // after the request, so only the recipient's journal can tell that there is none.
+        let is_reserved = state.target.as_ref().is_some_and(|(target, head)| {
+            let table = context.membership.table();
+            let may_claim = table.closed(target) < *head || child.claim_of(target).is_some();
+            target != to && may_claim && table.is_heard(target)
         });
         let Some(send) = send_chunk(to, id, &state.bytes).filter(|_| !is_reserved) else { return };
-        state.target = Some((to.clone(), context.now));
+        state.target = Some((to.clone(), head));
         if state.chunks_sent <= id.index {
             state.chunks_sent = id.index.saturating_add(1);
             leave.record_progress(context.now);

@@ -352,9 +352,16 @@ impl Supervisor {
         }
         let key = instance.key;
         let is_first = !instance.has_run_here();
-        self.placer.contention_mut().forget(key);
-        self.runs.handle_granted(context, number, until);
         let child = context.children.child(&key).expect("claimed children are known");
+        // A claim can wait for its lease while another node runs the child, and moves or loses it.
+        // The claim then has the wrong reason, and this node may not see that node's state yet.
+        let is_outdated = instance.reason != child.succession().0
+            || !context.candidate_set.cluster_health().is_informed;
+        self.placer.contention_mut().forget(key);
+        if is_first && is_outdated {
+            return self.runs.withdraw_request(context, number);
+        }
+        self.runs.handle_granted(context, number, until);
         // Schedule rebalancing if the hash ring prefers another node for the child. Skip a child
         // with another placement strategy, because the journal entry with that strategy's choice
         // may be gone.
@@ -380,8 +387,21 @@ impl Supervisor {
         is_outbid: bool,
     ) {
         let Some(instance) = self.runs.instances().get(number) else { return };
-        if instance.phase == RunPhase::AwaitingLease {
-            self.placer.contention_mut().back_off(context, instance.key, ballot, is_outbid);
+        if instance.phase != RunPhase::AwaitingLease {
+            return;
+        }
+        let contention = self.placer.contention_mut();
+        // The requests of a node that was cut off can leave a high ballot with the voters. That
+        // must not turn a restart into a failover, which would reset the restart budget and drop
+        // a kept state. Only the first refusal is retried like this, so rivals still back off.
+        let keeps_claim = is_outbid
+            && instance.has_run_here()
+            && instance.claim.rank_inputs.ballot != Some(u64::MAX)
+            && contention.refused_ballot(instance.key) == 0;
+        contention.back_off(context, instance.key, ballot.max(1), is_outbid);
+        if keeps_claim {
+            self.runs.raise_ballot(context, number, ballot);
+        } else {
             self.runs.withdraw_request(context, number);
         }
     }

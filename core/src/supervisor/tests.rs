@@ -1,31 +1,36 @@
 //! Tests of the parts of the supervisor, each without a node.
 
 use alloc::collections::{BTreeMap, VecDeque};
+use core::time::Duration;
 
-use crate::api::{Config, Event, Output, ProcessEvent, StateLoss};
+use crate::api::{Config, Event, Output, ProcessEvent, StartReason, StateLoss, StopReason};
 use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::leases::LeaseHolder;
 use crate::membership::Membership;
+use crate::placement::Cordon;
 use crate::placement::candidates::{CandidateSet, ClusterHealth};
 use crate::quorum::{Mode, Quorums};
 use crate::replication::shared_entries::SharedEntries;
-use crate::spec::{ChildOutcome, ChildSpec, Restart, Voters};
-use crate::supervisor::fetches::Fetches;
+use crate::spec::{ChildOutcome, ChildSpec, Placement, Restart, Voters};
+use crate::supervisor::fetches::{Fetches, abort};
 use crate::supervisor::instances::{Instance, RunPhase};
 use crate::supervisor::kept_states::KeptStates;
 use crate::supervisor::leave_timer::LeaveTimer;
 use crate::supervisor::moves::Moves;
 use crate::supervisor::placer::Placer;
+use crate::supervisor::planner::MovePlanner;
 use crate::supervisor::{Children, Context, Instances, Runs};
 use crate::testing::network::{address, id, member};
+use crate::types::limits::HANDOVERS_MAX;
 use crate::types::{
     Blob, ChildId, ChildKey, Generation, HybridClock, Random, Scope, Stamp, TableSecret, Time,
+    WallTime,
 };
 use crate::wire::entry::{
     ClaimEntry, DeletionReason, EndedEntry, Entry as _, HandoverEntry, Key, MemberEntry, SpecEntry,
 };
-use crate::wire::message::{ChunkId, ClaimKey, Message, StateId};
+use crate::wire::message::{ChunkId, ChunkRequest, ClaimKey, StateId};
 
 fn key(child: u8) -> ChildKey {
     (Scope::named("default"), ChildId::from_bytes([child; 16]))
@@ -38,6 +43,7 @@ struct Scene {
     children: Children,
     claim_index: ClaimIndex,
     candidates: CandidateSet,
+    membership: Membership,
     is_leaving: bool,
     numbers: u64,
     /// The effects of the last call of [`Scene::act`].
@@ -61,8 +67,10 @@ impl Scene {
         candidates.update(now, &[id(0), id(1)].iter().map(|node| (node, &entry)).collect(), health);
         let effects = VecDeque::new();
         let claim_index = ClaimIndex::new(TableSecret::NONE);
+        let membership = Membership::new(&config, "rule", Random::new(1), now);
         Self {
             now,
+            membership,
             config,
             children,
             claim_index,
@@ -83,7 +91,7 @@ impl Scene {
             children: &self.children,
             claim_index: &self.claim_index,
             candidate_set: &self.candidates,
-            membership: &Membership::new(&self.config, "rule", Random::new(1), self.now),
+            membership: &self.membership,
             leases: &LeaseHolder::new(Voters::new([]), self.now),
             quorums: &Quorums::new(&BTreeMap::new(), self.now),
             shared_entries: &SharedEntries::default(),
@@ -149,6 +157,43 @@ fn first_chunk() -> ChunkId {
     ChunkId { state: StateId::Moved(key(1).0, key(1).1, 1), index: 0 }
 }
 
+/// The node sees neither the claim of the member that ran the child meanwhile, nor its deletion.
+#[test]
+fn state_that_is_offered_after_an_expired_lease_makes_the_next_start_a_move() {
+    for (offered_at, reason) in [(0, StartReason::FailedOver), (1, StartReason::Moved)] {
+        let mut scene = Scene::new();
+        let claim = scene.instance().claim;
+        let offer = HandoverEntry {
+            generation: claim.generation(),
+            stamp: Stamp::first_of(WallTime::from_millis(offered_at)),
+            ballot: Some(2),
+            bytes: 1,
+            includes: <_>::default(),
+            taken_over: None,
+        };
+        scene.children.change(key(1), |child| {
+            child.set_claim(&member(0, 1), Some(claim), true, DeletionReason::Ended);
+            child.set_claim(&member(0, 1), None, true, DeletionReason::LeaseExpired);
+            child.set_handover((&member(1, 1), 1), Some(offer), true, DeletionReason::Ended);
+            assert_eq!(child.succession().0, reason);
+        });
+    }
+}
+
+#[test]
+fn claim_of_an_unknown_generation_does_not_make_the_next_start_fresh() {
+    let mut scene = Scene::new();
+    let known = scene.instance().claim;
+    let unknown = ClaimEntry { creator: member(2, 1).key(), epoch: 2, ..known.clone() };
+    scene.children.change(key(1), |child| {
+        for (incarnation, claim) in [(1, known), (2, unknown)] {
+            child.set_claim(&member(1, incarnation), Some(claim), true, DeletionReason::Ended);
+            child.set_claim(&member(1, incarnation), None, false, DeletionReason::NodeLost);
+        }
+        assert_eq!(child.succession().0, StartReason::FailedOver);
+    });
+}
+
 #[test]
 fn instances_are_indexed_by_their_phase() {
     let mut instances = Instances::default();
@@ -183,12 +228,25 @@ fn kept_state_goes_to_one_member_at_a_time() {
     let instance = scene.instance();
     let leave = &mut LeaveTimer::default();
     scene.act(|context| kept.keep(context, 1, &instance, Blob::from("state")));
-    // The member 1 never claims the child, so its reservation ends after a heartbeat interval.
-    for (ms, node, is_sent) in [(0, 1, true), (499, 2, false), (500, 2, true), (501, 1, false)] {
-        scene.now = Time::from_millis(ms);
-        scene.act(|context| kept.send_chunk(context, leave, &member(node, 1), first_chunk()));
-        assert_eq!(scene.effects.len(), usize::from(is_sent), "at {ms} ms");
-    }
+    let mut is_sent = |scene: &mut Scene, node| {
+        let request = ChunkRequest { id: first_chunk(), head: 7 };
+        scene.act(|context| kept.send_chunk(context, leave, &member(node, 1), request));
+        !scene.effects.is_empty()
+    };
+    assert!(scene.membership.handle_known_incarnation(&member(1, 1), Duration::ZERO));
+    assert!(is_sent(&mut scene, 1) && is_sent(&mut scene, 1));
+
+    scene.now = Time::from_millis(60_000);
+    scene.membership.handle_closed(&member(1, 1), 6);
+    assert!(!is_sent(&mut scene, 2), "the claim of the member 1 may be in transit");
+    scene.membership.handle_closed(&member(1, 1), 7);
+    scene.claim_elsewhere(key(1), instance.claim.clone(), true);
+    assert!(!is_sent(&mut scene, 2), "the member 1 claims the child");
+    scene.children.change(key(1), |child| {
+        child.set_claim(&member(1, 1), None, true, DeletionReason::Ungranted)
+    });
+    assert!(is_sent(&mut scene, 2), "the member 1 has withdrawn its claim");
+    assert!(is_sent(&mut scene, 1), "the member 2 is not up");
 }
 
 #[test]
@@ -216,9 +274,7 @@ fn latest_state_is_fetched_while_its_source_is_up() {
     assert!(!scene.act(|context| fetches.fetch_latest(context, &instance)), "there is no state");
     [2, 3, 1].into_iter().for_each(|node| scene.offer(node, true));
     assert!(scene.act(|context| fetches.fetch_latest(context, &instance)));
-    let to = member(3, 1);
-    let message = Message::ChunkRequest(first_chunk());
-    assert_eq!(scene.effects, [Effect::SendToIncarnation { to, message }]);
+    assert_eq!(scene.effects, [Effect::RequestChunk { from: member(3, 1), id: first_chunk() }]);
     for (node, must_withdraw) in [(2, false), (3, true)] {
         scene.offer(node, false);
         assert_eq!(scene.act(|context| fetches.check(context, &instance)), must_withdraw);
@@ -413,5 +469,83 @@ fn last_replacement_of_the_arguments_counts_even_if_its_clock_is_behind() {
         let rule = &scene.config.rule;
         scene.children.set_spec(rule, &member(0, 1), &member(node, 1), generation, Some(&entry));
         assert_eq!(current(&scene).args(), Blob::from(args));
+    }
+}
+
+#[test]
+fn slow_fetch_is_aborted_only_after_the_failure_timeout() {
+    let mut scene = Scene::new();
+    let instance = Instance { phase: RunPhase::Fetching, ..scene.instance() };
+    scene.claim_elsewhere(key(1), instance.claim.clone(), true);
+    let timeout = scene.config.failure_timeout;
+    for (silence, is_aborted) in [(timeout / 2, false), (timeout, true)] {
+        let abort = scene.act(|context| abort(context, &instance, &member(0, 1), silence));
+        assert_eq!(abort.is_some(), is_aborted, "after {silence:?}");
+    }
+}
+
+#[test]
+fn strategy_moves_no_child_to_a_closed_node() {
+    let mut scene = Scene::new();
+    let spec = ChildSpec { placement: Placement::Random, ..ChildSpec::new("cart", "") };
+    let spec = SpecEntry::new(spec).encode();
+    let me = member(0, 1);
+    let generation = (key(1), Generation::default());
+    scene.children.set_spec(&scene.config.rule, &me, &me, generation, Some(&spec));
+    let target = |scene: &Scene| {
+        let here = id(0);
+        MovePlanner::new(&scene.children, &scene.candidates, &scene.config, Some(&here))
+            .preferred_node(key(1), &here)
+    };
+    assert_eq!(target(&scene), Some(id(1)));
+    scene.candidates.restrictions.cordons.insert(id(1), Cordon::Closed);
+    assert_eq!(target(&scene), None);
+}
+
+/// A member keeps a second state if the child returns to it, and leaves before the first has moved.
+#[test]
+fn member_offers_further_states_of_a_child_up_to_the_limit() {
+    let mut scene = Scene::new();
+    let is_full =
+        |scene: &Scene, node| scene.children.child(&key(1)).unwrap().is_full_for(&member(node, 1));
+    (1..HANDOVERS_MAX).for_each(|node| scene.offer(node, true));
+    assert!(!is_full(&scene, 1));
+    scene.offer(HANDOVERS_MAX, true);
+    assert!(is_full(&scene, 1) && !is_full(&scene, 0));
+}
+
+/// A parent that resumes from its own state waits for its nested children before it leaves.
+#[test]
+fn state_survives_a_start_that_fails_while_its_stop_is_deferred() {
+    let mut scene = Scene::new();
+    let mut runs = Runs::default();
+    scene.act(|context| runs.claim(context, key(1), 0));
+    runs.instances_mut().change(1, |instance| {
+        instance.own_state = Some(Blob::from("state"));
+        instance.deferred_stop = Some((Time::from_millis(5_000), StopReason::Leaving));
+    });
+    let failed = ProcessEvent::StartFailed { reason: "no database".into() };
+    scene.act(|context| runs.handle_process(context, 1, failed));
+    assert!(runs.kept().contains(key(1)));
+    assert_eq!(runs.instances().len(), 0);
+}
+
+/// The member 1 has lost its lease, and has asked for it again in vain. A temporary child that
+/// seemed fresh would run a second time.
+#[test]
+fn later_request_does_not_hide_that_a_lease_has_ended() {
+    for is_request_seen in [false, true] {
+        let mut scene = Scene::new();
+        let mut claim = scene.instance().claim;
+        claim.rank_inputs.ballot = Some(1);
+        scene.claim_elsewhere(key(1), claim.clone(), true);
+        if is_request_seen {
+            scene.claim_elsewhere(key(1), ClaimEntry { running: false, ..claim }, true);
+        }
+        let (reason, ..) = scene.children.change(key(1), |child| {
+            child.set_claim(&member(1, 1), None, true, DeletionReason::Ungranted);
+            child.succession()
+        });
+        assert_eq!(reason, StartReason::FailedOver);
     }
 }

@@ -76,8 +76,7 @@ impl Transfer {
     }
 
     fn request(&self) -> Effect {
-        let message = Message::ChunkRequest(self.next_chunk());
-        Effect::SendToIncarnation { to: self.from.clone(), message }
+        Effect::RequestChunk { from: self.from.clone(), id: self.next_chunk() }
     }
 }
 
@@ -294,6 +293,21 @@ mod tests {
         effects.clear();
         transfers.retry(now, Duration::from_millis(100), effects);
         assert_eq!(effects.len(), 1);
+    }
+
+    #[test]
+    fn queued_transfer_is_not_stalled_while_others_get_chunks() {
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
+        let a = member(0, 1);
+        for child in [1, 2] {
+            transfers.begin(Time::ZERO, child, (a.clone(), STATE), 2 * CHUNK_BYTES_MAX, 1, effects);
+        }
+        let now = Time::from_millis(10_000);
+        transfers.handle_chunk(now, (&a, 1), chunk(0, CHUNK_BYTES_MAX), effects);
+        let second = Duration::from_secs(1);
+        assert_eq!(transfers.stalled(now, second).count(), 0);
+        assert_eq!(transfers.stalled(now + second, second).count(), 2);
     }
 
     #[test]

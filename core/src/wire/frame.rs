@@ -65,7 +65,7 @@ macro_rules! message_types {
 
 message_types! {
     Control: 2 Welcome, 3 Heartbeat, 7 Ack, 12 RowRequest, 13 Rows, 18 Excluded, 19 LeaseRequest,
-        20 LeaseReply, 21 VoterSet, 22 Proposal, 23 Vote;
+        20 LeaseReply, 21 VoterSet, 22 Proposal, 23 Vote, 26 Retired;
     Bulk: 4 Digest, 5 Need, 6 Delta, 8 ConflictNotice, 9 LoserState, 10 Forward, 11 Forwarded,
         15 Probe, 16 Condition, 24 ChunkRequest, 25 StateChunk;
 }

@@ -82,9 +82,12 @@ pub enum Message {
     /// Answers [`Message::Proposal`].
     Vote(Vote),
     /// Requests a part of the state of a moving child.
-    ChunkRequest(ChunkId),
+    ChunkRequest(ChunkRequest),
     /// Answers [`Message::ChunkRequest`].
     StateChunk(StateChunk),
+    /// Names incarnations that have left or were removed, although the receiver's heartbeats still
+    /// report on them.
+    Retired(Vec<MemberKey>),
 }
 
 /// A greeting: the sender's clocks, and the settings that must be the same on all nodes.
@@ -354,6 +357,14 @@ pub struct ChunkId {
     pub state: StateId,
     /// The position of the chunk in the state, counted from 0.
     pub index: u64,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct ChunkRequest {
+    pub id: ChunkId,
+    /// The latest version of the sender's journal. Once the receiver has copied that far, it knows
+    /// whether the sender claims the child.
+    pub head: Version,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use ordu_core::crdt::{Delta, DeltaEntry, Journal, Written};
 use ordu_core::internal::message::{
-    Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, Digest,
-    DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply,
-    LeaseRequest, LinkStatus, LoserState, Message, Need, Operation, Probe, Proposal, Refusal,
-    StateChunk, StateId, UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
+    Accepted, Ack, Ballot, CallFailure, ChunkId, ChunkRequest, ClaimKey, Condition, ConflictNotice,
+    Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello,
+    LeaseReply, LeaseRequest, LinkStatus, LoserState, Message, Need, Operation, Probe, Proposal,
+    Refusal, StateChunk, StateId, UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
 };
 use ordu_core::internal::{Arrival, Bundle, Peer, hash64, hash64_seeded, hash128};
 use ordu_core::messages::{AnswerWhen, CallInfo, EndReason, TraceContext};
@@ -135,9 +135,13 @@ fn messages(protocol: u16) -> Vec<Message> {
         Message::VoterSet(voter_set),
         Message::Proposal(Proposal { epoch: 2, ballot, nodes: Some(nodes) }),
         Message::Vote(Vote { epoch: 2, ballot, answer: VoteAnswer::Promised { accepted } }),
-        Message::ChunkRequest(chunk),
-        Message::ChunkRequest(ChunkId { state: StateId::Lost(2, 4), index: 3 }),
+        Message::ChunkRequest(ChunkRequest { id: chunk, head: 5 }),
+        Message::ChunkRequest(ChunkRequest {
+            id: ChunkId { state: StateId::Lost(2, 4), index: 3 },
+            head: 5,
+        }),
         Message::StateChunk(StateChunk { id: chunk, bytes: blob() }),
+        Message::Retired(vec![key]),
     ]
 }
 

@@ -70,10 +70,8 @@ const STRUCTURE: &[Row] = &[
         let child = child("unknown");
         let operation = Operation::Unregister { scope, name: name("cart"), number: c.cart.number };
         c.send(Message::Forward(Forward { id: 1, operation }));
-        c.send(Message::ChunkRequest(ChunkId {
-            state: StateId::Moved(scope, child, 1),
-            index: u64::MAX,
-        }));
+        let id = ChunkId { state: StateId::Moved(scope, child, 1), index: u64::MAX };
+        c.send(Message::ChunkRequest(ChunkRequest { id, head: u64::MAX }));
         c.send_data(67, &(c.a.key(), scope, name("room")), b"hello");
         assert_eq!(c.seen.deliveries, 0);
     }),

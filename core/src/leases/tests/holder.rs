@@ -115,7 +115,7 @@ fn unsuitable_reply_does_not_complete_a_majority() {
         ("incomplete", 300, 1, LeaseReply { parts: 2, ..grant(1) }),
         ("a part beyond the last", 300, 1, LeaseReply { part: 1, ..grant(1) }),
         ("too long", 300, 1, LeaseReply { part: 64, parts: 65, ..grant(1) }),
-        ("a refusal of the ballot", 300, 1, refusal(1, 0, 8)),
+        ("a promise to another node", 300, 1, refusal(1, 900, 8)),
         ("too late", 5_000, 1, grant(1)),
     ] {
         for is_first in [true, false] {
@@ -227,6 +227,14 @@ fn grants_of_two_voter_sets_do_not_add_up() {
     holder.handle_voters(at(20), Voters { epoch: 3, ..voters(1) });
     holder.expire_leases(at(5_010));
     assert_eq!(reports(&mut holder), [expired(1)]);
+}
+
+#[test]
+fn claim_that_one_voter_outbids_does_not_wait_for_a_voter_that_is_down() {
+    let mut holder = claiming(3);
+    answer(&mut holder, 0, &[0], &grant(1));
+    let outbid = LeaseOutput::Ungranted { number: 1, ballot: 20, is_outbid: true };
+    assert_eq!(answer(&mut holder, 0, &[1], &refusal(1, 0, 20)), [outbid]);
 }
 
 #[test]

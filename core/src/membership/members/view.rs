@@ -11,7 +11,7 @@ use crate::membership::members::{IncarnationRecord, Liveness, Members};
 use crate::membership::timeouts::Timeouts;
 use crate::quorum::Observation;
 use crate::ring::Weight;
-use crate::types::{Incarnation, MemberId, NodeId, Set, Time};
+use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::entry::{MemberEntry, MemberPhase};
 
 impl Members {
@@ -102,6 +102,12 @@ impl Members {
     /// the case if `member_id` is the current incarnation of its node, and is alive or suspect.
     pub(crate) fn is_visible(&self, member_id: &MemberId) -> bool {
         self.record(member_id).is_some_and(|record| record.state.is_up())
+    }
+
+    /// Returns whether `member_id` is up, or sends heartbeats again after it was down.
+    pub(crate) fn is_heard(&self, member_id: &MemberId) -> bool {
+        let record = self.record(member_id);
+        record.is_some_and(|record| !matches!(record.state, Liveness::Down | Liveness::Retired))
     }
 
     /// Iterates over the active members, ordered by id. Includes this node if `is_joined`. Omits
@@ -294,6 +300,14 @@ impl Members {
     /// Returns whether the latest incarnation of `node` is retired, and so can never return.
     pub(in crate::membership) fn is_retired(&self, node: &NodeId) -> bool {
         self.present(node).is_some_and(|record| record.state == Liveness::Retired)
+    }
+
+    pub(in crate::membership) fn has_retired(&self, key: MemberKey) -> bool {
+        self.incarnations.get(&key).is_some_and(|record| record.state == Liveness::Retired)
+    }
+
+    pub(in crate::membership) fn is_down(&self, key: MemberKey) -> bool {
+        self.incarnations.get(&key).is_some_and(|record| record.state == Liveness::Down)
     }
 
     pub(in crate::membership) fn is_leaving(&self, member_id: &MemberId) -> bool {

@@ -145,3 +145,21 @@ fn impossible_counter_in_a_welcome_is_ignored() {
     assert_eq!(cluster.live(1), [1, 2, 3].map(id));
     assert!(cluster.sees(2, &cluster.member_id(3)));
 }
+
+/// An honest peer can demand several new incarnations, but each ends all processes of the node.
+#[test]
+fn demands_for_new_incarnations_are_met_ever_more_slowly() {
+    let mut cluster = TestCluster::converged(1, 2);
+    let mut counters = Vec::new();
+    for _ in 0..25 {
+        let counter = cluster.member_id(1).incarnation().counter + 1;
+        cluster.of_mut(1).handle_welcome(&id(2), &Welcome { counter, ..Welcome::default() });
+        cluster.drain(1);
+        counters.push(cluster.member_id(1).incarnation().counter);
+        cluster.run_for(ms(1_000));
+    }
+    // The failure timeout is 3 s.
+    let changes = (1..counters.len()).filter(|second| counters[second - 1] < counters[*second]);
+    assert_eq!((counters[0], Vec::from_iter(changes)), (3, vec![3, 9, 21]));
+    assert_eq!(cluster.events(|event| matches!(event, Event::Refused { .. })), 0);
+}

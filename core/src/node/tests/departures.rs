@@ -1,7 +1,9 @@
 //! Whole nodes that leave, are drained or fall silent, and what the others learn of that.
 
 use super::*;
-use crate::api::{Event, MemberStatus, ProcessEvent, Replicas, Reply, StartedChild, StateLoss};
+use crate::api::{
+    Event, ExitReason, MemberStatus, ProcessEvent, Replicas, Reply, StartedChild, StateLoss,
+};
 use crate::placement::{Cordon, Rebalance};
 use crate::testing::hosts::{Host, Tap};
 use crate::testing::network::Network;
@@ -200,4 +202,38 @@ fn new_node_never_takes_a_long_silent_member_for_up() {
         assert!(matches!(status, None | Some(MemberStatus::Down)), "{status:?}");
     }
     assert_eq!(cluster.status(2, 1), Some(MemberStatus::Down));
+}
+
+/// The node 2 is cut off while a member list is in force, and so never sees that list.
+#[test]
+fn node_that_has_missed_a_removal_learns_of_it_from_its_peers() {
+    let mut cluster = Cluster::with_one_worker(|_| ());
+    (1..=2).for_each(|number| cluster.add_worker(number, |_| ()));
+    cluster.kill(1);
+    cluster.cut_link(0, 2);
+    cluster.run_for(ms(5_000));
+    for members in [Some([id(0), id(2)].into()), None] {
+        cluster
+            .submit(0, Command::SetMembers { members, in_advance: false, replicas: Replicas::One });
+    }
+    assert_eq!([cluster.status(0, 1), cluster.status(2, 1)], [None, Some(MemberStatus::Down)]);
+
+    cluster.heal();
+    cluster.run_for(ms(10_000));
+    assert_eq!([cluster.status(0, 1), cluster.status(2, 1)], [None, None]);
+}
+
+#[test]
+fn evicted_node_exits_although_a_peer_never_acknowledges_its_leave() {
+    let mut cluster = Cluster::with_one_worker(|_| ());
+    cluster.add_worker(1, |_| ());
+    cluster.delay_bulk(1, 0, ms(600_000));
+    cluster.submit(0, Command::Evict { node: id(1), at_once: false });
+    let has_exited = |cluster: &Cluster| {
+        cluster.log.iter().any(|(.., output)| *output == Output::Exit(ExitReason::Evicted))
+    };
+    cluster.run_for(ms(20_000));
+    assert!(!has_exited(&cluster));
+    cluster.run_for(ms(15_000));
+    assert!(has_exited(&cluster));
 }

@@ -3,7 +3,7 @@
 use alloc::format;
 
 use super::*;
-use crate::api::{Reply, StartReason};
+use crate::api::{Replicas, Reply, StartReason};
 use crate::spec::Restart;
 use crate::testing::hosts::{Host, Tap};
 use crate::testing::network::Network;
@@ -195,4 +195,38 @@ fn surveys_are_sent_only_while_they_can_delete_something() {
     cluster[0].tap.surveys = 0;
     assert_eq!(surveys_during(&mut cluster, 10_000), 0);
     assert!(cluster.has_end_records());
+}
+
+/// The view adds the entries of a returning member in batches. A reply in between would confirm a
+/// write that lookups do not show yet.
+#[test]
+fn reply_waits_until_the_view_shows_a_returning_member() {
+    let mut cluster = Cluster::of(2, 0);
+    let Reply::Spawn(Ok(process)) =
+        cluster.request(1, Command::Spawn { precedence: <_>::default() })
+    else {
+        panic!("the process does not start")
+    };
+    let replies = (0..5).map(|label| {
+        let name = Name::new(format!("{label}")).unwrap();
+        let (process, value, replicas) = (process.clone(), <_>::default(), Replicas::All);
+        cluster.request(1, Command::Register { scope: scope(), name, process, value, replicas })
+    });
+    let Some(Reply::Write(Ok(token))) = Vec::from_iter(replies).pop() else { panic!("no token") };
+
+    let now = cluster.now;
+    let node = &mut cluster[0].node;
+    node.set_visible(&process.member_id, false);
+    node.handle(now, Input::Tick);
+    assert_eq!(node.names().count(), 0);
+    node.config.tuning.batch_max = 1;
+    node.set_visible(&process.member_id, true);
+    let command = Command::CatchUp { token };
+    node.handle(now, Input::Request { request_id: 1, timeout: ms(1_000), command });
+    let reply = Output::Reply { request_id: 1, reply: Reply::CatchUp(Ok(())) };
+    let is_answered = (0..20).any(|_| {
+        node.handle(now, Input::Tick);
+        outputs(node).contains(&reply)
+    });
+    assert_eq!((is_answered, node.names().count()), (true, 5));
 }

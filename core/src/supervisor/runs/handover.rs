@@ -42,7 +42,7 @@ use crate::supervisor::runs::Runs;
 use crate::supervisor::{Children, Context};
 use crate::types::{Blob, ChildKey, MemberId, Time};
 use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, Key};
-use crate::wire::message::{ChunkId, StateChunk, StateId};
+use crate::wire::message::{ChunkRequest, StateChunk, StateId};
 
 impl Runs {
     /// Offers `state`, the final state of the process `number`, to the next process of its child.
@@ -89,8 +89,13 @@ impl Runs {
         self.fetches.len() + kept.count()
     }
 
-    pub(crate) fn send_chunk(&mut self, context: &mut Context<'_>, to: &MemberId, id: ChunkId) {
-        self.kept.send_chunk(context, &mut self.leave_timer, to, id);
+    pub(crate) fn send_chunk(
+        &mut self,
+        context: &mut Context<'_>,
+        to: &MemberId,
+        request: ChunkRequest,
+    ) {
+        self.kept.send_chunk(context, &mut self.leave_timer, to, request);
     }
 
     /// Starts the process `number`. First fetches the state of the child's earlier process, if that

@@ -47,6 +47,11 @@ impl Runs {
         &self.instances
     }
 
+    #[cfg(test)]
+    pub(super) fn instances_mut(&mut self) -> &mut Instances {
+        &mut self.instances
+    }
+
     pub(crate) fn kept(&self) -> &KeptStates {
         &self.kept
     }
@@ -184,6 +189,14 @@ impl Runs {
         if !needs_lease {
             self.start_or_delay(context, number, None);
         }
+    }
+
+    /// Requests the lease of the process `number` again, with a ballot above `refused`.
+    pub(super) fn raise_ballot(&mut self, context: &mut Context<'_>, number: u64, refused: u64) {
+        let mut instance = self.take(context, number).expect("the process is on this node");
+        let ballot = &mut instance.claim.rank_inputs.ballot;
+        *ballot = Some(refused).max(*ballot);
+        self.begin_run(context, number, instance);
     }
 
     /// Starts the process `number`, which has been granted a lease that expires at `until`.

@@ -112,13 +112,14 @@ impl Session {
     /// Returns when a frame arrives at `to`. `arrival` is when it would arrive if no earlier frame
     /// on `lane` held it up.
     fn arrival(&mut self, to: Host, lane: (Host, Lane), arrival: Time, in_order: bool) -> Time {
-        let last = self.last.entry(lane).or_default();
-        let mut arrival = after(self.opened[&to], arrival);
-        if in_order {
-            arrival = after(*last, arrival);
+        let arrival = after(self.opened[&to], arrival);
+        // A frame that others may overtake holds up none, even after its link has been repaired.
+        if !in_order {
+            return arrival;
         }
-        *last = arrival;
-        arrival
+        let last = self.last.entry(lane).or_default();
+        *last = after(*last, arrival);
+        *last
     }
 }
 
@@ -136,6 +137,7 @@ fn needs_session(message: &Message) -> bool {
         | Message::Heartbeat(_)
         | Message::RowRequest(_)
         | Message::Rows(_)
+        | Message::Retired(_)
         | Message::Digest(_)
         | Message::Need(_)
         | Message::Delta(_)

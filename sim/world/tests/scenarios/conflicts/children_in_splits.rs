@@ -218,3 +218,25 @@ fn cluster_survives_a_wild_network() {
         assert!(world.find(N3, "cart").is_some());
     }
 }
+
+/// One delta tells the loser's node of the merge and of the end of the child.
+#[test]
+fn merged_state_is_not_reported_as_lost_when_its_child_ends() {
+    for mut world in clusters(10, 2) {
+        let (child, winner) = place(&mut world, named("counter", "cart"));
+        let loser = others(&world, winner)[0];
+        split(&mut world, &[N1], &[N2]);
+        wait(&mut world, LONG, |world| world.running_child(child).len() == 2);
+        world.heal();
+        wait(&mut world, LONG, |world| {
+            events_of(world, winner).any(|event| matches!(event, Event::Conflict(_)))
+        });
+
+        world.cut_one_way(winner, loser);
+        world.request(winner, Command::Terminate { scope: scope(), child });
+        world.run_for(millis(100));
+        heal(&mut world);
+        assert_eq!(count_events(&world, |event| matches!(event, Event::Merged { .. })), 1);
+        assert_eq!(count_events(&world, |event| matches!(event, Event::StateLost { .. })), 0);
+    }
+}

@@ -60,6 +60,35 @@ fn children_fail_over_after_lease_expiry() {
     }
 }
 
+/// A voter whose clock was ahead has asked for the leases while it was cut off, so it remembers
+/// high ballots. With another voter down, each restart needs its grant.
+#[test]
+fn restart_overtakes_the_ballot_of_a_failed_claim() {
+    for seed in all_seeds(12) {
+        // The leases expire before the voter notices that it has lost its majority.
+        let patient = |_, config: &mut Config| config.failure_timeout = LEASE + secs(1);
+        let mut world = run_until_voters_grant(builder(seed, 3).configure(patient));
+        let children = start_leased(&mut world, 12);
+        let holder = home(&world, children[0]);
+        let [fast, dead] = others(&world, holder)[..] else { unreachable!() };
+        // The clocks of the other nodes follow a peer by one day at most.
+        world.set_wall_offset_ms(fast, 3 * 86_400_000);
+        isolate(&mut world, fast);
+        world.run_for(secs(15));
+        world.set_wall_offset_ms(fast, 0);
+        heal(&mut world);
+        world.kill(dead);
+        world.run_for(TAKEOVER);
+
+        for child in children_on(&world, holder, &children) {
+            in_less_than(&mut world, millis(50), |world| world.restart_child(holder, child))
+                .unwrap();
+            let last = world.runs().iter().rfind(|run| run.child == Some(child)).unwrap();
+            assert_eq!(last.reason, Some(StartReason::Restarted));
+        }
+    }
+}
+
 /// A leaving node releases its leases, so its children need not wait for the expiry.
 #[test]
 fn leaving_node_releases_its_leases() {
