@@ -39,6 +39,8 @@ pub(crate) struct Job<'a> {
     arguments: Vec<String>,
     /// Replaces the share of its seeds that a test runs in the gate.
     pub(crate) seed_factor: Option<&'static str>,
+    /// Replaces the first seed of a test.
+    seed_base: Option<u64>,
 }
 
 /// When a job counts as hanging.
@@ -72,7 +74,13 @@ pub(crate) enum Verdict {
 impl<'a> Job<'a> {
     pub(crate) fn test(program: &'a Program, test: &str) -> Self {
         let arguments = vec!["--exact".to_owned(), test.to_owned()];
-        Self { name: format!("{} {test}", program.name), program, arguments, seed_factor: None }
+        Self {
+            name: format!("{} {test}", program.name),
+            program,
+            arguments,
+            seed_factor: None,
+            seed_base: None,
+        }
     }
 
     /// Returns a job for a command of the world simulator, such as `run --seed 3`.
@@ -80,7 +88,22 @@ impl<'a> Job<'a> {
         let words = command.split(' ').chain(["--no-shrink", "--json", "--failures"]);
         let mut arguments = Vec::from_iter(words.map(String::from));
         arguments.push(scratch.join("failures").to_string_lossy().into_owned());
-        Self { name: format!("{} {command}", program.name), program, arguments, seed_factor: None }
+        Self {
+            name: format!("{} {command}", program.name),
+            program,
+            arguments,
+            seed_factor: None,
+            seed_base: None,
+        }
+    }
+
+    /// Returns this test with the seeds from `base` on.
+    pub(crate) fn with_seeds_from(&self, base: u64) -> Self {
+        Self {
+            name: format!("{} from seed {base}", self.name),
+            seed_base: Some(base),
+            ..self.clone()
+        }
     }
 
     /// Runs the job with `bugs` on. Keeps its files in the folder `scratch` meanwhile.
@@ -122,6 +145,7 @@ impl<'a> Job<'a> {
         command.current_dir(&self.program.folder).stdin(Stdio::null());
         command.env("ORDU_MUTANTS", Vec::from_iter(bugs.iter().map(usize::to_string)).join(","));
         command.envs(self.seed_factor.map(|factor| ("ORDU_SEED_FACTOR", factor)));
+        command.envs(self.seed_base.map(|base| ("ORDU_SEED_BASE", base.to_string())));
         command.env("CARGO_MANIFEST_DIR", &self.program.folder);
         // A test that runs cargo would build the copy again, with other settings. Now it fails.
         command.env("CARGO", "false");
@@ -200,7 +224,13 @@ mod tests {
         let folder = std::env::temp_dir();
         let program = Program { name: "sh".into(), executable: "sh".into(), folder };
         let arguments = vec!["-c".to_owned(), script.to_owned()];
-        let job = Job { name: String::new(), program: &program, arguments, seed_factor: None };
+        let job = Job {
+            name: String::new(),
+            program: &program,
+            arguments,
+            seed_factor: None,
+            seed_base: None,
+        };
         job.run(&[7], Limits { processor_seconds: 1.0, wall_seconds }, &program.folder).unwrap()
     }
 

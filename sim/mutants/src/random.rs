@@ -1,7 +1,8 @@
 //! The first layer of tests: random runs alone, within a budget of processor time.
 //!
 //! Its score says how much the simulation finds that nobody has thought of. The tests of whole
-//! nodes get their share of the budget first, and seeds of the world simulator get the rest.
+//! nodes and drivers get their share of the budget first, and seeds of the world simulator get the
+//! rest.
 
 use std::ops::Range;
 use std::sync::Mutex;
@@ -23,6 +24,13 @@ const WHOLE_NODES: [(&str, &str); 6] = [
     ("random_faults", "shell_is_right"),
     ("random_faults", "failure_repeats"),
 ];
+
+/// The tests of whole nodes repeat with further seeds, within this share of the budget. A world has
+/// neither a driver nor a shell, and its later seeds kill hardly any bug.
+const WHOLE_NODES_SHARE: f64 = 0.4;
+
+/// The distance between the first seeds of two repetitions.
+const SEED_STRIDE: u64 = 1_000;
 
 /// These seeds run before the tests of whole nodes. Dozens of bugs break almost any run, and to
 /// tell them apart takes hundreds of runs, which had better be short ones.
@@ -52,7 +60,9 @@ pub(crate) fn run(hunt: &Hunt, programs: &[Program], seconds: f64, threads: usiz
         }
         0.0 <= unreserved
     });
-    let reserved: f64 = tests.iter().map(|(_, baseline)| baseline.processor_seconds).sum();
+    let round: f64 = tests.iter().map(|(_, baseline)| baseline.processor_seconds).sum();
+    let repetitions = ((WHOLE_NODES_SHARE * seconds / round.max(1.0)) as u64).saturating_sub(1);
+    let reserved = round * (1 + repetitions) as f64;
 
     let world = programs::find(programs, WORLD)?;
     let seeds = Seeds { hunt, world, threads, samples: Mutex::default() };
@@ -60,6 +70,14 @@ pub(crate) fn run(hunt: &Hunt, programs: &[Program], seconds: f64, threads: usiz
     in_parallel(threads, tests.iter(), |(job, baseline)| {
         hunt.find_culprits(LAYER, job, baseline)?;
         hunt.journal().finish(&job.name, baseline.processor_seconds)
+    })?;
+    let repeated = (1..=repetitions).flat_map(|repetition| {
+        let base = repetition * SEED_STRIDE;
+        tests.iter().map(move |(job, baseline)| (job.with_seeds_from(base), baseline))
+    });
+    in_parallel(threads, repeated.filter(|(job, _)| hunt.needs(job)), |(job, first)| {
+        hunt.examine(LAYER, &job, job.limits_after(first))?;
+        hunt.journal().finish(&job.name, first.processor_seconds)
     })?;
     seeds.run(EARLY_SEEDS..u64::MAX, seconds)?;
 
