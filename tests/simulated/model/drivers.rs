@@ -72,6 +72,8 @@ fn shell_of(host: Host) -> Option<Rc<RefCell<Shell>>> {
 }
 
 impl Nodes for Drivers {
+    const REPORTS_GAPS: bool = true;
+
     fn request(
         &self,
         _: &Cluster,
@@ -244,8 +246,12 @@ impl Shell {
                     self.counters.clear();
                     return None;
                 }
+                Output::Gap { number } => {
+                    let member_id = self.driver.node().member_id().unwrap().clone();
+                    with_record(|record| record.gaps.push(ProcessId { member_id, number }));
+                }
                 // A counter does all its work at once, so its lease cannot expire in between.
-                Output::Gap { .. } | Output::Renew { .. } => {}
+                Output::Renew { .. } => {}
                 Output::Persist { .. } => unreachable!("the voters have no storage"),
             }
         }

@@ -55,7 +55,8 @@ async fn check(seed: u64, mut cluster: Simulated<impl Nodes>) -> CheckResult {
     faults::run(&mut cluster).await?;
     model.resume(&mut cluster).await?;
     model.check(&mut cluster, STEPS).await?;
-    model.clear(&mut cluster).await
+    model.clear(&mut cluster).await?;
+    model.shut_down(&mut cluster).await
 }
 
 fn check_seeds<N: Nodes>(boot: impl Fn(&Log, Settings) -> Simulated<N> + Copy + Send + 'static) {

@@ -17,6 +17,8 @@ pub(super) struct Record {
     pub(super) sums: BTreeMap<ProcessId, u64>,
     /// The starts that the model has not taken yet.
     pub(super) starts: Vec<ProcessStart>,
+    /// The processes that were told of a gap, and that the model has not taken yet.
+    pub(super) gaps: Vec<ProcessId>,
     /// Each number that some counter has added.
     pub(super) added: BTreeSet<u64>,
 }

@@ -22,6 +22,9 @@ use crate::harness::CONVERGENCE_TIMEOUT;
 
 /// The nodes on the machines of a cluster, as the application on each machine sees its own.
 pub(super) trait Nodes {
+    /// See [`Layout::reports_gaps`].
+    const REPORTS_GAPS: bool;
+
     /// Returns the answer, or waits forever if the machine is killed first.
     fn request(
         &self,
@@ -71,7 +74,7 @@ impl<N: Nodes> Simulated<N> {
         for host in HOSTS {
             configs.insert(host, self.inspect(host, |node| node.config().clone()).await);
         }
-        Layout { configs, retries_calls: true }
+        Layout { configs, retries_calls: true, reports_gaps: N::REPORTS_GAPS }
     }
 
     pub(super) fn has_node(&self, host: Host) -> bool {
@@ -144,6 +147,10 @@ impl<N: Nodes> Subject for Simulated<N> {
 
     fn take_starts(&mut self) -> Vec<ProcessStart> {
         with_record(|record| std::mem::take(&mut record.starts))
+    }
+
+    fn take_gaps(&mut self) -> Vec<ProcessId> {
+        with_record(|record| std::mem::take(&mut record.gaps))
     }
 
     fn sums(&self) -> BTreeMap<ProcessId, u64> {

@@ -120,6 +120,9 @@ fn describe(node: NodeBuilder, settings: Settings) -> NodeBuilder {
 }
 
 impl Nodes for WholeNodes {
+    /// Only a subscription reports gaps, and a counter is an ordinary member of its groups.
+    const REPORTS_GAPS: bool = false;
+
     fn request(
         &self,
         cluster: &Cluster,

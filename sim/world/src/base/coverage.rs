@@ -40,7 +40,7 @@ catalog! {
         AskedToConverge = "L10",
         /// a request is answered
         Reply = "L11",
-        /// a cluster with the usual intervals is idle
+        /// a cluster is idle
         Idle = "L12",
         /// a node without a fault is audited
         FaultlessMembers = "L13",
@@ -176,6 +176,10 @@ catalog! {
         ClockReport = "S56",
         /// a node reports the loss of a child's state
         ReportedLoss = "S57",
+        /// a node starts a child that it has seen run
+        LaterStart = "S59",
+        /// a node requests a chunk of a state without a fault
+        FaultlessChunk = "S60",
     }
 }
 

@@ -46,7 +46,7 @@ const PROMISES: &[Promise] = &[
         .says("after a successful registration all nodes show the name and its process"),
     promise("L4", Liveness, "ordu_core::Holder").says("every visible name has a running holder"),
     promise("L5", Liveness, "ordu_core::ViewChange")
-        .says("all nodes show the same names, groups, children and metadata"),
+        .says("all nodes show the same content, and give operators the same answers"),
     promise("L6", Liveness, "ordu_core::Command::Start")
         .says("every accepted child runs exactly once, on its assigned node if it may move"),
     promise("L7", Liveness, "ordu_core::Mode::Exclusive")
@@ -60,7 +60,7 @@ const PROMISES: &[Promise] = &[
     promise("L11", Liveness, "ordu_core::Input::Request")
         .says("each request gets a reply by its deadline"),
     promise("L12", Liveness, "ordu_core::Config")
-        .says("a converged cluster sends no entries, and at most 500 bytes a second over a link"),
+        .says("a converged cluster sends what its timers demand: 500 bytes a second over a link"),
     promise("L13", Liveness, "ordu_core::Config::failure_timeout")
         .says("without a fault no node is suspected; a single dead node is soon reported down"),
     promise("L16", Liveness, "ordu_core::Command::Leave")
@@ -69,8 +69,9 @@ const PROMISES: &[Promise] = &[
         .says("without a fault or a leave no write times out"),
     promise("L18", Liveness, "ordu_core::Mode::Quorum")
         .says("nodes agree on their quorum, as its rule says, and without one no child runs"),
-    promise("L19", Liveness, "ordu_core::Command::Terminate")
-        .says("soon after its end, a child occurs nowhere in the memory of any node"),
+    promise("L19", Liveness, "ordu_core::Command::Terminate").says(
+        "an ended child soon occurs nowhere in memory, and an emptied node is like a new one",
+    ),
     promise("S1", Safety, "ordu_core::crdt::JournalCopy")
         .says("the copy of a journal on a node only grows, until the node forgets it"),
     promise("S2", Safety, "ordu_core::crdt::Journal")
@@ -118,7 +119,7 @@ const PROMISES: &[Promise] = &[
     promise("S23", Safety, "ordu_core::Mode::Exclusive")
         .says("a node releases the lease of a child only after the process has ended"),
     promise("S26", Safety, "ordu_core::Input::Request")
-        .says("each request gets one reply, from the same node and of the matching type"),
+        .says("each request gets one reply of the matching type, and nothing follows an exit"),
     promise("S28", Bounds, "ordu_core::internal::Tables")
         .says("the tables of a node are bounded by its requests, children and names"),
     promise("S28", Bounds, "ordu_core::limits")
@@ -170,4 +171,8 @@ const PROMISES: &[Promise] = &[
     promise("S57", Safety, "ordu_core::Event::StateLost").says("each reported loss is real"),
     promise("S58", Safety, "ordu_world::model")
         .says("a healthy cluster gives the replies, views and events of a sequential model"),
+    promise("S59", Safety, "ordu_core::StartReason")
+        .says("a node calls a start fresh only if it has never shown a process of that child"),
+    promise("S60", Bounds, "ordu_core::Output::Send")
+        .says("without a fault, no node repeats or aborts the fetch of a state"),
 ];

@@ -37,6 +37,13 @@ pub(super) fn views_match_the_state(world: &WorldState) -> CheckResult {
         check_equal(host, "metadata", &view.metadata, node.metadata())?;
         let members = node.members().map(|(id, member)| (id.clone(), member));
         check_equal(host, "member", &view.members, members)?;
+        for &(scope, child) in view.children.keys() {
+            if let Some(down) = node.given_up_by(scope, child).find(|by| view.up(by).is_none()) {
+                return Err(format!(
+                    "{host} says that {down} has given up {child}, but it is down"
+                ));
+            }
+        }
     }
     Ok(())
 }

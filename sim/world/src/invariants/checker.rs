@@ -188,7 +188,7 @@ impl Checker {
     #[track_caller]
     pub(crate) fn end_idle_check(&mut self, world: &WorldState) {
         world.timeline.count_if(self.idle_traffic.is_some(), Precondition::Idle);
-        if let Some(Err(reason)) = self.idle_traffic.take().map(|of| of.check(world.now())) {
+        if let Some(Err(reason)) = self.idle_traffic.take().map(|of| of.check(world)) {
             world.violate("L12", reason);
         }
     }

@@ -155,6 +155,8 @@ fn all_invariants() -> Vec<Watch> {
         watch::<children::s55_ended_children_never_return::ReplacedMetadataNeverReturns>("S55"),
         watch::<members::s56_honest_peers_are_not_blamed::HonestPeersAreNotBlamed>("S56"),
         watch::<children::s57_reported_losses_are_real::ReportedLossesAreReal>("S57"),
+        watch::<children::s59_fresh_starts_are_first::FreshStartsAreFirst>("S59"),
+        watch::<traffic::s60_fetches_need_no_retry::FetchesNeedNoRetry>("S60"),
     ]
 }
 

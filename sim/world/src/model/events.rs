@@ -71,6 +71,12 @@ pub(super) struct Events {
     allowed: Vec<(Host, Report)>,
     /// The children whose moves, conflicts and merges the model cannot predict.
     unpredictable: BTreeSet<ChildId>,
+    /// The processes that must learn of a gap in the publications to their groups.
+    due_gaps: BTreeSet<ProcessId>,
+    /// The processes that may learn of further gaps.
+    allowed_gaps: BTreeSet<ProcessId>,
+    /// Whether a fault can make any process miss publications.
+    may_lose_publications: bool,
     /// All events since the step began.
     seen: Vec<(Host, Event)>,
 }
@@ -91,6 +97,28 @@ impl Events {
 
     pub(super) fn ignore_handovers_of(&mut self, child: ChildId) {
         self.unpredictable.insert(child);
+    }
+
+    pub(super) fn expect_gap(&mut self, process: &ProcessId) {
+        self.due_gaps.insert(process.clone());
+        self.allowed_gaps.insert(process.clone());
+    }
+
+    pub(super) fn allow_gaps(&mut self) {
+        self.may_lose_publications = true;
+    }
+
+    pub(super) fn handle_gap(&mut self, process: &ProcessId) -> CheckResult {
+        self.due_gaps.remove(process);
+        if self.may_lose_publications || self.allowed_gaps.contains(process) {
+            return Ok(());
+        }
+        Err(format!("{process} learns of a gap, although it has missed no publication"))
+    }
+
+    /// Records that `process` has ended, so that it needs to learn of no gap.
+    pub(super) fn handle_end(&mut self, process: &ProcessId) {
+        self.due_gaps.remove(process);
     }
 
     fn is_ignored(&self, event: &Event) -> bool {
@@ -121,6 +149,9 @@ impl Events {
 
     /// Fails if an expected event has not occurred yet.
     pub(super) fn check_complete(&self) -> CheckResult {
+        if let Some(process) = self.due_gaps.first() {
+            return Err(format!("{process} does not learn that it may have missed publications"));
+        }
         match self.due.first() {
             None => Ok(()),
             Some((Some(host), report)) => Err(format!("{host} does not report {report:?}")),

@@ -23,6 +23,7 @@ mod steps;
 mod subject;
 mod trial;
 
+use ordu_core::Mode;
 use ordu_core::internal::Random;
 use ordu_sim::internal::CheckResult;
 
@@ -91,6 +92,20 @@ impl Model {
         self.state = State::default();
         let result = self.trial(subject).resume().await;
         result.map_err(|reason| format!("at the end, {reason}"))
+    }
+
+    /// Makes all nodes of an empty cluster leave, while children run. Does nothing unless the mode
+    /// lets children run without a majority.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a leave loses a state that another node could take, or conceals a loss.
+    pub async fn shut_down(&mut self, subject: &mut impl Subject) -> CheckResult {
+        if self.layout.mode() != Mode::Eventual {
+            return Ok(());
+        }
+        let result = self.trial(subject).shut_down().await;
+        result.map_err(|reason| format!("in the shutdown, {reason}"))
     }
 
     /// Returns the steps that have been taken, without those that were impossible at the time.

@@ -23,6 +23,7 @@ impl<S: Subject> Trial<'_, S> {
         self.adopt(&self.subject.view(host))?;
         self.remove_foreign_entries().await?;
         self.subject.take_starts();
+        self.subject.take_gaps();
         self.subject.take_events();
         self.settle(PROMPT).await
     }

@@ -22,6 +22,8 @@ pub(super) struct State {
     pub(super) metadata: BTreeMap<Name, Blob>,
     /// The machines without a node, each with the status that the others show for it, if any.
     pub(super) absent: BTreeMap<Host, Option<MemberStatus>>,
+    /// Whether a machine has ever crashed without closing its connections.
+    pub(super) has_silent_crash: bool,
     /// The machine that a partition separates from all others.
     pub(super) isolated: Option<Host>,
     /// The children that the isolated machine has stopped. It keeps their names with their states.

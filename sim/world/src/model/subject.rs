@@ -61,6 +61,12 @@ pub trait Subject {
     /// [`sums`](Self::sums), these come from the processes, and not from their nodes.
     fn take_starts(&mut self) -> Vec<ProcessStart>;
 
+    /// Returns the processes that were told of a gap in the publications to their groups, since the
+    /// last call. See [`Layout::reports_gaps`].
+    fn take_gaps(&mut self) -> Vec<ProcessId> {
+        Vec::new()
+    }
+
     /// Returns every process that runs, with its sum.
     fn sums(&self) -> BTreeMap<ProcessId, u64>;
 
@@ -76,6 +82,12 @@ pub trait Subject {
     /// Returns the text of the arguments of a counter, from the form in which nodes store them.
     fn args_as_text(&self, stored: &Blob) -> Blob {
         stored.clone()
+    }
+
+    /// Returns whether a node on `host` has sent forged messages. Its peers then may believe that
+    /// it holds writes which it has never received.
+    fn has_lied(&self, _host: Host) -> bool {
+        false
     }
 
     /// Writes a line into the trace of the run.
@@ -168,6 +180,8 @@ pub struct Layout {
     pub configs: BTreeMap<Host, Config>,
     /// Whether a call waits while its child moves. The router alone leaves that to its shell.
     pub retries_calls: bool,
+    /// Whether a process in a group learns when it may have missed publications.
+    pub reports_gaps: bool,
 }
 
 impl Layout {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use ordu_core::internal::Random;
 use ordu_core::messages::EndReason;
-use ordu_core::{Blob, Command, ProcessId, Reply, StartReason};
+use ordu_core::transport::RejectionKind;
+use ordu_core::{Blob, Command, Event, ProcessId, Reply, StartReason};
 use ordu_sim::Host;
 use ordu_sim::internal::{CheckResult, compare, one_of};
 
@@ -182,7 +183,18 @@ impl<S: Subject> Trial<'_, S> {
         for monitor in self.monitors.iter_mut().filter(|monitor| monitor.process == *process) {
             monitor.reasons = reasons.to_vec();
         }
+        self.events.handle_end(process);
         self.dead.push(process.clone());
+    }
+
+    /// Records that a member goes down, after which no process knows what it has published last.
+    pub(super) fn expect_gaps(&mut self) {
+        self.events.allow_gaps();
+        let subscribers = self.state.counters.iter().filter(|counter| !counter.groups.is_empty());
+        for process in subscribers.filter_map(Counter::process).filter(|_| self.layout.reports_gaps)
+        {
+            self.events.expect_gap(process);
+        }
     }
 }
 
@@ -232,7 +244,15 @@ impl<S: Subject> Trial<'_, S> {
         for start in self.subject.take_starts() {
             self.handle_start(start)?;
         }
-        let mut events = self.subject.take_events().into_iter();
+        for process in self.subject.take_gaps() {
+            self.events.handle_gap(&process)?;
+        }
+        // A handshake that such a crash has interrupted times out in a later step.
+        let is_late = |event: &Event| {
+            self.state.has_silent_crash
+                && matches!(event, Event::HandshakeFailed { kind: RejectionKind::TimedOut, .. })
+        };
+        let mut events = self.subject.take_events().into_iter().filter(|(_, it)| !is_late(it));
         events.try_for_each(|(host, event)| self.events.handle(host, event))
     }
 
@@ -264,6 +284,9 @@ impl<S: Subject> Trial<'_, S> {
         self.events.expect(host_of(&old), report);
         self.expect_end(&old, &[EndReason::Stopped]);
         let counter = self.state.child_mut(child);
+        if self.layout.reports_gaps && !counter.groups.is_empty() {
+            self.events.expect_gap(&process);
+        }
         counter.place = Place::Runs(process);
         counter.inherited = counter.names.keys().cloned().collect();
         Ok(())

@@ -11,7 +11,6 @@ use ordu_sim::internal::{Ending, Fate, pairs};
 use crate::base::coverage::Precondition;
 use crate::base::shorthands::{name, scope};
 use crate::invariants::convergence::{self, Core};
-use crate::invariants::members::s56_honest_peers_are_not_blamed::REFUSES_INCARNATIONS;
 use crate::plan::{Plan, Profile};
 use crate::run::restrictions::lift_restrictions;
 use crate::state::requests::REQUEST_TIMEOUT;
@@ -149,15 +148,10 @@ impl Finale<'_> {
         }
     }
 
-    /// Restarts the nodes that cannot rejoin by themselves, as the guide tells operators: one of
-    /// two that have evicted each other, and one that has twice missed its removal from the list.
+    /// Restarts one of two nodes that have evicted each other, as the guide tells operators.
     fn restart_if_locked_out(&mut self, core: &Core) {
         for (a, b) in pairs(&Vec::from_iter(core.hosts.clone()), &self.world.up()) {
-            let is_refused = self.has_reported(a, |event| {
-                let Event::Refused { reason, .. } = event else { return false };
-                reason.contains(REFUSES_INCARNATIONS)
-            });
-            if a != b && self.has_retired(b, a) && (is_refused || self.has_retired(a, b)) {
+            if a != b && self.has_retired(b, a) && self.has_retired(a, b) {
                 self.world.restart(a);
             }
         }
@@ -169,11 +163,7 @@ impl Finale<'_> {
             return false;
         };
         let retired = Event::MemberRetired { member_id };
-        self.has_reported(by, |event| *event == retired)
-    }
-
-    fn has_reported(&self, by: Host, is_wanted: impl Fn(&Event) -> bool) -> bool {
-        self.world.events().iter().any(|(_, host, event)| *host == by && is_wanted(event))
+        self.world.events().iter().any(|(_, host, event)| *host == by && *event == retired)
     }
 
     /// Checks that the core is still converged.
@@ -244,11 +234,16 @@ impl Finale<'_> {
             self.world.violate("L3", reason);
         }
         // If the voters would lose their majority without this node, it waits for other voters and
-        // then reports `LeasesExpire`.
-        let is_needed = self.world.node(host).and_then(Node::voter_set).is_some_and(|voters| {
-            let up = core.hosts.iter().filter(|host| voters.nodes.contains(&host.id()));
-            voters.nodes.contains(&host.id()) && up.count() == voters.nodes.len() / 2 + 1
-        });
+        // then reports `LeasesExpire`. A change of the voters that has timed out can still take
+        // effect during the leave.
+        let is_needed = |world: &World| {
+            let mut sets = core.hosts.iter().filter_map(|host| world.node(*host)?.voter_set());
+            sets.any(|voters| {
+                let up = core.hosts.iter().filter(|host| voters.nodes.contains(&host.id()));
+                voters.nodes.contains(&host.id()) && up.count() == voters.nodes.len() / 2 + 1
+            })
+        };
+        let was_needed = is_needed(self.world);
         let earlier_events = self.world.events().len();
         let leave = self.world.request_within(host, Command::Leave, CONVERGENCE_TIMEOUT);
         let is_emptied = |world: &World| {
@@ -259,11 +254,13 @@ impl Finale<'_> {
             world.reply(leave).is_some() || !keeps_state && children.all(|run| run.host != host)
         };
         if !self.world.run_until(CONVERGENCE_TIMEOUT, is_emptied) {
-            // Each move resets the timeout of the leave, so wait a full timeout from the last move.
-            let mut events = self.world.events()[earlier_events..].iter();
-            let last = events
-                .rfind(|(_, of, event)| *of == host && matches!(event, Event::StateMoved { .. }));
-            let rest = last.map(|(at, ..)| (*at + CONVERGENCE_TIMEOUT).since(self.world.now()));
+            // The end of each stop and of each move resets the timeout of the leave.
+            let moves = self.world.events()[earlier_events..].iter();
+            let moves = moves
+                .filter(|(_, of, event)| *of == host && matches!(event, Event::StateMoved { .. }));
+            let stops = self.world.runs().iter().filter(|run| run.host == host);
+            let last = moves.map(|(at, ..)| *at).chain(stops.filter_map(|run| run.ended)).max();
+            let rest = last.map(|at| (at + CONVERGENCE_TIMEOUT).since(self.world.now()));
             self.world.run_until(rest.unwrap_or_default(), is_emptied);
         }
         // By now the node has sent its announcement, and no peer has received it.
@@ -276,15 +273,23 @@ impl Finale<'_> {
         // Without pushes, the announcement waits for the next digest.
         let is_pushed = self.plan.profile != Profile::DigestsOnly;
         let most = if is_pushed { LEAVE_TIMEOUT } else { REQUEST_TIMEOUT };
-        let most = if is_needed { CONVERGENCE_TIMEOUT } else { most };
-        self.world.run_until(most, |world| world.reply(leave).is_some());
+        let has_replied = |world: &World| world.reply(leave).is_some();
+        self.world.run_until(most, has_replied);
+        let is_needed = was_needed || is_needed(self.world);
+        if is_needed {
+            self.world.run_until(CONVERGENCE_TIMEOUT, has_replied);
+        }
         let reply = self.world.reply(leave);
         // Only a child that fails, or that cannot run on another node, may lose its state.
-        let runs_without_state = self.world.events()[earlier_events..].iter().any(|(.., event)| {
-            let Event::StateLost { child: Some(child), reason, .. } = event else { return false };
-            *reason != StateLoss::Failed
-                && self.world.running_child(*child).iter().any(|host| core.hosts.contains(host))
-        });
+        let runs_without_state =
+            self.world.events()[earlier_events..].iter().any(|(_, of, event)| {
+                let Event::StateLost { child: Some(child), reason, .. } = event else {
+                    return false;
+                };
+                *of == host
+                    && *reason != StateLoss::Failed
+                    && self.world.running_child(*child).iter().any(|host| core.hosts.contains(host))
+            });
         let has_left =
             matches!(reply, Some(Reply::Leave(Ok(()) | Err(LeaveError::StateLost { .. }))))
                 || is_needed && reply == Some(&Reply::Leave(Err(LeaveError::LeasesExpire)));

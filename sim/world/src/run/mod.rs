@@ -8,11 +8,13 @@
 //!    final fault. The core must converge in time, and stay converged.
 //! 4. All machines are repaired, and the model checks the answers again.
 //! 5. All children end, after which the nodes must forget them and become idle.
+//! 6. The nodes leave one after the other.
 
 pub(crate) mod coverage;
 mod digests;
 mod ending;
 mod healthy;
+mod memory;
 mod restrictions;
 mod subject;
 mod tally;

@@ -33,7 +33,7 @@ enum Pending {
 /// Returns the machines of `world`, and their settings.
 pub(super) fn layout_of(world: &World) -> Layout {
     let configs = world.hosts.iter().map(|(host, state)| (*host, state.config().clone()));
-    Layout { configs: configs.collect(), retries_calls: false }
+    Layout { configs: configs.collect(), retries_calls: false, reports_gaps: false }
 }
 
 impl<'a> WorldSubject<'a> {
@@ -148,6 +148,10 @@ impl Subject for WorldSubject<'_> {
 
     fn inject(&mut self, fault: &Fault) {
         self.world.inject(fault);
+    }
+
+    fn has_lied(&self, host: Host) -> bool {
+        self.world.has_lied(host)
     }
 
     fn note(&mut self, text: &str) {

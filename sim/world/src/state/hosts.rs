@@ -343,6 +343,10 @@ impl HostState {
         let mut outputs = Vec::new();
         while let Some(output) = running.machine.poll_output() {
             timeline.record(host, TraceEvent::Output(Cow::Borrowed(&output)));
+            if let Some(Output::Exit(_)) = outputs.last() {
+                timeline
+                    .violate("S26", format!("after its exit, {host} has the output {output:?}"));
+            }
             outputs.push(output);
             if outputs.len() > OUTPUTS_MAX + OUTPUTS_PER_CHILD_MAX * children {
                 let reason = format!("one input of {host} caused {} outputs", outputs.len());

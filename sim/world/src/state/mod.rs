@@ -55,6 +55,7 @@ pub struct WorldState {
     deaths: Vec<(Host, Time)>,
     /// The numbers of faults and of deaths at the last moment at which the cluster was healthy.
     when_healthy: (u64, usize),
+    was_healthy: bool,
     /// The machines that have sent a Byzantine message.
     liars: BTreeSet<Host>,
 }
@@ -264,6 +265,7 @@ impl WorldState {
             events: Vec::new(),
             deaths: Vec::new(),
             when_healthy: (0, 0),
+            was_healthy: false,
             liars: BTreeSet::new(),
         }
     }
@@ -315,6 +317,12 @@ impl WorldState {
     /// was last healthy. Nodes may have left.
     pub(crate) fn is_faultless(&self) -> bool {
         self.recent_faults() == 0 && self.is_lan()
+    }
+
+    /// Returns whether the cluster has been declared healthy, and has had neither a fault nor a
+    /// change of its members since.
+    pub(crate) fn is_undisturbed(&self) -> bool {
+        self.was_healthy && self.recent_deaths().is_empty() && self.is_faultless()
     }
 
     pub(crate) fn has_lied(&self, host: Host) -> bool {
@@ -384,6 +392,7 @@ impl WorldState {
     /// Records that the whole cluster has recovered from all faults so far.
     pub(crate) fn set_healthy(&mut self) {
         self.when_healthy = (self.faults(), self.deaths.len());
+        self.was_healthy = true;
     }
 
     pub(crate) fn record_lie(&mut self, host: Host) {
@@ -403,7 +412,8 @@ impl WorldState {
     /// not notified.
     pub(crate) fn end_node(&mut self, host: Host, silent: bool) {
         self.deaths.push((host, self.now()));
-        let known = self.children_known_to(|other| other != host);
+        let known =
+            self.children_known_to(|other| other != host && !self.oracle.is_isolated(other));
         self.oracle.handle_death(host, self.processes.running(), &known);
         self.processes.end_all(host, self.now());
         self.oracle.children.handle_abandoned(&self.requests.abandon(host));

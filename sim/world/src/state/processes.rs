@@ -241,6 +241,14 @@ impl Processes {
         true
     }
 
+    /// Records that the child of a process is given the number in `bytes`.
+    pub(crate) fn record_delivery(&mut self, (host, number): ProcessKey, bytes: &Blob) {
+        if let (Some(child), Some(more)) = (self.child_of(host, number), number_in(bytes)) {
+            let sum = self.delivered.entry(child).or_default();
+            *sum = sum.saturating_add(more);
+        }
+    }
+
     pub(crate) fn deliver(
         &mut self,
         (host, number): ProcessKey,
@@ -248,10 +256,7 @@ impl Processes {
         call: Option<CallId>,
         timeline: &mut Timeline,
     ) {
-        if let (Some(child), Some(more)) = (self.child_of(host, number), number_in(&payload)) {
-            let sum = self.delivered.entry(child).or_default();
-            *sum = sum.saturating_add(more);
-        }
+        self.record_delivery((host, number), &payload);
         match self.live.get_mut(&(host, number)) {
             None => answer(host, call, Err(CallFailure::NoProcess), timeline),
             Some(process) if process.phase == Phase::Running => {

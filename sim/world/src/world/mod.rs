@@ -11,7 +11,8 @@ use std::time::Duration;
 use ordu_core::messages::{RouterInput, RouterOutput};
 use ordu_core::wire::{self, Plane};
 use ordu_core::{
-    Blob, Command, Event as NodeEvent, Input, Output, ProcessEvent, Reply, Start, Time, VoterStore,
+    Blob, Command, Event as NodeEvent, Input, Node, Output, ProcessEvent, Reply, Start, Time,
+    VoterStore,
 };
 use ordu_sim::Host;
 
@@ -190,11 +191,14 @@ impl World {
         has_events
     }
 
-    /// Flushes every node that has received an input. Returns whether there was one.
+    /// Flushes every node that has received an input, and asks for it. Like a shell, the world
+    /// omits all other flushes, so a node that forgets to ask is late. Returns whether there was one.
     fn flush(&mut self) -> bool {
         let hosts = self.state.event_queue().unflushed();
         for &host in &hosts {
-            self.deliver_input(host, Input::Flush);
+            if self.running(host).machine().node().is_none_or(Node::wants_flush) {
+                self.deliver_input(host, Input::Flush);
+            }
             self.state.host_mut(host).set_flushed();
         }
         !hosts.is_empty()
@@ -386,6 +390,12 @@ impl World {
                 self.state.processes.stop((host, number), reason, grace, &mut self.state.timeline);
             }
             Output::Merge { number, state } => {
+                // The conflict precedes its merge. Over a name, two different children can meet.
+                if let Some((_, _, NodeEvent::Conflict(conflict))) = self.events().last()
+                    && conflict.winner.origin.id != conflict.loser.origin.id
+                {
+                    self.state.processes.record_delivery((host, number), &state);
+                }
                 if !self.state.processes.merge(host, number, &state) {
                     let remark = format!("the state for process {number} arrived too late");
                     return self.state.timeline.remark(host, &remark);

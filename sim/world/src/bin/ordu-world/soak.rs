@@ -1,10 +1,12 @@
 //! `ordu-world soak`: runs many plans.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
+use std::sync::Mutex;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use ordu_sim::Class;
+use ordu_sim::internal::locked;
 use ordu_world::Check;
 use ordu_world::soak::{SoakOptions, SoakSummary};
 use serde_json::json;
@@ -29,7 +31,12 @@ pub(crate) fn soak(args: &Args) -> Outcome {
         SoakOptions { seeds: base..base.saturating_add(seeds), choice, jobs: args.jobs() };
     eprintln!("running {seeds} seeds from {base}, commit {commit}");
     let bar = progress_bar(seeds);
+    let shown = Mutex::new(BTreeSet::new());
     let summary = ordu_world::soak::soak(&options, |summary| {
+        // A soak can take hours, so each failed seed is named at once.
+        for seed in summary.failures.keys().filter(|seed| locked(&shown).insert(**seed)) {
+            bar.suspend(|| eprintln!("the seed {seed} has failed"));
+        }
         bar.set_position(summary.tally.runs);
         bar.set_message(format!("{} failed", summary.failures.len()));
         if bar.is_hidden() && summary.tally.runs.is_multiple_of(PROGRESS_EVERY) {

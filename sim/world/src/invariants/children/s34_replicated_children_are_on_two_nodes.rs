@@ -23,6 +23,8 @@ pub(crate) struct ReplicatedChildrenAreOnTwoNodes {
     witnesses: BTreeMap<ChildId, BTreeMap<Generation, BTreeSet<Host>>>,
     /// The children that a caller asked to end.
     ended: BTreeSet<ChildId>,
+    /// Whether another member was up when the current input began.
+    had_company: bool,
 }
 
 /// A request to end a child, and the state of its node when it arrived.
@@ -37,13 +39,9 @@ impl ReplicatedChildrenAreOnTwoNodes {
     /// Checks that another node knows of the end, or that there is no other node.
     fn check_end(&self, context: &NodeContext<'_>, request: &EndRequest) -> CheckResult {
         let EndRequest { child, ref generations, before } = *request;
-        let me = context.host.id();
-        let mut others = context.view.members.iter().filter(|(node, view)| {
-            **node != me && view.status != MemberStatus::Down && view.role.counts()
-        });
-        let Some(own) = context.node.member_id().filter(|_| others.next().is_some()) else {
-            return Ok(());
-        };
+        // Replies come last, so the node can have decided before a member came up in this input.
+        let has_company = self.had_company && has_company(context);
+        let Some(own) = context.node.member_id().filter(|_| has_company) else { return Ok(()) };
         context.count(Precondition::ConfirmedEnd);
         let mut copies = self.heads.iter().filter(|(host, _)| **host != context.host);
         if copies.any(|(_, heads)| heads.get(own).is_some_and(|head| before < *head)) {
@@ -76,6 +74,7 @@ impl ReplicatedChildrenAreOnTwoNodes {
 
 impl Invariant for ReplicatedChildrenAreOnTwoNodes {
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
+        self.had_company = has_company(context);
         let Input::Request { request_id, command: Command::Terminate { scope, child }, .. } = input
         else {
             return Ok(());
@@ -136,6 +135,13 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
         }
         Ok(())
     }
+}
+
+/// Returns whether the node shows another member that is up, and can store an entry.
+fn has_company(context: &NodeContext<'_>) -> bool {
+    context.view.members.iter().any(|(node, view)| {
+        *node != context.config.id && view.status != MemberStatus::Down && view.role.counts()
+    })
 }
 
 /// Returns the head of the journal that the node's current incarnation writes.

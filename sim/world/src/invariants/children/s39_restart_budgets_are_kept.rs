@@ -42,8 +42,9 @@ impl Invariant for RestartBudgetsAreKept {
         if start.reason != StartReason::Restarted {
             failures.clear();
         }
-        let spec = context.node.spec(start.scope, start.child);
-        let Some(budget) = spec.and_then(|spec| spec.budget) else { return Ok(()) };
+        let mut generations = context.node.generations(start.scope, start.child).into_iter();
+        let spec = generations.find(|(generation, _)| *generation == start.generation);
+        let Some(budget) = spec.and_then(|(_, spec)| spec.budget) else { return Ok(()) };
         // Node clocks differ slightly from true time.
         let within = budget.within * 9 / 10;
         failures.retain(|at| context.now.since(*at) < within);

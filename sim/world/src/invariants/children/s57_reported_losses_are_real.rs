@@ -15,6 +15,7 @@ use ordu_sim::Host;
 
 use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
+use crate::state::processes::number_in;
 
 #[derive(Default)]
 pub(crate) struct ReportedLossesAreReal {
@@ -122,8 +123,8 @@ impl Invariant for ReportedLossesAreReal {
             if let Some((process, state)) = context.process(start.number).zip(start.state.as_ref())
             {
                 node.fetched.insert(start.child);
-                // Each counter that was never called has this state, so it identifies no process.
-                if **state != *b"0" {
+                // Each counter that was never called has its first sum, which identifies no process.
+                if number_in(state) != Some(number_in(&start.args).unwrap_or(0)) {
                     self.first_states.insert(process, (hash64(state), context.now));
                 }
             }
@@ -136,6 +137,11 @@ impl Invariant for ReportedLossesAreReal {
             *output
         {
             return self.check_loss(context, (child, number), reason);
+        } else if let Output::Event(Event::StateLost { child: None, number, reason }) = output
+            && node.processes.contains_key(number)
+        {
+            let host = context.host;
+            return Err(format!("{host} reports a loss for {number}, but not its child: {reason}"));
         }
         Ok(())
     }

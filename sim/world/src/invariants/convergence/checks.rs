@@ -19,7 +19,7 @@ use crate::state::processes::Run;
 type ConvergenceCheck = fn(&WorldState, &Core) -> CheckResult;
 
 /// All checks in execution order; later ones rely on earlier ones.
-pub(super) const CHECKS: [(&str, ConvergenceCheck); 11] = [
+pub(super) const CHECKS: [(&str, ConvergenceCheck); 12] = [
     ("L9", members_are_live_nodes),
     ("L1", journals_are_equal),
     ("L5", views_are_equal),
@@ -31,6 +31,7 @@ pub(super) const CHECKS: [(&str, ConvergenceCheck); 11] = [
     ("L3", no_name_is_lost),
     ("L2", stopped_journals_are_removed),
     ("L10", no_pending_work),
+    ("L5", operators_get_equal_answers),
 ];
 
 /// L9. Every node of the core sees exactly the nodes of the core as alive.
@@ -106,6 +107,37 @@ fn views_are_equal(world: &WorldState, core: &Core) -> CheckResult {
     Ok(())
 }
 
+/// L5. Operators get the same answers from each node of the core, whatever it has seen before.
+fn operators_get_equal_answers(world: &WorldState, core: &Core) -> CheckResult {
+    let Some(first) = core.first() else { return Ok(()) };
+    let answers = |host| {
+        let Some(node) = world.node(host) else { return BTreeMap::new() };
+        let mut answers = BTreeMap::from([
+            ("cordons".to_owned(), format!("{:?}", node.cordons())),
+            ("paused moves".to_owned(), format!("{:?}", node.are_moves_paused(scope()))),
+            ("quarantined children".to_owned(), format!("{:?}", node.quarantined(scope()))),
+            ("voters".to_owned(), format!("{:?}", node.voter_set())),
+        ]);
+        // A child that keeps failing moves on between any two questions.
+        let steady = node.children().filter(|(.., view)| world.processes.is_steady(&view.kind));
+        for (scope, child, _) in steady {
+            let Ok(it) = node.explain(scope, child) else { continue };
+            let exclusions =
+                Vec::from_iter(it.candidates.iter().map(|it| (&it.node, &it.exclusion)));
+            let answer =
+                format!("{:?}", (node.spec(scope, child), it.owner, exclusions, it.given_up));
+            answers.insert(format!("explanation of {child}"), answer);
+        }
+        answers
+    };
+    let ours = answers(first);
+    for &other in core.hosts.iter().filter(|other| **other != first) {
+        compare(&ours, &answers(other))
+            .map_err(|wrong| format!("on {first} and {other}, {wrong}"))?;
+    }
+    Ok(())
+}
+
 /// L4. Every visible name has a running holder, or is reserved for a child that has yet to arrive
 /// from a planned move.
 fn names_have_running_holders(world: &WorldState, core: &Core) -> CheckResult {
@@ -143,9 +175,7 @@ fn nodes_agree_on_quorum(world: &WorldState, core: &Core) -> CheckResult {
         let Some(quorum) = view.mode.quorum() else { break };
         let judged = (view.may_run, view.up, view.of);
         let (other, alike) = *first.get_or_insert((host, judged));
-        // A node that has missed a member list still counts the dead member that the list omitted.
-        let know_the_same = world.members(host).keys().eq(world.members(other).keys());
-        if judged != alike && know_the_same {
+        if judged != alike {
             return Err(format!("by {quorum:?} {host} reports {judged:?}, but {other} {alike:?}"));
         }
         let expected = expected_quorum(world, core, quorum);

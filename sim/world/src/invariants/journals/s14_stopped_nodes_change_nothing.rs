@@ -40,6 +40,10 @@ impl Invariant for StoppedNodesChangeNothing {
         if let Output::Event(Event::MemberRetired { member_id }) = output {
             self.stopped.of(context).insert(member_id.clone());
         }
+        // A client drops its copy of the cluster's state when it joins again.
+        if matches!(output, Output::Event(Event::Joined { .. })) && !context.config.role.counts() {
+            self.stopped.of(context).clear();
+        }
         Ok(())
     }
 

@@ -12,9 +12,6 @@ use crate::base::clock::Clock;
 use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 
-/// A part of the reason with which a node gives up rejoining.
-pub(crate) const REFUSES_INCARNATIONS: &str = "refuses every new incarnation";
-
 #[derive(Default)]
 pub(crate) struct HonestPeersAreNotBlamed {
     /// The nodes that some member list has omitted.
@@ -30,12 +27,9 @@ impl Invariant for HonestPeersAreNotBlamed {
         }
         let Output::Event(event) = output else { return Ok(()) };
         let has_lied = |peer: &NodeId| Host::of(peer).is_some_and(|peer| world.has_lied(peer));
-        let is_true = if let Event::Refused { peer, reason } = event {
+        let is_true = if let Event::Refused { peer, .. } = event {
             context.count(Precondition::Blame);
-            // A node accepts only one demand for a new incarnation from each peer in a long time.
-            let is_relisted =
-                self.omitted.contains(&context.config.id) && reason.contains(REFUSES_INCARNATIONS);
-            has_lied(peer) || is_relisted
+            has_lied(peer)
         } else if let Event::Incompatible { peer, .. } = event {
             context.count(Precondition::Blame);
             let theirs = Host::of(peer).map(|peer| world.host(peer).config());

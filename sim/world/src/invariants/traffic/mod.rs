@@ -5,3 +5,4 @@ pub(crate) mod s28_tables_are_bounded;
 pub(crate) mod s32_messages_are_bounded;
 pub(crate) mod s45_messages_arrive_once_in_order;
 pub(crate) mod s53_safe_retries_have_no_effect;
+pub(super) mod s60_fetches_need_no_retry;

@@ -5,9 +5,10 @@
 //! its idle traffic, plus an allowance for each request, process event and fault in the cluster.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ordu_core::internal::message::Message;
-use ordu_core::{Input, Output, ProcessEvent};
+use ordu_core::{Command, Input, Output, ProcessEvent, Time};
 use ordu_sim::Host;
 
 use crate::base::coverage::Precondition;
@@ -29,6 +30,9 @@ const SENDS_PER_FAULT: u64 = 2_000;
 /// How many partial deltas count as one message. They are discounted because some plans limit a
 /// delta to a single entry.
 const PARTS_PER_MESSAGE: u64 = 10;
+/// How long the nodes of a faultless cluster may disagree about a cordon, and then take to start a
+/// process.
+const CORDON_SPREADS_IN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct MessagesAreBounded {
@@ -40,6 +44,7 @@ pub(crate) struct MessagesAreBounded {
     /// The number of requests and process events in the previous audit interval.
     earlier_events: u64,
     faults: u64,
+    cordon_changed_at: Option<Time>,
 }
 
 /// Returns how many messages a node may send between two audits.
@@ -48,7 +53,10 @@ fn most_sends(peers: u64, events: u64, faults: u64) -> u64 {
 }
 
 impl Invariant for MessagesAreBounded {
-    fn handle_input(&mut self, _: &NodeContext<'_>, input: &Input) -> CheckResult {
+    fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
+        if let Input::Request { command: Command::SetCordon { .. }, .. } = input {
+            self.cordon_changed_at = Some(context.world.now());
+        }
         self.events += u64::from(matches!(input, Input::Request { .. } | Input::Process { .. }));
         Ok(())
     }
@@ -76,7 +84,9 @@ impl Invariant for MessagesAreBounded {
                 "{host} sent {sends} messages for {events} events, {faults} faults"
             ));
         }
-        *self = Self { faults: world.faults(), earlier_events: self.events, ..Self::default() };
+        self.sends.clear();
+        self.faults = world.faults();
+        self.earlier_events = std::mem::take(&mut self.events);
         Ok(())
     }
 
@@ -86,7 +96,9 @@ impl Invariant for MessagesAreBounded {
         let Input::Process { number, event: ProcessEvent::Started } = *input else { return Ok(()) };
         let child = world.processes.child_of(host, number);
         // Full nodes that get room at the same moment each take the others for full.
-        let is_exact = world.is_faultless() && context.config.max_children.is_none();
+        let is_exact = world.is_faultless()
+            && context.config.max_children.is_none()
+            && self.cordon_changed_at.is_none_or(|at| CORDON_SPREADS_IN < world.now().since(at));
         let Some(child) = child.filter(|_| is_exact) else { return Ok(()) };
         context.count(Precondition::FaultlessStart);
         let has_met = |twin: &Host| *twin != host && world.members(*twin).contains_key(&host.id());

@@ -7,8 +7,8 @@ use ordu_core::limits::CHUNK_BYTES_MAX;
 use ordu_core::messages::EndReason;
 use ordu_core::placement::{Exclusion, Placement, Requirement};
 use ordu_core::{
-    Blob, CallError, ChildError, ChildId, ChildSpec, Command, Name, ProcessId, Reply, Restart,
-    StartChildError, StartReason, Target,
+    Blob, CallError, ChildError, ChildId, ChildSpec, ClaimView, Command, Name, ProcessId, Reply,
+    Restart, StartChildError, StartReason, Target,
 };
 use ordu_sim::Host;
 use ordu_sim::internal::CheckResult;
@@ -72,7 +72,13 @@ impl<S: Subject> Trial<'_, S> {
         if let Some(process) = process.filter(|process| self.subject.sums().contains_key(process)) {
             return Err(format!("{process} still runs when {host} confirms the termination"));
         }
-        self.settle(PROMPT).await
+        self.settle(PROMPT).await?;
+
+        // A retry succeeds if its node does not know yet that a majority has the end.
+        let other = self.any_host();
+        let reply = self.command(other, Command::Terminate { scope: scope(), child }).await?;
+        require!(reply, Reply::Terminate(Ok(_) | Err(ChildError::Unknown { .. })));
+        Ok(())
     }
 
     /// Records that a child ends, and that this stops its process and those of its nested children.
@@ -130,7 +136,10 @@ impl<S: Subject> Trial<'_, S> {
             0 | 1 => spec.restart = Restart::Transient,
             2 | 3 => spec.restart = Restart::Temporary,
             4 => spec.pinned = true,
-            5 => spec.needs = vec![Requirement::Node(self.any_of(self.layout.workers()).id())],
+            5 => {
+                let worker = self.any_of(&self.layout.workers() & &self.present());
+                spec.needs = vec![Requirement::Node(worker.id())];
+            }
             6 => spec.placement = Placement::Random,
             7 => spec.placement = Placement::bounded(100),
             8 => {
@@ -299,7 +308,10 @@ impl<S: Subject> Trial<'_, S> {
         for host in self.present() {
             let result = self.subject.inspect(host, move |node| node.explain(scope(), id)).await;
             let explanation = require!(result, Ok(explanation) => explanation.clone());
-            require!(explanation.claims.as_slice(), [claim]
+            // The claim of a crashed member remains until that member is forgotten.
+            let is_valid = |claim: &&ClaimView| claim.visible || self.state.absent.is_empty();
+            let claims = Vec::from_iter(explanation.claims.iter().filter(is_valid));
+            require!(claims.as_slice(), [claim]
                 if claim.rank.process == process && claim.running && claim.visible);
             require!(&explanation, it if !it.quarantined && it.delay.is_none());
 

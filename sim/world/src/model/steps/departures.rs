@@ -1,20 +1,23 @@
 //! Steps in which one node goes, on purpose or by a crash, and then returns.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use ordu_core::messages::EndReason;
+use ordu_core::quorum::Quorum;
 use ordu_core::{
-    ChildId, Command, EvictError, ExitReason, LeaveError, MemberStatus, Node, Replicas, Reply,
-    Restart, StartReason, StateLoss,
+    CallError, ChildId, Command, EvictError, ExitReason, LeaveError, MemberStatus, Mode, Node,
+    Replicas, Reply, Restart, StartReason, StateLoss, Target,
 };
 use ordu_sim::Host;
 use ordu_sim::internal::CheckResult;
 use ordu_sim::plan::Fault;
 
-use crate::model::events::Report;
+use crate::base::shorthands::scope;
+use crate::model::events::{Events, Report};
 use crate::model::state::{Counter, Place};
 use crate::model::steps::{Outcome, StepResult};
-use crate::model::subject::{Answer, Request, Subject, host_of};
+use crate::model::subject::{Answer, Request, Subject, Ticket, host_of};
 use crate::model::trial::{EVENTUALLY, PROMPT, Trial, require};
 
 /// The ways in which a node can go on purpose.
@@ -32,6 +35,9 @@ impl<S: Subject> Trial<'_, S> {
         let departure = departure.expect("there are three");
         let operator = if departure == Departure::Leave { node } else { self.other_host(node) };
         let lost = self.expect_handovers(node);
+        if departure != Departure::Leave {
+            self.events.allow_gaps();
+        }
         let command = match departure {
             Departure::Leave => Command::Leave,
             Departure::Eviction => Command::Evict { node: node.id(), at_once: false },
@@ -68,20 +74,32 @@ impl<S: Subject> Trial<'_, S> {
     pub(super) async fn crash(&mut self) -> StepResult {
         let Some(node) = self.dispensable_host().await else { return Ok(Outcome::Impossible) };
         let is_silent = self.one_in(2);
+        self.state.has_silent_crash |= is_silent;
         self.subject.inject(&if is_silent {
             Fault::CrashSilently(node)
         } else {
             Fault::Kill(node)
         });
+        let calls = self.call_crashed(node);
         self.remove_member(node, Some(MemberStatus::Down));
         for host in self.present() {
             self.events.allow(host, Report::Suspect(node.id()));
             self.events.expect(host, Report::Down(node.id()));
         }
         self.expect_failovers(node);
+        self.expect_gaps();
         self.wait_until_down(node).await?;
+        for call in calls {
+            let answer = self.answer(call, Duration::ZERO).await?;
+            require!(answer, Answer::Sum(Err(error)) if !matches!(error, CallError::TimedOut { .. }));
+        }
         self.moves.may_rebalance = true;
         self.converge().await?;
+        self.check_member_counts().await?;
+        // A child that has ended with the node can be created again only when its lease has expired.
+        let voters = self.layout.settings().voters.as_ref();
+        self.subject.pass(voters.map_or(Duration::ZERO, |voters| voters.lease * 5 / 4)).await;
+        self.take_steps_without_a_machine().await?;
 
         // The others forget the crashed incarnation when it is evicted, or else when it returns.
         for host in self.present() {
@@ -96,6 +114,69 @@ impl<S: Subject> Trial<'_, S> {
         }
         self.boot(node, StartReason::FailedOver).await?;
         Ok(Outcome::Taken)
+    }
+
+    /// Makes all nodes leave, one after the other. The children keep their states until the last
+    /// node reports their loss, which it does at once.
+    pub(in crate::model) async fn shut_down(&mut self) -> CheckResult {
+        self.events = Events::default();
+        for _ in 0..2 {
+            if self.has_room_for(1) {
+                let spec = self.plain_spec();
+                self.create(spec).await?;
+            }
+        }
+        let workers = self.layout.workers();
+        while 1 < self.present().len() {
+            // The last worker would wait for another one as long as any member remains.
+            let others = &self.present() - &workers;
+            let node = self.any_of(if others.is_empty() { self.present() } else { others });
+            self.expect_handovers(node);
+            require!(
+                self.command_within(node, Command::Leave, EVENTUALLY).await?,
+                Reply::Leave(Ok(()))
+            );
+            self.converge().await?;
+        }
+        let (last, children) = (self.any_host(), self.state.children().count());
+        let loss = (0 < children).then_some(LeaveError::StateLost { children });
+        let ticket = self.subject.begin(last, Request::Command(Command::Leave, EVENTUALLY));
+        let answer =
+            self.answer(ticket, 2 * self.layout.settings().heartbeat_interval + PROMPT).await?;
+        require!(answer, Answer::Reply(Reply::Leave(result)) if result.as_ref().err() == loss.as_ref());
+        Ok(())
+    }
+
+    /// Calls each process on `node`, which has just crashed.
+    fn call_crashed(&mut self, node: Host) -> Vec<Ticket> {
+        let host = self.other_host(node);
+        let processes = self.state.sums().into_keys().filter(|process| host_of(process) == node);
+        let call = |process| self.subject.begin(host, Request::Call(Target::Process(process), 1));
+        processes.map(call).collect()
+    }
+
+    /// Checks what each node tells operators about the members that are up and those that are down.
+    pub(super) async fn check_member_counts(&mut self) -> CheckResult {
+        let mut counted = self.layout.counted();
+        if self.layout.mode() == Mode::Quorum(Quorum::Uniform) {
+            // This rule breaks a tie by not counting the first member.
+            if counted.len().is_multiple_of(2) {
+                counted.pop_first();
+            }
+        } else if self.layout.mode() != Mode::Eventual {
+            counted = self.voters().await.iter().flatten().filter_map(Host::of).collect();
+        }
+        for host in self.present() {
+            let mut up = self.present();
+            up.retain(|other| self.state.are_connected(host, *other));
+            let down = Vec::from_iter((&self.layout.hosts() - &up).into_iter().map(Host::id));
+            let missing = self.subject.inspect(host, Node::missing_members).await;
+            require!((host, missing), (_, missing) if *missing == down);
+            let quorum = self.subject.inspect(host, |node| node.quorum_of(scope())).await;
+            let expected = ((&counted & &up).len(), counted.len());
+            require!((host, quorum, expected), (_, it, _) if (it.up, it.of) == expected);
+        }
+        Ok(())
     }
 
     /// Returns a random machine, unless the children would lose their leases or quorum without it.
@@ -207,6 +288,7 @@ impl<S: Subject> Trial<'_, S> {
             counter.place = Place::Starts { reason, hosts: BTreeSet::from([node]) };
         }
         self.state.absent.clear();
+        self.events.allow_gaps();
         self.reopen();
         self.moves.newcomer = Some(node);
         self.subject.inject(&Fault::Boot(node));
@@ -219,6 +301,7 @@ impl<S: Subject> Trial<'_, S> {
         self.wait_for_voters().await;
         self.converge().await?;
         self.check_balanced().await?;
+        self.check_member_counts().await?;
         self.moves.newcomer = None;
         self.subject.declare_healthy();
         Ok(())

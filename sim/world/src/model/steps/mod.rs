@@ -3,6 +3,7 @@
 mod children;
 mod departures;
 mod failures;
+mod limits;
 mod messages;
 mod operators;
 mod partitions;
@@ -107,6 +108,8 @@ steps! {
     Monitor = "monitor", 10, monitor;
     /// requests for a process that has ended fail, and have no effect
     DeadProcess = "dead-process", 6, dead_process;
+    /// a value of the maximum size is stored, and requests beyond a limit are refused
+    Limits = "limits", 3, limits;
     /// invalid requests of operators are refused, and waits return at once
     Administer = "administer", 3, administer;
     /// a cordoned node keeps its children, and gets no others
@@ -119,13 +122,33 @@ steps! {
     ChangeVoters = "change-voters", 3, change_voters;
     /// a node leaves, is evicted or is taken off the list, and its children move
     Depart = "depart", 5, depart;
-    /// a node crashes, and its children fail over
+    /// a node crashes, its children fail over, and the others serve requests without it
     Crash = "crash", 4, crash;
-    /// a short freeze or a broken link stops no child
-    Glitch = "glitch", 2, glitch;
+    /// requests that need a frozen node wait for it, and no child stops
+    Freeze = "freeze", 3, freeze;
+    /// a broken link stops no child
+    BreakLink = "break-link", 1, break_link;
     /// a node is cut off, and each side does what the mode says
     Partition = "partition", 3, partition;
 }
+
+/// The steps that a cluster must also get right while one machine is down.
+const WITHOUT_A_MACHINE: [Step; 14] = [
+    Step::Start,
+    Step::Ensure,
+    Step::Terminate,
+    Step::Restart,
+    Step::ReplaceArgs,
+    Step::Explain,
+    Step::Exit,
+    Step::Spawn,
+    Step::Register,
+    Step::Unregister,
+    Step::JoinGroup,
+    Step::WriteMeta,
+    Step::Call,
+    Step::Publish,
+];
 
 impl<S: Subject> Trial<'_, S> {
     /// Takes `count` steps, and adds them to `taken`.
@@ -134,16 +157,28 @@ impl<S: Subject> Trial<'_, S> {
         // A new cluster has reported its members.
         self.subject.take_events();
         self.subject.declare_healthy();
-        let steps = Step::ALL.map(|step| vec![step; step.weight()]).concat();
         while taken.len() < count as usize {
-            let step = self.pick(steps.iter().copied()).expect("there are steps");
-            self.subject.note(&format!("the model tries the step {step}"));
-            let outcome = self.take_and_settle(step).await;
-            if outcome.map_err(|reason| format!("step {step}: {reason}"))? == Outcome::Taken {
-                taken.push(step);
-            }
+            taken.extend(self.try_one_of(&Step::ALL).await?);
         }
         Ok(())
+    }
+
+    /// Tries a few steps in a cluster that may have only a bare majority.
+    async fn take_steps_without_a_machine(&mut self) -> CheckResult {
+        for _ in 0..6 {
+            self.try_one_of(&WITHOUT_A_MACHINE).await?;
+        }
+        Ok(())
+    }
+
+    /// Draws one of `steps` by their weights. Returns it unless it was impossible.
+    async fn try_one_of(&mut self, steps: &[Step]) -> Result<Option<Step>, String> {
+        let weighted = steps.iter().flat_map(|step| std::iter::repeat_n(*step, step.weight()));
+        let step = self.pick(weighted).expect("there are steps");
+        self.subject.note(&format!("the model tries the step {step}"));
+        let outcome = self.take_and_settle(step).await;
+        let outcome = outcome.map_err(|reason| format!("step {step}: {reason}"))?;
+        Ok((outcome == Outcome::Taken).then_some(step))
     }
 
     async fn take_and_settle(&mut self, step: Step) -> StepResult {

@@ -1,11 +1,13 @@
 //! Steps that cut links or freeze a machine, and then repair that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use ordu_core::internal::services::CREDITS;
 use ordu_core::messages::EndReason;
 use ordu_core::{
-    ChildId, LinkView, Mode, Node, ProcessId, Restart, StartChildError, StartReason, StateLoss,
-    Target,
+    ChildId, Command, LinkView, Mode, Node, ProcessId, Replicas, Reply, Restart, StartChildError,
+    StartReason, StateLoss, Target,
 };
 use ordu_sim::internal::CheckResult;
 use ordu_sim::plan::Fault;
@@ -15,38 +17,108 @@ use crate::base::shorthands::scope;
 use crate::model::events::Report;
 use crate::model::state::{Child, Counter, Place};
 use crate::model::steps::{Outcome, StepResult};
-use crate::model::subject::{Subject, host_of};
-use crate::model::trial::{EVENTUALLY, Trial, require};
+use crate::model::subject::{Answer, Request, Subject, Ticket, host_of};
+use crate::model::trial::{EVENTUALLY, PROMPT, Trial, require};
 
 impl<S: Subject> Trial<'_, S> {
-    pub(super) async fn glitch(&mut self) -> StepResult {
+    pub(super) async fn freeze(&mut self) -> StepResult {
         let Some(node) = self.dispensable_host().await else { return Ok(Outcome::Impossible) };
         self.allow_suspicions();
         let settings = self.layout.settings();
         let lease = settings.voters.as_ref().map(|voters| voters.lease);
-        if self.one_in(2) {
-            let limit = lease.unwrap_or(settings.failure_timeout).min(settings.failure_timeout);
-            self.subject.inject(&Fault::Pause(node));
-            self.subject.pass(limit / 4).await;
-            self.subject.inject(&Fault::Thaw(node));
-            // A node that has been frozen takes no children until it has heard of the others.
-            self.subject.pass(settings.failure_timeout).await;
-        } else {
-            let other = self.other_host(node);
-            let voters = self.voters().await.unwrap_or_default();
-            let is_needed = voters.contains(&other.id()) && voters.len() < 3;
-            // With few heartbeats per timeout, those that other nodes pass on can come too late.
-            if is_needed || settings.failure_timeout < 5 * settings.heartbeat_interval {
-                return Ok(Outcome::Impossible);
-            }
-            self.break_link(node, other).await?;
+        let limit = lease.unwrap_or(settings.failure_timeout).min(settings.failure_timeout);
+        let host = self.other_host(node);
+        self.subject.inject(&Fault::Pause(node));
+        let writes = self.write_without(host, node);
+        let frozen = self.pick(self.state.sums().into_keys().filter(|it| host_of(it) == node));
+        let floods = self.layout.retries_calls && self.one_in(2);
+        let count = frozen.as_ref().map_or(0, |_| if floods { CREDITS + 100 } else { 3 });
+        let mut messages = Vec::new();
+        for process in frozen.iter().cycle().take(count) {
+            let (target, more) = (Target::Process(process.clone()), self.any_number());
+            let request =
+                if floods { Request::Send(target, more) } else { Request::Call(target, more) };
+            messages.push((self.subject.begin(host, request), process, more));
         }
+
+        self.subject.pass(limit / 4).await;
+        let has_lied = self.subject.has_lied(node);
+        for ticket in writes.iter().filter(|_| !has_lied) {
+            require!(self.subject.wait(*ticket, Duration::ZERO).await, None);
+        }
+        let mut accepted = 0;
+        for (ticket, ..) in &messages {
+            let answer = self.subject.wait(*ticket, Duration::ZERO).await;
+            accepted += usize::from(matches!(answer, Some(Answer::Sent(Ok(())) | Answer::Sum(_))));
+        }
+        // No call returns yet, and a sender runs out of credits.
+        let expected = if floods && 0 < count { 1..=CREDITS } else { 0..=0 };
+        require!((accepted, expected), (accepted, expected) if expected.contains(accepted));
+
+        self.subject.inject(&Fault::Thaw(node));
+        // Under madsim, each segment that has waited in a socket takes a millisecond.
+        let within = PROMPT + Duration::from_millis(count as u64);
+        for ticket in writes {
+            require!(self.answer(ticket, within).await?, Answer::Reply(Reply::Write(Ok(_))));
+        }
+        let mut replies = BTreeSet::new();
+        for (ticket, process, more) in &messages {
+            let answer = self.answer(*ticket, within).await?;
+            if !matches!(&answer, Answer::Sent(Err(error)) if error.is_overloaded()) {
+                require!(&answer, Answer::Sent(Ok(())) | Answer::Sum(Ok(_)));
+                self.state.counter_mut(process).sum += more;
+            }
+            // Concurrent calls can run in any order, but each sees another sum.
+            if let Answer::Sum(Ok(sum)) = answer {
+                require!(replies.insert(sum), true);
+            }
+        }
+        // A node that has been frozen takes no children until it has heard of the others.
+        self.subject.pass(settings.failure_timeout).await;
         self.recover().await?;
         Ok(Outcome::Taken)
     }
 
-    async fn break_link(&mut self, a: Host, b: Host) -> CheckResult {
+    /// Begins writes through `host` that must wait for a copy on `frozen`.
+    fn write_without(&mut self, host: Host, frozen: Host) -> Vec<Ticket> {
+        let (scope, replicas) = (scope(), Replicas::Up);
+        let (key, value) = (self.any_key(), self.any_value());
+        self.state.metadata.insert(key.clone(), value.clone());
+        let mut writes = vec![Command::WriteMeta {
+            scope,
+            key: key.clone(),
+            value: Some(value.clone()),
+            replicas,
+        }];
+        // The node of a process makes such a write, so `host` has to ask for the acknowledgements.
+        if let Some(process) =
+            self.pick(self.state.sums().into_keys().filter(|it| host_of(it) != frozen))
+        {
+            self.state.counter_mut(&process).groups.insert(key.clone(), value.clone());
+            writes.push(Command::JoinGroup {
+                scope,
+                group: key,
+                process,
+                metadata: value,
+                replicas,
+            });
+        }
+        let begin = |write| self.subject.begin(host, Request::Command(write, EVENTUALLY));
+        writes.into_iter().map(begin).collect()
+    }
+
+    pub(super) async fn break_link(&mut self) -> StepResult {
+        let Some(a) = self.dispensable_host().await else { return Ok(Outcome::Impossible) };
+        let b = self.other_host(a);
         let settings = self.layout.settings();
+        let voters = self.voters().await.unwrap_or_default();
+        let is_needed = voters.contains(&b.id()) && voters.len() < 3;
+        // With few heartbeats per timeout, those that other nodes pass on can come too late.
+        if is_needed || settings.failure_timeout < 5 * settings.heartbeat_interval {
+            return Ok(Outcome::Impossible);
+        }
+        self.allow_suspicions();
+        self.events.allow_gaps();
         let link = Topology::BrokenLink { a, b };
         self.subject.inject(&Fault::Cut(link.clone()));
         self.subject.pass(3 * settings.failure_timeout).await;
@@ -62,7 +134,8 @@ impl<S: Subject> Trial<'_, S> {
         self.subject.inject(&Fault::Restore(link));
         // Nodes that have no session dial again with a backoff.
         self.subject.pass(3 * settings.failure_timeout).await;
-        Ok(())
+        self.recover().await?;
+        Ok(Outcome::Taken)
     }
 
     pub(super) async fn partition(&mut self) -> StepResult {
@@ -88,8 +161,10 @@ impl<S: Subject> Trial<'_, S> {
         self.subject.inject(&Fault::Cut(split.clone()));
         self.moves.may_rebalance = true;
         self.expect_isolation(node, &others);
+        self.expect_gaps();
         self.expect_replacements(node, &before);
         self.settle(EVENTUALLY).await?;
+        self.check_member_counts().await?;
         self.use_both_sides(node).await?;
 
         self.subject.inject(&Fault::Restore(split));
@@ -129,7 +204,9 @@ impl<S: Subject> Trial<'_, S> {
     fn expect_isolation(&mut self, node: Host, others: &BTreeSet<Host>) {
         self.state.isolated = Some(node);
         for (host, other) in others.iter().flat_map(|other| [(node, *other), (*other, node)]) {
+            // A third node can still pass on a heartbeat from before the cut.
             self.events.allow(host, Report::Suspect(other.id()));
+            self.events.allow(host, Report::Up(other.id()));
             self.events.expect(host, Report::Down(other.id()));
         }
         for report in self.layout.quorum_reports(false) {

@@ -4,7 +4,7 @@ use ordu_core::messages::{EndReason, ReadView};
 use ordu_core::resolution::Precedence;
 use ordu_core::{Blob, Command, Name, ProcessId, Replicas, Reply, WriteError};
 use ordu_sim::Host;
-use ordu_sim::internal::{CheckResult, one_of};
+use ordu_sim::internal::CheckResult;
 
 use crate::base::shorthands::{name, scope};
 use crate::model::events::Report;
@@ -26,6 +26,13 @@ impl<S: Subject> Trial<'_, S> {
         name(&format!("model-{}", self.random.below(KEYS)))
     }
 
+    /// Returns how many copies a write waits for. They can all be made now.
+    fn any_replicas(&mut self) -> Replicas {
+        let is_whole = self.layout.counted().is_subset(&self.present());
+        let possible = REPLICAS.into_iter().filter(|it| is_whole || *it != Replicas::All);
+        self.pick(possible).expect("one copy is always possible")
+    }
+
     pub(super) async fn spawn(&mut self) -> StepResult {
         if !self.may_spawn(1) {
             return Ok(Outcome::Impossible);
@@ -40,7 +47,7 @@ impl<S: Subject> Trial<'_, S> {
         let mut host = self.any_host();
         let name = self.any_key();
         let value = self.any_value();
-        let replicas = one_of(&REPLICAS, self.random);
+        let replicas = self.any_replicas();
         let mut holder = self.state.holder(&name).map(|(holder, _)| holder);
         if self.state.counter_mut(&process).inherited.remove(&name) {
             // The start function of a moved child registers the child's names again.
@@ -167,7 +174,7 @@ impl<S: Subject> Trial<'_, S> {
         let host = self.any_host();
         let group = self.any_key();
         let metadata = self.any_value();
-        let replicas = one_of(&REPLICAS, self.random);
+        let replicas = self.any_replicas();
         self.state.counter_mut(&process).groups.insert(group.clone(), metadata.clone());
         let command = Command::JoinGroup {
             scope: scope(),
@@ -203,7 +210,7 @@ impl<S: Subject> Trial<'_, S> {
         let host = self.any_host();
         let key = self.any_key();
         let value = (!self.one_in(3)).then(|| self.any_value());
-        let replicas = one_of(&REPLICAS, self.random);
+        let replicas = self.any_replicas();
         match &value {
             Some(value) => self.state.metadata.insert(key.clone(), value.clone()),
             None => self.state.metadata.remove(&key),
@@ -260,7 +267,8 @@ impl<S: Subject> Trial<'_, S> {
     ) -> CheckResult {
         let counted = self.layout.counted();
         let mut copies = self.present();
-        copies.retain(|other| shows(&self.subject.view(*other)));
+        let has_lied = |other: Host| other != host && self.subject.has_lied(other);
+        copies.retain(|other| has_lied(*other) || shows(&self.subject.view(*other)));
         #[allow(clippy::wildcard_enum_match_arm, reason = "the enum is not exhaustive")]
         let are_enough = match replicas {
             Replicas::Two => 2 <= copies.len(),

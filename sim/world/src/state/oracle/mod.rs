@@ -29,6 +29,11 @@ impl Oracle {
         self.names.handle_request(command);
     }
 
+    /// Returns whether no other node will ever reach the node on `host`.
+    pub(crate) fn is_isolated(&self, host: Host) -> bool {
+        self.isolated.contains(&host)
+    }
+
     /// Handles a reply. `runs` tells whether the process of a registration still runs.
     pub(crate) fn handle_answer(&mut self, host: Host, answered: &Answered, runs: bool) {
         if self.is_binding(host, answered) {
