@@ -8,7 +8,7 @@ use crate::quorum::Mode;
 use crate::ring::Ring;
 use crate::ring::Weight;
 use crate::spec::{ChildSpec, Exclusion, Fitness, Placement};
-use crate::types::{Blob, Generation, Labels, Map, NodeId, Scope, Time, hash64};
+use crate::types::{Blob, Generation, Labels, Map, Name, NodeId, Scope, Time, hash64};
 use crate::wire::entry::MemberEntry;
 
 /// The members that children may be placed on.
@@ -207,22 +207,23 @@ impl CandidateSet {
         self.members.iter().any(is_alternative).then_some(exclusion)
     }
 
-    /// Returns whether `node` has the wrong version of the code for this `generation` of a child.
+    /// Returns whether `node` has the wrong version of the code for a child of `kind`.
     ///
     /// During a gradual rollout, each child is assigned either the old or the new version. Returns
     /// `false` if no member with the assigned version can run the child. `is_able` tells whether a
-    /// member can run the child.
+    /// member can run the child, and `bucket` returns its [`percentile`].
     pub(crate) fn has_wrong_version(
         &self,
         node: &NodeId,
-        (kind, generation): (&str, Generation),
+        kind: &str,
+        bucket: impl FnOnce() -> u64,
         is_able: impl Fn(&NodeId) -> bool,
     ) -> bool {
         let Some(&percent) = self.restrictions.rollouts.get(kind.as_bytes()) else { return false };
         // Each child hashes to a fixed number below 100. The child must run the new code if that
         // number is below `percent`. Raising `percent` therefore never moves a child back to the
         // old code.
-        let needs_new = percentile(generation) < u64::from(percent);
+        let needs_new = bucket() < u64::from(percent);
         let newest = self.newest_version(kind);
         let is_right = |member: &MemberEntry| (member.version_of(kind) == newest) == needs_new;
         let is_alternative =
@@ -246,8 +247,12 @@ fn weights<'a>(
 }
 
 /// Returns the child's rollout bucket, from 0 to 99. The result must be stable across releases.
-fn percentile(generation: Generation) -> u64 {
-    hash64(&generation.stamp().as_u64().to_le_bytes()) % 100
+///
+/// A name takes precedence, because nodes that create a named child at once each know another
+/// generation at first. They must still agree on the node that starts it.
+pub(crate) fn percentile(name: Option<&Name>, generation: Generation) -> u64 {
+    let stamp = generation.stamp().as_u64().to_le_bytes();
+    hash64(name.map_or(&stamp, |name| name.as_bytes())) % 100
 }
 
 #[cfg(test)]
@@ -387,10 +392,13 @@ mod tests {
     }
 
     #[test]
-    fn golden_generations_keep_their_percentiles() {
+    fn golden_children_keep_their_percentiles() {
         let mut samples = Samples::default();
         samples.add_variants("percentiles", |generations: &[Generation; 3]| {
-            encode(&generations.map(percentile))
+            encode(&generations.map(|generation| percentile(None, generation)))
+        });
+        samples.add_variants("names", |children: &[(Name, Generation); 3]| {
+            encode(&children.each_ref().map(|(name, first)| percentile(Some(name), *first)))
         });
         samples.assert_golden("protocol-1/rollout.txt");
     }

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use core::time::Duration;
 
 use crate::api::{ChildMove, ChildView, GivenUp, StartReason};
-use crate::placement::candidates::CandidateSet;
+use crate::placement::candidates::{CandidateSet, percentile};
 use crate::resolution::{Rank, Rule};
 use crate::spec::{ChildSpec, Exclusion};
 use crate::supervisor::generations::{Creation, Generations};
@@ -461,12 +461,12 @@ impl Child {
         // A child without a restart budget is retried forever, so it avoids a node that has given
         // it up only if another node can run it.
         let may_avoid = || spec.budget.is_some() || candidate_set.nodes().any(is_able);
+        let bucket = || percentile(current.name().as_ref(), current.generation());
         if exclusion.as_ref().is_some_and(|exclusion| !exclusion.is_temporary()) {
             exclusion
         } else if self.is_given_up_by(node) && may_avoid() {
             Some(Exclusion::GaveUp)
-        } else if candidate_set.has_wrong_version(node, (&spec.kind, current.generation()), is_fit)
-        {
+        } else if candidate_set.has_wrong_version(node, &spec.kind, bucket, is_fit) {
             Some(Exclusion::Version)
         } else if exclusion == Some(Exclusion::Drained) {
             exclusion
