@@ -46,7 +46,7 @@
 //! cannot cover is that it passes these entries to a node that does not know, such as one that has
 //! just started, or that it returns as a new incarnation. To the other members, the entries then
 //! look like new ones from the other side of a partition. Telling them apart would need a record
-//! that outlives the cleanup.
+//! that outlives the cleanup. A node that happens to remember the end records it again.
 //!
 //! One survey would not be enough, because a journal can pass from a member that has yet to reply
 //! to one that already has. Two surveys with unchanged counters rule this out, as in Mattern,
@@ -66,7 +66,9 @@ use crate::types::limits::ENDED_CHILDREN_MAX;
 use crate::types::{
     Backoff, Blob, ChildKey, HybridClock, Map, MemberId, MemberKey, NodeId, Random, Set, Time,
 };
-use crate::wire::entry::{Entry as _, EvictionEntry, GivenUpEntry, Key, MemberPhase, SharedKey};
+use crate::wire::entry::{
+    EndedEntry, Entry as _, EvictionEntry, GivenUpEntry, Key, MemberPhase, SharedKey,
+};
 use crate::wire::message::{Digest, DigestRow, Survey};
 
 /// The backoff between survey attempts, which limits the traffic of a blocked cleanup.
@@ -316,6 +318,27 @@ fn unused_tombstones<'a>(
     });
     let writes = cluster.shared_entries.unused_tombstones(me).filter_map(with_version);
     ends.filter_map(with_version).chain(writes.filter(move |(version, _)| *version <= expired))
+}
+
+/// Iterates over the ends that no journal records any more, although a member that is up has a
+/// specification which they cancel. This node must write them again.
+///
+/// The cleanup cannot cause that, but a member that it did not survey can. Only the nodes that had
+/// both entries at once remember the end, so they would disagree with all others forever.
+pub(super) fn lapsed_ends<'a>(
+    cluster: &'a Cluster<'a>,
+) -> impl Iterator<Item = (Key, &'a EndedEntry)> {
+    let is_held = |creation: &&Creation| cluster.membership.table().is_visible(creation.journal());
+    cluster.children.ended().filter_map(move |(key, child)| {
+        let mut held = child.generations.creations().iter().filter(is_held);
+        let end = held.find_map(|creation| {
+            let mut ends = child.generations.ends().iter();
+            let is_recorded =
+                ends.any(|end| end.covers(creation.generation()) && !end.journals().is_empty());
+            child.generations.end_of(creation.generation()).filter(|_| !is_recorded)
+        })?;
+        Some((Key::Ended(key.0, key.1, end.generation()), end.entry()))
+    })
 }
 
 /// Returns whether an entry still mentions a generation of `child` that `end` covers.

@@ -3,8 +3,9 @@
 use core::time::Duration;
 
 use crate::api::{Event, Input, JoinFailure, Output, ProcessEvent, StateLoss};
+use crate::effect::Effect;
 use crate::node::Node;
-use crate::node::cleanup::{is_merge_needed, obsolete_decisions};
+use crate::node::cleanup::{is_merge_needed, lapsed_ends, obsolete_decisions};
 use crate::node::cluster::cluster;
 use crate::replication::shared_entries::JournalView;
 use crate::supervisor::Supervisor;
@@ -168,6 +169,7 @@ impl Node {
             is_merge_needed(&cluster, registry, (loser, number), merged)
         });
         let Some(me) = self.me.clone() else { return };
+        self.effects.extend(lapsed_ends(&cluster).map(|(key, end)| Effect::put(&key, end)));
         for tombstone in self.cleanup.handle_heartbeat(&cluster) {
             if let Key::SharedEntry(key, dot) = tombstone {
                 self.shared_entries.clean_up(&me, &key, dot, &mut self.effects);

@@ -255,3 +255,19 @@ fn deletion_of_a_value_stays_during_its_retention_and_while_a_journal_has_the_va
         assert_eq!(fixture.deletions(|_| (), |_| ()).contains(&deletion.0), is_deleted);
     }
 }
+
+#[test]
+fn end_is_recorded_again_if_a_member_has_the_specification_after_the_cleanup() {
+    let mut node = bootstrap_node();
+    let cart = child_entries("cart");
+    for (writer, entry) in [(peer(), &cart.end), (bystander(), &cart.spec)] {
+        peers::join(&mut node, &writer);
+        peers::put(&mut node, &writer, entry);
+    }
+    let lapsed = |node: &Node| Vec::from_iter(lapsed_ends(&node.cluster()).map(|(key, _)| key));
+    assert_eq!(lapsed(&node), []);
+    peers::delete(&mut node, &peer(), &cart.end.0);
+    assert_eq!(lapsed(&node), [cart.end.0]);
+    peers::delete(&mut node, &bystander(), &cart.spec.0);
+    assert_eq!(lapsed(&node), []);
+}
