@@ -221,13 +221,17 @@ impl Membership {
         let reason = exit_reason(excluded);
         match excluded {
             Excluded::NotListed => self.handle_join_refusal(Some(from), reason),
-            // The peer excludes this node's incarnations up to `last` from the cluster. A correct
-            // peer excludes only incarnations that it has heard from. So the peer is faulty if
-            // `last` is later than this node's current incarnation.
+            // The peer excludes the incarnation `last`, from which it has heard. That can be an
+            // earlier process with a higher counter, because a node that restarts alone counts from
+            // one again. Only a counter that no process can have reached shows a faulty peer.
             Excluded::Evicted(last) | Excluded::Delisted(last) => {
-                if self.is_joined() && self.members.incarnation() == *last {
+                if !self.is_joined() {
+                    return;
+                }
+                let ours = self.members.incarnation();
+                if ours == *last {
                     self.exit_with(reason);
-                } else if self.is_joined() && self.members.incarnation() < *last {
+                } else if JUMP_MAX < last.counter.saturating_sub(ours.counter) {
                     self.report_refusal(from, "it excludes an incarnation that has not started");
                 }
             }
