@@ -17,6 +17,7 @@ impl<S: Subject> Trial<'_, S> {
     pub(super) async fn resume(&mut self) -> CheckResult {
         self.wait_for_foreign_requests().await?;
         self.forget_reverted_children().await;
+        self.forget_orphans();
         self.remove_foreign_children().await?;
         self.wait_until_steady().await?;
         let host = self.any_host();
@@ -113,6 +114,17 @@ impl<S: Subject> Trial<'_, S> {
                 self.state.counters.retain(|counter| counter.id() != Some(id));
             }
         }
+    }
+
+    /// Forgets the children whose parent was lost with all nodes that knew it. No node knows that
+    /// such a parent has ended, so they would outlive even a later child with its name.
+    fn forget_orphans(&mut self) {
+        let host = self.any_host();
+        let shown = self.subject.view(host).children;
+        let is_lost = |parent| !shown.contains_key(&(scope(), parent));
+        self.state.counters.retain(|counter| {
+            !counter.child.as_ref().is_some_and(|child| child.spec.parent.is_some_and(is_lost))
+        });
     }
 
     /// Keeps the part of the model's content that has survived. A fault can lose a child, a name

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::crdt::Version;
 use ordu_core::internal::message::{Ack, Message};
-use ordu_core::{Incarnation, Input, LeaveError, MemberId, NodeId, Output, Reply};
+use ordu_core::{ExitReason, Incarnation, Input, LeaveError, MemberId, NodeId, Output, Reply};
 use ordu_sim::Host;
 
 use crate::base::coverage::Precondition;
@@ -24,6 +24,8 @@ pub(crate) struct LeavesAreAcknowledged {
     /// The pairs of sender and receiver whose last message was a `Hello`. The sender ignores all
     /// other messages until its `Hello` is answered.
     unanswered_hellos: BTreeSet<(Host, NodeId)>,
+    /// A leave that has timed out in the current input, although it should have been acknowledged.
+    unacknowledged: Option<String>,
 }
 
 /// The messages from one incarnation of a node to a node that it no longer lists as a member.
@@ -143,6 +145,10 @@ impl Invariant for LeavesAreAcknowledged {
                 counts.highest_ack = counts.highest_ack.max(head);
             }
         }
+        // A node that has evicted the leaving one ignores its announcement.
+        if matches!(output, Output::Exit(ExitReason::Evicted)) {
+            self.unacknowledged = None;
+        }
         let Output::Reply { reply: Reply::Leave(Err(error)), .. } = output else { return Ok(()) };
         let LeaveError::TimedOut { remaining: 0, unaware, .. } = error else { return Ok(()) };
         context.count_if(!unaware.is_empty(), Precondition::UnacknowledgedLeave);
@@ -151,6 +157,12 @@ impl Invariant for LeavesAreAcknowledged {
         let Some(node) = unaware.iter().find(is_deaf) else { return Ok(()) };
         let me = context.host;
         let messages = counts[node].messages;
-        Err(format!("{node} knew of the leave of {me}, which waited for {messages} messages"))
+        self.unacknowledged =
+            Some(format!("{node} knew of the leave of {me}, which waited for {messages} messages"));
+        Ok(())
+    }
+
+    fn handle_step(&mut self, _: &NodeContext<'_>, _: &Input) -> CheckResult {
+        self.unacknowledged.take().map_or(Ok(()), Err)
     }
 }

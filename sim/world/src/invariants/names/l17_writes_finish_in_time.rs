@@ -14,6 +14,8 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct WritesFinishInTime {
     pending: PerIncarnation<BTreeMap<u64, (Time, Command)>>,
+    /// A write that has timed out in the current input.
+    late: Option<String>,
 }
 
 impl Invariant for WritesFinishInTime {
@@ -28,6 +30,10 @@ impl Invariant for WritesFinishInTime {
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
+        // A node that exits answers its waiting requests first.
+        if matches!(output, Output::Exit(_)) {
+            self.late = None;
+        }
         let Output::Reply { request_id, reply } = output else { return Ok(()) };
         let pending = self.pending.of(context).remove(request_id);
         let Some((at, command)) = pending.filter(|_| is_undisturbed(context)) else {
@@ -35,9 +41,13 @@ impl Invariant for WritesFinishInTime {
         };
         context.count_if(matches!(reply, Reply::Write(_)), Precondition::FaultlessWrite);
         if has_timed_out(reply) {
-            return Err(format!("{command:?} to {} at {at} timed out", context.host));
+            self.late = Some(format!("{command:?} to {} at {at} timed out", context.host));
         }
         Ok(())
+    }
+
+    fn handle_step(&mut self, _: &NodeContext<'_>, _: &Input) -> CheckResult {
+        self.late.take().map_or(Ok(()), Err)
     }
 }
 

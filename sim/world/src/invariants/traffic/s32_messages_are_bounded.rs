@@ -30,9 +30,9 @@ const SENDS_PER_FAULT: u64 = 2_000;
 /// How many partial deltas count as one message. They are discounted because some plans limit a
 /// delta to a single entry.
 const PARTS_PER_MESSAGE: u64 = 10;
-/// How long the nodes of a faultless cluster may disagree about a cordon, and then take to start a
-/// process.
-const CORDON_SPREADS_IN: Duration = Duration::from_secs(1);
+/// How long the nodes of a faultless cluster may disagree about a cordon or a rollout, and then
+/// take to start a process.
+const RESTRICTION_SPREADS_IN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct MessagesAreBounded {
@@ -44,7 +44,7 @@ pub(crate) struct MessagesAreBounded {
     /// The number of requests and process events in the previous audit interval.
     earlier_events: u64,
     faults: u64,
-    cordon_changed_at: Option<Time>,
+    restricted_at: Option<Time>,
 }
 
 /// Returns how many messages a node may send between two audits.
@@ -54,8 +54,12 @@ fn most_sends(peers: u64, events: u64, faults: u64) -> u64 {
 
 impl Invariant for MessagesAreBounded {
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
-        if let Input::Request { command: Command::SetCordon { .. }, .. } = input {
-            self.cordon_changed_at = Some(context.world.now());
+        if let Input::Request {
+            command: Command::SetCordon { .. } | Command::SetRollout { .. },
+            ..
+        } = input
+        {
+            self.restricted_at = Some(context.world.now());
         }
         self.events += u64::from(matches!(input, Input::Request { .. } | Input::Process { .. }));
         Ok(())
@@ -98,7 +102,7 @@ impl Invariant for MessagesAreBounded {
         // Full nodes that get room at the same moment each take the others for full.
         let is_exact = world.is_faultless()
             && context.config.max_children.is_none()
-            && self.cordon_changed_at.is_none_or(|at| CORDON_SPREADS_IN < world.now().since(at));
+            && self.restricted_at.is_none_or(|at| RESTRICTION_SPREADS_IN < world.now().since(at));
         let Some(child) = child.filter(|_| is_exact) else { return Ok(()) };
         context.count(Precondition::FaultlessStart);
         let has_met = |twin: &Host| *twin != host && world.members(*twin).contains_key(&host.id());
