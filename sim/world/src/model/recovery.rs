@@ -117,11 +117,15 @@ impl<S: Subject> Trial<'_, S> {
     }
 
     /// Forgets the children whose parent was lost with all nodes that knew it. No node knows that
-    /// such a parent has ended, so they would outlive even a later child with its name.
+    /// such a parent has ended, so they would outlive even a later child with its name. Of a parent
+    /// that several nodes have created at once, the one creation that they belong to can be lost.
     fn forget_orphans(&mut self) {
         let host = self.any_host();
         let shown = self.subject.view(host).children;
-        let is_lost = |parent| !shown.contains_key(&(scope(), parent));
+        let contested = self.state.children().filter(|child| child.is_contested);
+        let contested = Vec::from_iter(contested.map(|child| child.id));
+        let is_lost =
+            |parent| !shown.contains_key(&(scope(), parent)) || contested.contains(&parent);
         self.state.counters.retain(|counter| {
             !counter.child.as_ref().is_some_and(|child| child.spec.parent.is_some_and(is_lost))
         });

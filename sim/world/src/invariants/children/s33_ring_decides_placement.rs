@@ -37,13 +37,16 @@ impl RingDecidesPlacement {
         let is_here = |node: &&NodeId| **node == context.host.id();
         let gave_up: Vec<&NodeId> = context.node.given_up_by(start.scope, start.child).collect();
         let spec = context.node.spec(start.scope, start.child)?;
-        let can_run = |node: &&NodeId| {
-            let member = &context.view.members[*node];
+        let is_suitable = |node: &NodeId| {
+            let member = &context.view.members[node];
             member.kinds.contains(&start.kind)
                 && spec.needs.iter().all(|need| need.is_met_by(node, &member.labels))
-                && !gave_up.contains(node)
                 && !member.full
         };
+        // A child without a budget returns to a node that has given it up, if no other is left.
+        let is_choosy = spec.budget.is_some()
+            || self.ring.members().any(|(node, _)| is_suitable(node) && !gave_up.contains(&node));
+        let can_run = |node: &&NodeId| is_suitable(node) && !(is_choosy && gave_up.contains(node));
         if !spec.placement.is_ring() {
             // The choice of a strategy is not checked, only that the node can run the child.
             let members = self.ring.members().map(|(node, _)| node);

@@ -286,6 +286,10 @@ impl<S: Subject> Trial<'_, S> {
         }
         for counter in self.state.counters.iter_mut().filter(|it| it.place == Place::Nowhere) {
             counter.place = Place::Starts { reason, hosts: BTreeSet::from([node]) };
+            // A node delays a child under which other nodes have died.
+            if let Some(child) = counter.id().filter(|_| reason == StartReason::FailedOver) {
+                self.events.allow(node, Report::ChildFailed(child));
+            }
         }
         self.state.absent.clear();
         self.events.allow_gaps();
