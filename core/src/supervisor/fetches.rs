@@ -40,17 +40,19 @@ impl Fetches {
         else {
             return false;
         };
-        let from = latest.source(instance.key);
-        let bytes = latest.entry.bytes as usize;
-        self.begin(
-            context.now,
-            instance.key,
-            from,
-            bytes,
-            context.config.tuning.batch_max,
-            context.effects,
-        );
+        self.fetch(context, instance.key, latest);
         true
+    }
+
+    /// Starts to fetch the state that `handover` offers, unless that transfer is already under way.
+    /// For example, a failing child can be due for its restart while this node takes its state over.
+    fn fetch(&mut self, context: &mut Context<'_>, key: ChildKey, handover: &Handover) {
+        if self.get(&key).is_some_and(|transfer| handover.is_fetched_by(key, transfer)) {
+            return;
+        }
+        let bytes = handover.entry.bytes as usize;
+        let batch_max = context.config.tuning.batch_max;
+        self.begin(context.now, key, handover.source(key), bytes, batch_max, context.effects);
     }
 
     /// Starts or cancels the transfer for `instance`, after the journal entries of its child have
@@ -102,18 +104,7 @@ impl Fetches {
                 self.remove(&key, context.effects);
                 continue;
             };
-            if self.get(&key).is_none_or(|own| !of.is_fetched_by(key, own)) {
-                let from = of.source(key);
-                let bytes = of.entry.bytes as usize;
-                self.begin(
-                    context.now,
-                    key,
-                    from,
-                    bytes,
-                    context.config.tuning.batch_max,
-                    context.effects,
-                );
-            }
+            self.fetch(context, key, of);
         }
     }
 }

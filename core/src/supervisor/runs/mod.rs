@@ -403,7 +403,8 @@ impl Runs {
     }
 
     fn restart(&mut self, context: &mut Context<'_>, number: u64) {
-        let mut instance = self.take(context, number).expect("the process is on this node");
+        // A transfer continues, because the next process needs the same state.
+        let mut instance = self.instances.remove(number).expect("the process is on this node");
         let next = context.next_number();
         instance.claim.rank_inputs.number = next;
         if instance.own_state.is_some() {
