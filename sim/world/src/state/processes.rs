@@ -350,6 +350,11 @@ impl Processes {
         Some(self.live.get(&(host, number))?.start.as_ref()?.child)
     }
 
+    pub(crate) fn has_lease(&self, host: Host, number: u64) -> bool {
+        let start = self.live.get(&(host, number)).and_then(|process| process.start.as_ref());
+        start.is_some_and(|start| start.lease.is_some())
+    }
+
     /// Returns whether a process runs and was not told to stop.
     pub(crate) fn is_running(&self, process: &ProcessId) -> bool {
         let host = Host::of(process.node());

@@ -386,7 +386,8 @@ impl World {
                 if reason.rejects_messages() {
                     self.route(host, RouterInput::Stopping { number });
                 }
-                self.state.oracle.handle_stop((host, number), child, &reason);
+                let has_lease = self.processes.has_lease(host, number);
+                self.state.oracle.handle_stop((host, number), child, &reason, has_lease);
                 self.state.processes.stop((host, number), reason, grace, &mut self.state.timeline);
             }
             Output::Merge { number, state } => {

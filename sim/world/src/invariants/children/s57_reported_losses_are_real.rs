@@ -75,6 +75,7 @@ impl ReportedLossesAreReal {
             && *next.node() != host.id()
             // A node stops confirming a state once it has removed the source from the cluster.
             && let Some(target) = Host::of(next.node())
+            && context.world.node(target).is_some()
             && context.world.members(target).contains_key(&host.id())
             && self.first_states.get(next).is_some_and(|(first, at)| first == hash && ended <= at)
         {

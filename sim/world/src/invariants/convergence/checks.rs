@@ -1,12 +1,12 @@
 //! The promises of a converged cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 
 use ordu_core::internal::{NodeInternals, Tables};
 use ordu_core::placement::Move;
 use ordu_core::quorum::Quorum;
-use ordu_core::{ChildId, MemberId, MemberStatus, Node, ProcessId};
+use ordu_core::{ChildId, Event, MemberId, MemberStatus, Node, ProcessId};
 use ordu_sim::Host;
 
 use crate::base::coverage::Precondition;
@@ -110,12 +110,20 @@ fn views_are_equal(world: &WorldState, core: &Core) -> CheckResult {
 /// L5. Operators get the same answers from each node of the core, whatever it has seen before.
 fn operators_get_equal_answers(world: &WorldState, core: &Core) -> CheckResult {
     let Some(first) = core.first() else { return Ok(()) };
+    // A failing child can spend its budget at any moment, and the news takes time to spread.
+    let since = world.now().saturating_sub(world.host(first).config().failure_timeout);
+    let recent = world.events().iter().rev().take_while(|(at, ..)| since <= *at);
+    let spreading = BTreeSet::from_iter(recent.filter_map(|(.., event)| {
+        if let Event::ChildGivenUp { child, .. } = event { Some(*child) } else { None }
+    }));
     let answers = |host| {
         let Some(node) = world.node(host) else { return BTreeMap::new() };
+        let mut quarantined = node.quarantined(scope());
+        quarantined.retain(|quarantined| !spreading.contains(&quarantined.child));
         let mut answers = BTreeMap::from([
             ("cordons".to_owned(), format!("{:?}", node.cordons())),
             ("paused moves".to_owned(), format!("{:?}", node.are_moves_paused(scope()))),
-            ("quarantined children".to_owned(), format!("{:?}", node.quarantined(scope()))),
+            ("quarantined children".to_owned(), format!("{quarantined:?}")),
             ("voters".to_owned(), format!("{:?}", node.voter_set())),
         ]);
         // A child that keeps failing moves on between any two questions.

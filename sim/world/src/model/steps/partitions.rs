@@ -124,9 +124,11 @@ impl<S: Subject> Trial<'_, S> {
         self.subject.pass(3 * settings.failure_timeout).await;
         for host in self.present() {
             let links = self.subject.inspect(host, Node::links).await;
-            // Each end of the link keeps the last report of the other end, however old it is.
-            let is_recent = |link: &&LinkView| link.age < settings.failure_timeout;
-            let broken = Vec::from_iter(links.iter().filter(is_recent).filter(|link| link.broken));
+            // Each end of the link keeps the last report of the other end, however old it is. Only
+            // what that report says about this link is still true.
+            let counts =
+                |link: &&LinkView| link.age < settings.failure_timeout || link.subject == host.id();
+            let broken = Vec::from_iter(links.iter().filter(counts).filter(|link| link.broken));
             let ends = broken.iter().flat_map(|link| [&link.observer, &link.subject]);
             let ends = BTreeSet::from_iter(ends.filter_map(Host::of));
             require!((host, broken), (_, _) if ends == BTreeSet::from([a, b]));

@@ -134,7 +134,12 @@ impl ChildOracle {
         }
     }
 
-    pub(crate) fn handle_stop(&mut self, child: Option<ChildId>, reason: &StopReason) {
+    pub(crate) fn handle_stop(
+        &mut self,
+        child: Option<ChildId>,
+        reason: &StopReason,
+        has_lease: bool,
+    ) {
         self.homes.extend(child.map(|child| (child, None)));
         // A temporary child that must leave its node ends unless its state arrives elsewhere.
         if reason.is_planned_move()
@@ -142,6 +147,8 @@ impl ChildOracle {
                 reason,
                 StopReason::LeaseExpired | StopReason::Escalated | StopReason::NoQuorum
             )
+            // The next process needs a new lease, which the voters may not grant in time.
+            || *reason == StopReason::Restarting && has_lease
         {
             self.failed.extend(child);
         }

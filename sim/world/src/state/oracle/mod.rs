@@ -66,8 +66,9 @@ impl Oracle {
         (host, number): (Host, u64),
         child: Option<ChildId>,
         reason: &StopReason,
+        has_lease: bool,
     ) {
-        self.children.handle_stop(child, reason);
+        self.children.handle_stop(child, reason, has_lease);
         self.names.handle_process_end(host, number);
     }
 
