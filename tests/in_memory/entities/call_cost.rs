@@ -1,5 +1,6 @@
 //! What one call costs, in counts that do not depend on the machine.
 
+use std::env;
 use std::time::Duration;
 
 use ordu::Map;
@@ -40,6 +41,15 @@ impl Prices {
 #[test]
 fn lone_local_write_keeps_its_number_of_allocations() {
     const CALLS: u64 = 1_000;
+    // While another test has a subscriber of `tracing`, all calls of its process create spans.
+    const ALONE: &str = "ORDU_TEST_IS_ALONE";
+    if env::var_os(ALONE).is_none() {
+        let name = "entities::call_cost::lone_local_write_keeps_its_number_of_allocations";
+        let output = ordu_launcher::this_test(name).env(ALONE, "1").output().unwrap();
+        let shown = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        return assert!(output.status.success() && shown.contains("1 passed"), "{shown}");
+    }
+
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let tally = runtime.block_on(async {
         let builder = Rig::new().node("a").store(MemoryStore::new());
