@@ -23,6 +23,9 @@ pub(crate) struct Claimant {
     /// Whether the process is running. `false` while the process is starting, waiting for a lease,
     /// or waiting for a restart.
     pub(crate) running: bool,
+    /// Whether the process has ended in a move, and only holds a name for its successor. Such a
+    /// claim conflicts with no other, and ranks behind all of them, whatever the rule says.
+    pub(crate) is_kept: bool,
     pub(crate) value: Blob,
 }
 
@@ -36,7 +39,8 @@ impl Claimant {
     /// Returns the simplest claimant of a name: an unsupervised process with no value and no
     /// user-defined priority. `stamp` is the spawn time of the process.
     fn plain(process: &ProcessId, stamp: Stamp) -> Self {
-        Self { rank: Rank::new(process.clone(), stamp), running: true, value: Blob::default() }
+        let rank = Rank::new(process.clone(), stamp);
+        Self { rank, running: true, is_kept: false, value: Blob::default() }
     }
 
     fn holder(&self) -> Holder {
@@ -86,7 +90,7 @@ impl From<Claimants> for Vec<Claimant> {
 /// Invariants:
 ///
 /// * Every key in the index has at least one claimant.
-/// * The claimants of a key are sorted by the conflict rule, best first.
+/// * The claimants of a key are sorted by the conflict rule, best first, and the kept ones last.
 /// * `contested` contains exactly the keys on which claimants conflict.
 #[derive(Clone, Debug)]
 pub(crate) struct ClaimIndex {
@@ -126,6 +130,10 @@ impl ClaimIndex {
             claimants.push(claimant);
         }
         config.rule.sort(&mut claimants);
+        if claimants.iter().any(|claimant| claimant.is_kept) {
+            let (kept, live): (Vec<_>, Vec<_>) = claimants.into_iter().partition(|it| it.is_kept);
+            claimants = [live, kept].concat();
+        }
         if is_contested(claim_key, &claimants) {
             self.contested.insert(claim_key.clone());
         } else {
@@ -236,19 +244,13 @@ fn holder_change(
     let is_other = |was: &Holder| holder.as_ref().is_none_or(|now| now.process != was.process);
     let loss = was.as_ref().filter(|was| is_other(was)).map(|was| {
         let mut running = claimants.iter().filter(|claimant| claimant.running);
-        match running.next().zip(running.find(|claimant| claimant.rank.process == was.process)) {
-            Some((new, old)) if is_successor(&new.rank, &old.rank) => DeletionReason::Moved,
+        match running.find(|claimant| claimant.rank.process == was.process) {
+            Some(old) if old.is_kept => DeletionReason::Moved,
             Some(_) => DeletionReason::LostConflict,
             None => loss,
         }
     });
     (was != holder).then_some((holder, loss))
-}
-
-/// Returns whether the process `new` continues the child of `old` after a planned move.
-fn is_successor(new: &Rank, old: &Rank) -> bool {
-    (new.origin, new.takeovers) == (old.origin, old.takeovers)
-        && (old.ballot, old.moves) < (new.ballot, new.moves)
 }
 
 fn first_running(claimants: &[Claimant]) -> Option<&Claimant> {
@@ -260,7 +262,7 @@ fn first_running(claimants: &[Claimant]) -> Option<&Claimant> {
 fn is_contested(claim_key: &ClaimKey, claimants: &[Claimant]) -> bool {
     let is_leased = matches!(claim_key, ClaimKey::Child(..))
         && claimants.iter().any(|claimant| claimant.rank.ballot.is_some());
-    !is_leased && 1 < claimants.len()
+    !is_leased && 1 < claimants.iter().filter(|claimant| !claimant.is_kept).count()
 }
 
 #[cfg(test)]

@@ -7,18 +7,23 @@
 //!     │──── notice, each heartbeat ───────────▶│ sees the winner's claim: stops
 //!     │◀─── offer, each heartbeat ─────────────│
 //!     │ fetches the state, as in a move        │
-//!     │ merges the state, records the merge    │
-//!     │──── journal ──────────────────────────▶│ sees the record of the merge: is removed
+//!     │ merges the state, takes the names      │
+//!     │──── journal: the record of the merge ─▶│ is removed
 //! ```
 //!
 //! The loser stops only when it receives a notice from the winner. Seeing the winner's claim is not
 //! enough, because the winner may not be running. Either claim can disappear before the winner
 //! merges the loser's state, for example if the winner stops. The loser then restarts if it is
-//! supervised. A process that has lost a conflict sends no notices and merges no state, so two
-//! processes never stop each other.
+//! supervised. Otherwise it offers its state to whoever holds the name now. A process that has lost
+//! a conflict sends no notices and merges no state, so two processes never stop each other.
+//!
+//! The loser's other names and its groups travel with its state. The winner gets them if it runs
+//! the same child, or has merged the state.
 //!
 //! One loser hands over nothing: a named child that loses a registered name to anything but itself.
 //! Its state belongs to its own name, so it gives up the registered one, and resumes.
+
+mod merges;
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -27,10 +32,12 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::time::Duration;
 
-use crate::api::{Conflict, Event, NameConflict, Output, StateLoss};
+use crate::api::{Conflict, Event, NameConflict, StateLoss};
 use crate::claims::{ClaimIndex, Claimant};
+use crate::conflicts::merges::{Legacy, PendingMerge};
 use crate::effect::Effect;
 use crate::processes::Registry;
+use crate::replication::Replication;
 use crate::resolution::Rule;
 use crate::supervisor::{Children, Instances, Transfers, send_chunk};
 use crate::types::limits::STATE_BYTES_MAX;
@@ -64,6 +71,8 @@ pub(crate) struct Conflicts {
     /// The offer for each transfer. Both maps have the same kind of key as `merged`.
     offers: Map<(MemberKey, u64), (MemberId, LoserState)>,
     transfers: Transfers<(MemberKey, u64)>,
+    /// The states that each local process has yet to merge. The process has only got the first.
+    merging: Map<u64, VecDeque<PendingMerge>>,
     rounds: u64,
     /// The conflicts in which this node has the best claim. Only these cost time at each heartbeat.
     /// The node may not report the end of the last conflict, which then stays until its next turn.
@@ -86,9 +95,8 @@ struct FrozenLoser {
     claim_key: ClaimKey,
     winner: ProcessId,
     round: u64,
-    /// The state that the losing process handed over when it stopped. The outer `None` means that
-    /// the process has not stopped yet.
-    state: Option<Option<Blob>>,
+    /// What the process has left for the winner, once it has stopped.
+    legacy: Option<Legacy>,
 }
 
 /// Records that a local process has won a conflict and merged the state of the losing process.
@@ -108,10 +116,13 @@ pub(crate) struct LocalState<'a> {
     pub(crate) rule: &'a Rule,
     pub(crate) claim_index: &'a ClaimIndex,
     pub(crate) registry: &'a Registry,
+    pub(crate) journals: &'a Replication,
     pub(crate) children: &'a Children,
     pub(crate) instances: &'a Instances,
     /// `batch_max` of `Config::tuning`.
     pub(crate) batch_max: usize,
+    /// The size limit of a journal, and so of the names and groups of one process.
+    pub(crate) journal_bytes_max: usize,
     /// Whether each process wins all its conflicts. This cache avoids repeated scans of all names
     /// of a process.
     pub(crate) unbeaten: RefCell<Map<u64, bool>>,
@@ -138,10 +149,14 @@ impl LocalState<'_> {
 
     /// Returns whether the local process `number` runs a named child, and `rival` does not run it.
     fn is_other_named_child(&self, number: u64, rival: &ProcessId) -> bool {
-        self.instances.child_of(number).is_some_and(|key| {
-            let is_named = self.instances[number].spec.name.is_some();
-            is_named && self.claim_index.claim(&ClaimKey::Child(key.0, key.1), rival).is_none()
-        })
+        self.instances.get(number).is_some_and(|instance| instance.spec.name.is_some())
+            && !self.is_same_child(number, rival)
+    }
+
+    /// Returns whether the local process `number` and `rival` run the same child.
+    fn is_same_child(&self, number: u64, rival: &ProcessId) -> bool {
+        let claim_key = self.instances.claim_key(number);
+        claim_key.is_some_and(|claim_key| self.claim_index.claim(&claim_key, rival).is_some())
     }
 
     /// Gives up each name for which `winner` beats the local process `number`.
@@ -178,6 +193,16 @@ impl Conflicts {
     /// Forgets the conflict that the process `number` has lost, because the process is gone.
     pub(crate) fn handle_ended(&mut self, number: u64) {
         self.frozen.remove(&number);
+    }
+
+    /// Returns whether the process `number` has lost a conflict, and has stopped.
+    pub(crate) fn has_stopped(&self, number: u64) -> bool {
+        self.frozen.get(&number).is_some_and(|frozen_loser| frozen_loser.legacy.is_some())
+    }
+
+    /// Returns whether the process `number` has lost a conflict, and has left a state to merge.
+    pub(crate) fn has_unmerged_state(&self, number: u64) -> bool {
+        self.frozen.get(&number).and_then(|it| it.legacy.as_ref()).is_some_and(Legacy::has_state)
     }
 
     pub(crate) fn unmerged_losers(&self) -> usize {
@@ -284,7 +309,7 @@ impl Conflicts {
             for (from, notice) in self.notices.remove(&number).into_iter().flatten() {
                 self.handle_notice(own, &from, notice);
             }
-            self.resume_if_over(own, number);
+            self.follow_claims(own, number);
         }
     }
 
@@ -322,8 +347,7 @@ impl Conflicts {
         let ConflictNotice { claim_key, loser: number, .. } = notice;
         let conflict = NameConflict { claim_key: claim_key.clone(), winner: winner.clone() };
         let round = self.rounds;
-        let state = None;
-        self.frozen.insert(number, FrozenLoser { claim_key, winner, round, state });
+        self.frozen.insert(number, FrozenLoser { claim_key, winner, round, legacy: None });
         own.effects.push_back(Effect::Freeze { number, conflict });
         own.effects.push_back(Effect::event(Event::Conflict(event)));
     }
@@ -351,7 +375,8 @@ impl Conflicts {
             let reason = StateLoss::TooLarge { bytes: state.len(), max: STATE_BYTES_MAX };
             own.effects.push_back(Effect::event(Event::StateLost { child: None, number, reason }));
         }
-        frozen_loser.state = Some(state);
+        frozen_loser.legacy = Some(Legacy::of(own, number, frozen_loser, state));
+        own.effects.push_back(Effect::SealNames { number });
         self.offer(own, number);
     }
 
@@ -362,12 +387,17 @@ impl Conflicts {
         from: &MemberId,
         offer: LoserState,
     ) {
-        let Some(bytes) = offer.bytes else { return self.merge(own, from, &offer, None) };
+        if offer.bytes.is_none() && offer.names_bytes == 0 {
+            return self.merge(own, from, offer, &Blob::default());
+        }
         let key = (from.key(), offer.loser);
         let is_new = self.offers.get(&key).is_none_or(|(_, known)| known.round < offer.round);
-        if is_new && bytes <= STATE_BYTES_MAX as u64 && self.rivals(own, from, &offer).is_some() {
+        if let Some(bytes) = Legacy::length(&offer, own.journal_bytes_max)
+            && is_new
+            && self.may_merge(own, from, &offer)
+        {
             let source = (from.clone(), StateId::Lost(offer.loser, offer.round));
-            self.transfers.begin(own.now, key, source, bytes as usize, own.batch_max, own.effects);
+            self.transfers.begin(own.now, key, source, bytes, own.batch_max, own.effects);
             self.offers.insert(key, (from.clone(), offer));
         }
     }
@@ -381,10 +411,10 @@ impl Conflicts {
     ) {
         if let StateId::Lost(loser, round) = id.state
             && let Some(frozen) = self.frozen.get(&loser)
-            && let Some(Some(state)) = &frozen.state
+            && let Some(legacy) = &frozen.legacy
             && (&frozen.winner.member_id, frozen.round) == (to, round)
         {
-            effects.extend(send_chunk(to, id, state));
+            effects.extend(send_chunk(to, id, legacy.bytes()));
         }
     }
 
@@ -397,10 +427,10 @@ impl Conflicts {
     ) {
         let StateId::Lost(loser, _) = chunk.id.state else { return };
         let key = (from.key(), loser);
-        if let Some(state) = self.transfers.handle_chunk(own.now, (from, key), chunk, own.effects)
+        if let Some(legacy) = self.transfers.handle_chunk(own.now, (from, key), chunk, own.effects)
             && let Some((_, offer)) = self.offers.remove(&key)
         {
-            self.merge(own, from, &offer, Some(state));
+            self.merge(own, from, offer, &legacy);
         }
     }
 
@@ -426,52 +456,29 @@ impl Conflicts {
             .then_some((winner, loser))
     }
 
-    fn merge(
-        &mut self,
-        own: &mut LocalState<'_>,
-        from: &MemberId,
-        offer: &LoserState,
-        state: Option<Blob>,
-    ) {
-        let Some((winner, loser)) = self.rivals(own, from, offer) else { return };
-        let number = offer.winner;
-        let key = (from.key(), offer.loser);
-        let conflict = conflict_on(own.rule, &offer.claim_key, &winner, &loser);
-        own.effects.push_back(Effect::event(Event::Conflict(conflict)));
-        let claim_key = match &offer.claim_key {
-            ClaimKey::Child(scope, child) => Key::Claim(*scope, *child),
-            ClaimKey::Name(scope, name) => Key::Name(*scope, name.clone()),
-        };
-        let claim = claim_key.encode();
-        self.merged.insert(key, MergedLoser { round: offer.round, winner: number, claim });
-        if let Some(state) = state {
-            own.effects.push_back(Effect::Emit(Output::Merge { number, state }));
-        }
-        let entry = MergedEntry { winner: number, round: offer.round };
-        own.effects.push_back(Effect::put(&Key::Merged(key.0, key.1), &entry));
-        own.effects.push_back(Effect::Merged { number });
-    }
-
-    /// Removes the local process `number`, which lost a conflict. `entry` confirms that the winner
-    /// on `member_id` has merged the loser's state.
+    /// Removes the local process `loser`. `entry` confirms that the winner on `member_id` has dealt
+    /// with its state.
     pub(crate) fn handle_merged(
         &mut self,
         member_id: &MemberId,
-        number: u64,
+        loser: ProcessId,
         entry: MergedEntry,
         effects: &mut VecDeque<Effect>,
     ) {
-        let Some(frozen_loser) = self.frozen.get(&number) else { return };
+        let Some(frozen_loser) = self.frozen.get(&loser.number) else { return };
         let winner = ProcessId { member_id: member_id.clone(), number: entry.winner };
         let is_ours = frozen_loser.winner == winner
             && frozen_loser.round == entry.round
-            && frozen_loser.state.is_some();
+            && frozen_loser.legacy.is_some();
         if !is_ours {
             return;
         }
-        self.frozen.remove(&number);
-        effects.push_back(Effect::Release { number });
-        effects.push_back(Effect::event(Event::Merged { winner, loser: number }));
+        let claim_key = frozen_loser.claim_key.clone();
+        self.frozen.remove(&loser.number);
+        effects.push_back(Effect::Release { number: loser.number, heir: member_id.clone() });
+        let outcome = entry.outcome;
+        let event = Event::ConflictResolved { claim_key, winner, loser, outcome, has_won: false };
+        effects.push_back(Effect::event(event));
     }
 
     /// Removes the records in `merged` for which `is_needed` returns `false`. Each record says that
@@ -505,7 +512,7 @@ impl Conflicts {
             return;
         }
         self.notified.insert(claim_key.clone(), self.heartbeats);
-        for rival in &claimants[1..] {
+        for rival in claimants[1..].iter().filter(|rival| !rival.is_kept) {
             let ProcessId { member_id, number } = &rival.rank.process;
             let notice = ConflictNotice { claim_key: claim_key.clone(), winner, loser: *number };
             let to = member_id.clone();
@@ -518,37 +525,60 @@ impl Conflicts {
     /// Sends nothing until the loser has stopped. Both processes must still claim the contested
     /// child or name.
     fn offer(&mut self, own: &mut LocalState<'_>, number: u64) {
-        self.resume_if_over(own, number);
-        let Some(frozen_loser) = self.frozen.get(&number) else { return };
-        let FrozenLoser { claim_key, winner, round, state: Some(state), .. } = frozen_loser else {
+        if self.follow_claims(own, number) {
             return;
-        };
-        let claim_key = claim_key.clone();
-        let round = *round;
-        let bytes = state.as_ref().map(|state| state.len() as u64);
-        let offer = LoserState { claim_key, winner: winner.number, loser: number, round, bytes };
-        let to = winner.member_id.clone();
-        let message = Message::LoserState(offer);
-        own.effects.push_back(Effect::SendToIncarnation { to, message });
+        }
+        if let Some(frozen_loser) = self.frozen.get(&number) {
+            own.effects.extend(frozen_loser.offer(number));
+        }
     }
 
-    /// Cancels the conflict that process `number` has lost, if the winner or the loser no longer
-    /// claims the contested child or name. The winner then does not merge the loser's state. The
-    /// loser, which has stopped, restarts if it is supervised.
-    fn resume_if_over(&mut self, own: &mut LocalState<'_>, number: u64) {
-        let Some(frozen_loser) = self.frozen.get(&number) else { return };
-        let FrozenLoser { claim_key, winner, state: Some(state), .. } = frozen_loser else {
-            return;
+    /// Handles the end of the conflict that the stopped process `number` has lost, if the winner or
+    /// the loser no longer claims the contested child or name. Returns whether that is the case.
+    ///
+    /// A supervised loser then restarts with its state. An unsupervised one cannot. Its winner may
+    /// have lost to a third process in turn, so it offers its state to that one, if there is any.
+    fn follow_claims(&mut self, own: &mut LocalState<'_>, number: u64) -> bool {
+        let Some(frozen_loser) = self.frozen.get_mut(&number) else { return false };
+        let FrozenLoser { claim_key, winner, legacy: Some(legacy), .. } = &*frozen_loser else {
+            return false;
         };
-        let winner = own.claim_index.claim(claim_key, winner);
-        if winner.is_none() || own.claim(claim_key, own.me, number).is_none() {
-            if state.is_some() && own.registry.is_unsupervised(number) {
-                let event = Event::StateLost { child: None, number, reason: StateLoss::NotMerged };
-                own.effects.push_back(Effect::event(event));
-            }
-            self.frozen.remove(&number);
-            own.effects.push_back(Effect::Resume { number });
+        let has_claim = own.claim(claim_key, own.me, number).is_some();
+        if has_claim && own.claim_index.claim(claim_key, winner).is_some() {
+            return false;
         }
+        if legacy.has_state() && own.registry.is_unsupervised(number) {
+            let best = own.claim_index.processes(claim_key).next();
+            if let Some(best) = best.filter(|best| has_claim && best.member_id != *own.me) {
+                self.rounds = self.rounds.wrapping_add(1);
+                frozen_loser.round = self.rounds;
+                frozen_loser.winner = best.clone();
+                own.effects.extend(frozen_loser.offer(number));
+                return true;
+            }
+            let event = Event::StateLost { child: None, number, reason: StateLoss::NotMerged };
+            own.effects.push_back(Effect::event(event));
+        }
+        self.frozen.remove(&number);
+        own.effects.push_back(Effect::Resume { number });
+        true
+    }
+}
+
+impl FrozenLoser {
+    /// Returns the message that offers what the process `number` has left, once it has stopped.
+    fn offer(&self, number: u64) -> Option<Effect> {
+        let (names_bytes, bytes) = self.legacy.as_ref()?.lengths();
+        let offer = LoserState {
+            claim_key: self.claim_key.clone(),
+            winner: self.winner.number,
+            loser: number,
+            round: self.round,
+            bytes,
+            names_bytes,
+        };
+        let to = self.winner.member_id.clone();
+        Some(Effect::SendToIncarnation { to, message: Message::LoserState(offer) })
     }
 }
 
@@ -563,6 +593,7 @@ mod tests {
     use super::*;
     use crate::testing::network::member;
     use crate::types::{Name, Scope};
+    use crate::wire::entry::ConflictOutcome;
 
     /// A loser can resume and lose again, while the record of its earlier merge is still in a
     /// journal. A release by that record would discard a state that no winner has merged.
@@ -570,7 +601,7 @@ mod tests {
     fn loser_is_released_only_by_the_merge_of_its_current_state() {
         let winner = ProcessId { member_id: member(1, 1), number: 7 };
         let claim_key = ClaimKey::Name(Scope::named("default"), Name::new("cart").unwrap());
-        let merge = |winner, round| MergedEntry { winner, round };
+        let merge = |winner, round| MergedEntry { winner, round, outcome: ConflictOutcome::Merged };
         for (case, writer, entry, has_stopped, is_released) in [
             ("the awaited merge", member(1, 1), merge(7, 2), true, true),
             ("an earlier round", member(1, 1), merge(7, 1), true, false),
@@ -582,13 +613,15 @@ mod tests {
                 claim_key: claim_key.clone(),
                 winner: winner.clone(),
                 round: 2,
-                state: has_stopped.then(|| Some(Blob::from("state"))),
+                legacy: has_stopped.then(Legacy::default),
             };
             let mut conflicts = Conflicts::default();
             conflicts.frozen.insert(1, loser);
             let mut effects = VecDeque::new();
-            conflicts.handle_merged(&writer, 1, entry, &mut effects);
-            assert_eq!(effects.contains(&Effect::Release { number: 1 }), is_released, "{case}");
+            let process = ProcessId { member_id: member(0, 1), number: 1 };
+            conflicts.handle_merged(&writer, process, entry, &mut effects);
+            let release = Effect::Release { number: 1, heir: writer };
+            assert_eq!(effects.contains(&release), is_released, "{case}");
             assert_eq!(conflicts.is_frozen(1), !is_released, "{case}");
         }
     }

@@ -1,11 +1,11 @@
 //! Effects: actions that the components of a node, such as the supervisor, ask the node to perform.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use crate::api::{Event, NameConflict, Output};
-use crate::spec::ChildOutcome;
-use crate::types::{Blob, ChildKey, Generation, MemberId, Name, Scope, Stamp};
-use crate::wire::entry::{DeletionReason, EndedEntry, Entry, Key, RankInputs};
+use crate::types::{Blob, ChildKey, Generation, MemberId, Name, Scope};
+use crate::wire::entry::{DeletionReason, Entry, Key, RankInputs};
 use crate::wire::message::{ChunkId, Message};
 
 /// An action that a component of the node, such as the supervisor, requests. [`Node`](crate::Node)
@@ -40,15 +40,25 @@ pub(crate) enum Effect {
     Freeze { number: u64, conflict: NameConflict },
     /// The loser of a conflict has stopped, and hands over `state` to the winner.
     Frozen { number: u64, state: Option<Blob> },
-    /// The winner of a conflict has merged the loser's state, so the node removes the losing
-    /// process.
-    Release { number: u64 },
+    /// The names and groups of the stopped loser `number` are on their way to the winner, so they
+    /// must not change any more.
+    SealNames { number: u64 },
+    /// Give the process `number` the names and groups of a loser. `entries` are the encoded keys
+    /// and values from the loser's journal.
+    TakeNames { number: u64, entries: Vec<(Blob, Blob)> },
+    /// Give the running process `number` the state of an earlier process of its child.
+    MergeLateState { number: u64, state: Blob },
+    /// The winner of a conflict, on the member `heir`, has dealt with the loser's state. The node
+    /// removes the losing process.
+    Release { number: u64, heir: MemberId },
     /// Restart the stopped process `number` from its state, or end it if it is unsupervised. The
     /// process lost a conflict over a child or name. The winner or the loser then dropped its
     /// claim, so the winner did not merge that state.
     Resume { number: u64 },
     /// The stopped process `number` has lost a name to another child, and will resume without it.
     LoseName { number: u64, scope: Scope, name: Name },
+    /// Keep the child `key` alive, because its process here outlives the end of another one.
+    Outlive { key: ChildKey },
     /// The child has no active generation any more. A start request that waits for it creates it
     /// again.
     Ended { key: ChildKey },
@@ -70,19 +80,6 @@ impl Effect {
 
     pub(crate) fn delete(key: &Key, reason: DeletionReason) -> Self {
         Self::Delete { key: key.encode(), reason }
-    }
-
-    /// Records the end of a generation of the child `key`, and names no process.
-    pub(crate) fn end(
-        key: ChildKey,
-        generation: Generation,
-        stamp: Stamp,
-        outcome: ChildOutcome,
-    ) -> Self {
-        Self::put(
-            &Key::Ended(key.0, key.1, generation),
-            &EndedEntry { stamp, outcome, process: None },
-        )
     }
 
     pub(crate) fn event(event: Event) -> Self {

@@ -116,7 +116,7 @@ pub use crate::types::{
     Stamp, Time, WallTime, limits,
 };
 #[cfg(feature = "node")]
-pub use crate::wire::entry::DeletionReason;
+pub use crate::wire::entry::{ConflictOutcome, DeletionReason};
 #[cfg(feature = "node")]
 #[doc(inline)]
 pub use crate::wire::message::{CallFailure, ClaimKey, Envelope, LinkStatus};

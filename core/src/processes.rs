@@ -11,6 +11,7 @@ use alloc::collections::VecDeque;
 
 use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
+use crate::processes::moves::PassedNames;
 use crate::types::limits::VALUE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Map, MemberId, Name, ProcessId, Scope, Set};
 use crate::wire::entry::{DeletionReason, KeptNameEntry, Key, NameEntry, RankInputs};
@@ -25,6 +26,11 @@ pub(crate) struct Registry {
     kept: Map<ChildKey, (u64, KeptNameEntry)>,
     /// The names and groups that members keep for each moving child, by member and journal key.
     offers: Map<ChildKey, Map<(MemberId, Blob), KeptNameEntry>>,
+    /// The ended processes whose entries stay until all peers have those of their heirs, by the
+    /// member of the heir. The versions in each queue only grow.
+    passed: Map<MemberId, VecDeque<PassedNames>>,
+    /// The unsupervised processes of earlier incarnations that have not reported their end.
+    abandoned: Set<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -38,6 +44,8 @@ struct LocalProcess {
     is_frozen: bool,
     /// Whether the process has ended, and only holds its names and groups for its successor.
     is_kept: bool,
+    /// Whether the process has stopped, and offers its names and groups to a successor or a winner.
+    is_sealed: bool,
     /// The names that the process has inherited and has not registered again itself. `None` if it
     /// has inherited neither a name nor a group.
     inherited: Option<Set<(Scope, Name)>>,
@@ -75,7 +83,7 @@ impl LocalProcess {
     }
 
     fn put_name(&self, scope: Scope, name: Name, value: Blob) -> Effect {
-        let entry = NameEntry { rank_inputs: self.rank_inputs.clone(), value };
+        let entry = NameEntry { rank_inputs: self.rank_inputs.clone(), value, is_kept: false };
         Effect::put(&Key::Name(scope, name), &entry)
     }
 }
@@ -102,7 +110,7 @@ impl Registry {
             Operation::Unregister { number, .. }
             | Operation::Update { number, .. }
             | Operation::LeaveGroup { number, .. }
-                if self.is_kept(number) =>
+                if self.processes.get(&number).is_some_and(|it| it.is_kept || it.is_sealed) =>
             {
                 return Err(Refusal::NoProcess);
             }
@@ -196,7 +204,25 @@ impl Registry {
     pub(crate) fn handle_frozen(&mut self, number: u64, is_frozen: bool) {
         if let Some(local) = self.processes.get_mut(&number) {
             local.is_frozen = is_frozen;
+            local.is_sealed &= is_frozen;
         }
+    }
+
+    /// Refuses changes to the names and groups of the stopped loser `number`, until it resumes.
+    pub(crate) fn seal(&mut self, number: u64) {
+        if let Some(local) = self.processes.get_mut(&number) {
+            local.is_sealed = local.is_frozen;
+        }
+    }
+
+    /// Records that the unsupervised process `number` has lost its incarnation, and must stop.
+    pub(crate) fn abandon(&mut self, number: u64) {
+        self.abandoned.insert(number);
+    }
+
+    /// Returns whether the process `number`, which has ended, was abandoned.
+    pub(crate) fn take_abandoned(&mut self, number: u64) -> bool {
+        self.abandoned.remove(&number)
     }
 
     /// Takes a name from the process `number`, and returns the deletion of its entry.
@@ -226,6 +252,11 @@ impl Registry {
         self.processes.keys().copied().filter(|number| self.is_unsupervised(*number))
     }
 
+    /// Iterates over the journal keys of the names and groups of the process `number`.
+    pub(crate) fn keys_of(&self, number: u64) -> impl Iterator<Item = Key> {
+        self.processes.get(&number).into_iter().flat_map(|local| local.keys())
+    }
+
     /// Iterates over the journal keys of all names and group memberships, each with its process.
     pub(crate) fn keys(&self) -> impl Iterator<Item = (Key, u64)> {
         self.processes
@@ -241,6 +272,7 @@ impl Registry {
             rank_inputs,
             is_frozen: false,
             is_kept: false,
+            is_sealed: false,
             inherited: None,
             names: Set::new(),
             groups: Set::new(),

@@ -288,8 +288,9 @@ pub mod config {
 pub mod inspect {
     pub use ordu_core::messages::EndReason;
     pub use ordu_core::{
-        ChildOutcome, ChildView, Conflict, DeletionReason, ExitReason, Explanation, MemberId,
-        MemberStatus, MemberView, Published, Quarantined, QuorumView, Scope, StartDelay, StateLoss,
+        ChildOutcome, ChildView, Conflict, ConflictOutcome, DeletionReason, ExitReason,
+        Explanation, MemberId, MemberStatus, MemberView, Published, Quarantined, QuorumView, Scope,
+        StartDelay, StateLoss,
     };
 
     pub use crate::api::groups::GroupMember;

@@ -1,6 +1,6 @@
 //! The events of a node in words.
 
-use ordu_core::{ChildId, ClaimKey, Conflict, Event, NodeId};
+use ordu_core::{ChildId, ClaimKey, Conflict, ConflictOutcome, Event, NodeId};
 
 use crate::convert::text::{list, name_text};
 use crate::model::Severity::{self, Error, Info, Warning};
@@ -103,14 +103,29 @@ fn of_processes(event: &Event, label: &dyn Fn(ChildId) -> Label) -> Option<Occur
         }
     };
     Some(match event {
+        // The store lets only one owner of a shard commit, so two claims do no harm.
+        Event::Conflict(Conflict { claim_key: ClaimKey::Child(_, id), winner, .. })
+            if label(*id).is_shard =>
+        {
+            child(Info, id, &format!("returned to {}", winner.process.node()))
+        }
         Event::Conflict(Conflict { claim_key, winner, loser, .. }) => {
             let winner = winner.process.node();
             let loser = loser.process.node();
             claim(Warning, claim_key, &format!("had a conflict, which {winner} won over {loser}"))
         }
-        Event::Merged { winner, loser } => {
-            Occurrence::new(Info, format!("process {loser} was merged into {winner}"))
-                .grouped(format!("processes were merged into processes on {}", winner.node()))
+        Event::ConflictResolved { claim_key, winner, loser, outcome, .. } => {
+            let winner = winner.node();
+            let loser = loser.node();
+            let (severity, what) = match outcome {
+                ConflictOutcome::Merged => (Info, format!("merged the state from {loser}")),
+                ConflictOutcome::Discarded => (Warning, format!("lost the state from {loser}")),
+                _ => (Info, format!("stopped on {loser}")),
+            };
+            claim(severity, claim_key, &format!("{what}, and remained on {winner}"))
+        }
+        Event::ChildContinued { child: id, .. } => {
+            child(Warning, id, "ended on another node, but continued here")
         }
         Event::StateMoved { child: id, to, bytes, duration, .. } => {
             let what = format!("handed over {bytes} bytes of state to {to} in {duration:.1?}");

@@ -21,8 +21,9 @@ use serde::{Deserialize, Serialize};
 use crate::api::duty::Duty;
 use crate::api::transport::RejectionKind;
 use crate::resolution::Rank;
-use crate::spec::{Exclusion, VoterSet};
+use crate::spec::{ChildOutcome, Exclusion, VoterSet};
 use crate::types::{Address, ChildId, MemberId, NodeId, ProcessId, Scope, WallTime};
+use crate::wire::entry::ConflictOutcome;
 use crate::wire::message::{CallFailure, ClaimKey};
 
 /// An event for logs, metrics and tests.
@@ -64,14 +65,21 @@ pub enum Event {
         member_id: MemberId,
     },
     /// Two processes claim the same child or name. The loser's node reports this event when it
-    /// stops the loser. The winner's node reports it when it merges the loser's state.
+    /// stops the loser. The winner's node reports it when the loser's state arrives.
     Conflict(Conflict),
-    /// A process of this node lost a conflict, and its state was merged into the winning process.
-    Merged {
-        /// The process that received the state.
+    /// A conflict is over, and only the winner remains. The nodes of both processes report this
+    /// event, with the same outcome.
+    ConflictResolved {
+        /// The child or name that both processes have claimed.
+        claim_key: ClaimKey,
+        /// The process that continues.
         winner: ProcessId,
-        /// Local id of the process that lost the conflict.
-        loser: u64,
+        /// The process that has stopped.
+        loser: ProcessId,
+        /// What has become of the loser's state.
+        outcome: ConflictOutcome,
+        /// Whether the winner runs on this node.
+        has_won: bool,
     },
     /// A child has moved. Its old process ran on this node, and its new process has received the
     /// state of the old process.
@@ -108,6 +116,17 @@ pub enum Event {
         /// The node that now starts the child. It is either `source` or a member that is connected
         /// to `source`.
         next: NodeId,
+    },
+    /// A process on this node keeps its child alive, although the child has ended elsewhere. That
+    /// happens after a partition or a freeze, because a process that finishes ends only itself. If
+    /// the child was meant to end everywhere, terminate it instead.
+    ChildContinued {
+        /// The id of the child, which is the same on all nodes.
+        child: ChildId,
+        /// The local id of the process that continues.
+        number: u64,
+        /// How the child has ended on the other node.
+        outcome: ChildOutcome,
     },
     /// On this node, the process of a child ended or failed to start. The node restarts the child
     /// after `backoff`.
@@ -186,7 +205,7 @@ pub enum Event {
     /// lease.
     LeaseExpired(ChildId),
     /// This node has gained or lost a quorum. The quorum is a majority of the voters, or belongs to
-    /// a supervisor in [`Stopping`](crate::Mode::Quorum) mode.
+    /// a supervisor in [`Quorum`](crate::Mode::Quorum) mode.
     Quorum {
         /// The supervisor that needs the quorum. The value is `None` if the quorum is a majority of
         /// the voters.

@@ -74,6 +74,13 @@ pub enum Input {
     Flush,
     /// Only time has passed. The node handles expired timers.
     Tick,
+    /// The result of an [`Output::Merge`](crate::Output::Merge).
+    Merged {
+        /// Local id of the process that got the state.
+        number: u64,
+        /// Whether the process has taken the state. If not, the node reports it as lost.
+        is_merged: bool,
+    },
     /// The result of an [`Output::Persist`](crate::Output::Persist).
     Persisted {
         /// The `number` from the `Output::Persist` that this input answers.

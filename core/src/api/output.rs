@@ -88,6 +88,9 @@ pub enum Output {
     /// Give a running process the final state of another process. This happens when the other
     /// process has lost a conflict. It also happens when the state of an earlier process of the
     /// same child arrives late.
+    ///
+    /// Answer with [`Input::Merged`](crate::Input::Merged), unless the process ends first. The
+    /// loser keeps its state until then, and the process gets no further state.
     Merge {
         /// Local id of the running process.
         number: u64,

@@ -353,7 +353,9 @@ impl<T> Driver<T> {
                 self.route(RouterInput::Answer { call, result }, REPLY_BYTES_MAX);
             }
             Input::Merged { number, is_merged } => {
-                self.end_merge(number, is_merged);
+                if self.end_merge(number) {
+                    self.tell_node(NodeInput::Merged { number, is_merged });
+                }
             }
             Input::Persisted { number, is_stored } => {
                 self.unanswered.handle_answer(&Awaited::Persist(number));
@@ -412,7 +414,7 @@ impl<T> Driver<T> {
         self.unanswered.handle_answer(&Awaited::Start(number));
         if event != ProcessEvent::Started {
             self.unanswered.handle_answer(&Awaited::Stop(number));
-            while self.end_merge(number, false) {}
+            self.end_merge(number);
         }
         let restart = self.processes.restart(number);
         let Some(mut event) = self.processes.handle(number, event) else { return };
@@ -430,17 +432,10 @@ impl<T> Driver<T> {
         }
     }
 
-    /// Ends the oldest merge of a process, and returns whether it had one.
-    fn end_merge(&mut self, number: u64, is_merged: bool) -> bool {
-        let Some(remaining) = self.processes.end_merge(number) else { return false };
+    /// Ends the merge of a process, and returns whether it had one.
+    fn end_merge(&mut self, number: u64) -> bool {
         self.unanswered.handle_answer(&Awaited::Merge(number));
-        if 0 < remaining {
-            self.expect(Awaited::Merge(number), Duration::ZERO);
-        }
-        if !is_merged {
-            self.report(self.processes.unmerged_state(number));
-        }
-        true
+        self.processes.end_merge(number)
     }
 
     fn scan(&mut self) {
@@ -564,12 +559,13 @@ impl<T> Driver<T> {
         let HandoverPayload { state, messages } = HandoverPayload::decode(payload);
         // These messages would be out of order.
         self.report_unread(number, messages.len());
-        let Some(state) = state else { return };
+        let Some(state) = state else {
+            return self.tell_node(NodeInput::Merged { number, is_merged: true });
+        };
+        // A process that is stopping gets no state. Its end tells the node so.
         if self.processes.begin_merge(number) {
             self.expect(Awaited::Merge(number), Duration::ZERO);
             self.outputs.push_back(Output::Merge { number, state });
-        } else {
-            self.report(self.processes.unmerged_state(number));
         }
     }
 
@@ -590,7 +586,7 @@ impl<T> Driver<T> {
     fn exit(&mut self, reason: ExitReason) {
         self.phase = Phase::Stopped;
         for number in self.processes.numbers() {
-            while self.end_merge(number, false) {}
+            self.end_merge(number);
             self.stop_process(number, StopReason::NodeDown, Some(EXIT_GRACE));
         }
         self.flush_network();

@@ -81,6 +81,7 @@ impl<T: Clone + Ord> Planes<T> {
             | Input::WallTime(_)
             | Input::Flush
             | Input::Tick
+            | Input::Merged { .. }
             | Input::Persisted { .. }
             | Input::HoldLeave(_)
             | Input::Fitness(_)

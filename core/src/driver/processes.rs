@@ -4,10 +4,11 @@
 //! silently. For example, a process that reports `Stopped` without being asked counts as failed.
 
 use alloc::vec::Vec;
+use core::mem;
 
-use crate::api::{Event, ProcessEvent, Start, StartReason, StateLoss};
+use crate::api::{ProcessEvent, Start, StartReason};
 use crate::spec::Restart;
-use crate::types::{ChildId, Map, Set, Time};
+use crate::types::{Map, Set, Time};
 
 /// The processes from their start until the shell reports their end.
 #[derive(Debug, Default)]
@@ -19,15 +20,13 @@ pub(super) struct Processes {
 
 #[derive(Debug)]
 struct Process {
-    /// `None` for an unsupervised process.
-    child: Option<ChildId>,
     phase: Phase,
     /// An unsupervised process counts as permanent, because it has no child that could finish.
     restart: Restart,
     /// Whether an earlier process has run the same child.
     is_successor: bool,
-    /// The number of merges without an answer.
-    merges: usize,
+    /// Whether the process has got a state to merge, and has not answered yet.
+    is_merging: bool,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -42,11 +41,10 @@ enum Phase {
 impl Processes {
     pub(super) fn start(&mut self, start: &Start) {
         let process = Process {
-            child: Some(start.child),
             phase: Phase::Starting,
             restart: start.restart,
             is_successor: start.reason != StartReason::Fresh,
-            merges: 0,
+            is_merging: false,
         };
         self.processes.insert(start.number, process);
         self.leases.set(start.number, start.lease.map(|lease| lease.until));
@@ -54,11 +52,10 @@ impl Processes {
 
     pub(super) fn spawn(&mut self, number: u64) {
         let process = Process {
-            child: None,
             phase: Phase::Running,
             restart: Restart::Permanent,
             is_successor: false,
-            merges: 0,
+            is_merging: false,
         };
         self.processes.insert(number, process);
     }
@@ -111,22 +108,13 @@ impl Processes {
     /// Records a merge. Returns `false` if the process can no longer take it.
     pub(super) fn begin_merge(&mut self, number: u64) -> bool {
         let Some(process) = self.processes.get_mut(&number) else { return false };
-        let is_active = matches!(process.phase, Phase::Starting | Phase::Running);
-        process.merges += usize::from(is_active);
-        is_active
+        process.is_merging = matches!(process.phase, Phase::Starting | Phase::Running);
+        process.is_merging
     }
 
-    /// Ends the oldest merge of a process. Returns how many remain, or `None` if there was none.
-    pub(super) fn end_merge(&mut self, number: u64) -> Option<usize> {
-        let process = self.processes.get_mut(&number)?;
-        process.merges = process.merges.checked_sub(1)?;
-        Some(process.merges)
-    }
-
-    /// Returns the report that a process has not merged a state.
-    pub(super) fn unmerged_state(&self, number: u64) -> Event {
-        let child = self.processes.get(&number).and_then(|process| process.child);
-        Event::StateLost { child, number, reason: StateLoss::NotMerged }
+    /// Ends the merge of a process. Returns `false` if it had none.
+    pub(super) fn end_merge(&mut self, number: u64) -> bool {
+        self.processes.get_mut(&number).is_some_and(|process| mem::take(&mut process.is_merging))
     }
 
     /// Handles a report of the shell. Returns what the node must learn, if anything.

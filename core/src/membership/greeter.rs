@@ -96,7 +96,7 @@ impl Greeter {
     }
 
     /// Converts the monotonic `time` to wall time, based on the last reading of the wall clock.
-    fn wall_at(&self, time: Time) -> Option<WallTime> {
+    pub(super) fn wall_at(&self, time: Time) -> Option<WallTime> {
         let (read, wall) = self.wall?;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let ahead = wall.as_millis().saturating_add(ms(time.since(read)));

@@ -28,6 +28,9 @@ const HEARTBEAT_GAP_PER_PEER: Duration = Duration::from_micros(500);
 /// Greetings measure the round-trip time.
 const GREETING_INTERVAL: u32 = 20;
 
+/// Peers refuse a first counter above [`JUMP_MAX`], and a wall clock can show any time.
+const GUESSED_COUNTER_MAX: u64 = JUMP_MAX / 4 * 3;
+
 impl Membership {
     pub(crate) fn handle_connected(&mut self, peer: &NodeId) {
         let now = self.now;
@@ -222,8 +225,8 @@ impl Membership {
         match excluded {
             Excluded::NotListed => self.handle_join_refusal(Some(from), reason),
             // The peer excludes the incarnation `last`, from which it has heard. That can be an
-            // earlier process with a higher counter, because a node that restarts alone counts from
-            // one again. Only a counter that no process can have reached shows a faulty peer.
+            // earlier process with a higher counter, because a node that restarts alone can only
+            // guess its own. Only a counter that no process can have reached shows a faulty peer.
             Excluded::Evicted(last) | Excluded::Delisted(last) => {
                 if !self.is_joined() {
                     return;
@@ -297,13 +300,47 @@ impl Membership {
             self.place_after = self.now + self.settings.succession_grace();
         }
         self.phase = JoinPhase::Joined;
-        self.create_incarnation(admittance.highest, admittance.stamp_floor);
+        self.has_predecessor = 0 < admittance.highest;
+        let highest = if self.has_predecessor { admittance.highest } else { self.guess_highest() };
+        self.create_incarnation(highest, admittance.stamp_floor);
         self.is_alone = admittance.is_alone;
         if self.is_alone {
             let seeds = self.peers.seeds().cloned().collect();
             self.report(Event::StartedAlone { seeds });
         }
         self.send_heartbeat();
+    }
+
+    /// Returns a counter that this node has probably never exceeded. Called if no peer that has
+    /// answered remembers this node.
+    ///
+    /// A seed that has not answered may remember it, for example if this node has restarted during
+    /// a partition. That seed would refuse a lower incarnation, and all processes here would have
+    /// to stop. Counters grow more slowly than the seconds of the wall clock, so these are a safe
+    /// guess unless that clock is wrong.
+    fn guess_highest(&self) -> u64 {
+        let have_all_answered = self.peers.seeds().len() <= self.peers.sessions().count();
+        let wall = self.greeter.wall_at(self.now).filter(|_| !have_all_answered);
+        wall.map_or(0, |wall| wall.as_millis() / 1_000).min(GUESSED_COUNTER_MAX)
+    }
+
+    /// Asks for the end of this node's incarnation, because the peers need a counter above
+    /// `highest`. A client runs no children, so it has nothing to wait for.
+    pub(super) fn handle_outdated(&mut self, highest: u64) {
+        if !self.settings.role.counts() {
+            return self.take_new_incarnation(highest);
+        }
+        if self.outdated_by.is_none() {
+            self.outputs.push_back(MembershipOutput::Outdated);
+        }
+        self.outdated_by = self.outdated_by.max(Some(highest));
+    }
+
+    /// Answers [`MembershipOutput::Outdated`].
+    pub(crate) fn take_next_incarnation(&mut self) {
+        if let Some(highest) = self.outdated_by.take().filter(|_| self.is_joined()) {
+            self.take_new_incarnation(highest);
+        }
     }
 
     /// Gives this node a new incarnation, with a counter above `highest`.
@@ -316,6 +353,7 @@ impl Membership {
                 self.peers.touch(self.now, &node);
             }
         }
+        self.has_predecessor = true;
         self.create_incarnation(highest, Stamp::default());
         self.send_heartbeat();
     }
@@ -356,6 +394,7 @@ impl Membership {
         if counter <= ours
             || JUMP_MAX < counter.saturating_sub(ours)
             || self.rivals.poll_timeout().is_some()
+            || self.outdated_by.is_some()
         {
             return;
         }
@@ -363,7 +402,7 @@ impl Membership {
         let max = if role.counts() { forget_after } else { forget_client_after };
         let pauses = Backoff { min: self.settings.failure_timeout, max };
         match self.peers.handle_denial(now, from, pauses) {
-            Denial::Obey => self.take_new_incarnation(counter),
+            Denial::Obey => self.handle_outdated(counter),
             Denial::Wait => {}
             Denial::Excessive => {
                 self.report_refusal(from, "it refuses every new incarnation of this node");

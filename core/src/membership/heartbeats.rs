@@ -305,6 +305,9 @@ impl Membership {
             joining.raise_counter(theirs.counter);
             return true;
         }
+        if self.outdated_by.is_some_and(|highest| theirs.counter <= highest) {
+            return false;
+        }
         let left = self.settings.failure_timeout.saturating_sub(silence);
         let began = self.members.up_since(&self.settings.id).unwrap_or(self.now);
         self.rivals.watch(self.now, member_id, left, began);

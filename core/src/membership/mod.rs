@@ -64,6 +64,9 @@ pub(crate) enum MembershipOutput {
     /// `stamp_floor` is the highest clock reading of the peers that accepted this node's join
     /// request.
     Joined { member_id: MemberId, stamp_floor: Stamp },
+    /// The peers refuse this node's incarnation. Let the processes hand over their states, and then
+    /// call [`Membership::take_next_incarnation`].
+    Outdated,
     /// An operator has removed this node from the cluster. Leave, and exit with this reason.
     Leave(ExitReason),
     /// This node is not allowed to be a member of the cluster. Stop all processes at once, and exit
@@ -151,6 +154,11 @@ pub(crate) struct Membership {
     /// Set when this node starts its own cluster because no seed answered. Cleared when the node
     /// has a session with a peer.
     is_alone: bool,
+    /// Whether an earlier incarnation of this node is known.
+    has_predecessor: bool,
+    /// The counter that this node's next incarnation must exceed, while the current one is
+    /// outdated.
+    outdated_by: Option<u64>,
     /// A lower bound on when this client last heard of a member that is not a client.
     accompanied_at: Option<Time>,
     outputs: Outputs,
@@ -238,6 +246,8 @@ impl Membership {
             next_heartbeat: now + first,
             place_after: now,
             is_alone: false,
+            has_predecessor: false,
+            outdated_by: None,
             accompanied_at: None,
             outputs: VecDeque::new(),
         };
@@ -320,7 +330,7 @@ impl Membership {
             return;
         }
         if let Some(rival) = self.rivals.take_stopped(now, &self.settings, &mut self.random) {
-            self.take_new_incarnation(rival.counter);
+            self.handle_outdated(rival.counter);
         }
         // Update this node's lateness score first, because it scales the failure timeouts.
         if self.next_heartbeat <= now {
@@ -389,6 +399,10 @@ impl Membership {
     /// Returns whether this node has joined and has not stopped.
     pub(crate) fn is_joined(&self) -> bool {
         matches!(self.phase, JoinPhase::Joined)
+    }
+
+    pub(crate) fn has_predecessor(&self) -> bool {
+        self.has_predecessor
     }
 
     pub(crate) fn is_alone(&self) -> bool {

@@ -104,7 +104,10 @@ impl RequestValidator<'_> {
                 admit(active, self.release((scope, child)), Reply::Release)
             }
             Command::Terminate { scope, child } => {
-                admit(active, self.terminate((scope, child)), Reply::Terminate)
+                // A process may terminate its own child for as long as it runs. The end precedes
+                // the announcement that this node has left, which the peers must acknowledge.
+                let is_here = self.0.supervisor.runs().instances().process_of(&(scope, child));
+                admit(active || is_here.is_some(), self.terminate((scope, child)), Reply::Terminate)
             }
             Command::ChangeVoters { change } => {
                 admit(active, self.change_voters(change), Reply::ChangeVoters)
@@ -167,7 +170,10 @@ impl RequestValidator<'_> {
         // The retry of a request that has timed out finds the child ended on this node. It must not
         // say so before a majority knows that too.
         let is_over = child.settings().is_none() && !child.is_stopping();
-        if is_over && self.0.unconfirmed_end(key, mode).is_none() {
+        // A member that is down may run a duplicate, which would outlive a child that has finished.
+        let may_have_duplicate = !self.0.is_all_up()
+            && child.generations.latest_ends().any(|end| !end.entry().outcome.is_final());
+        if is_over && !may_have_duplicate && self.0.unconfirmed_end(key, mode).is_none() {
             return Err(ChildError::Unknown { child: key.1 });
         }
         Ok(RequestAction::Terminate(key, mode))

@@ -26,7 +26,7 @@ use crate::node::cluster::{Cluster, entry_bytes};
 use crate::ring::Ring;
 use crate::supervisor::{Child, Creation, End};
 use crate::types::{Blob, Map, MemberId, NodeId, PeerTimeout, Role, Set, Time};
-use crate::wire::entry::{Entry as _, Key, SharedKey};
+use crate::wire::entry::{EndedEntry, Entry as _, Key, SharedKey};
 
 /// The time limit for a member to copy a stopped member's entry into its own journal. If no copy
 /// appears within this time, another member tries.
@@ -300,19 +300,19 @@ fn is_held(
     if let Key::Spec(scope, child, generation) = key {
         cluster.children.child(&(scope, child)).is_none_or(|Child { generations, .. }| {
             let copies = || generations.active().filter(|copy| copy.generation() == generation);
-            let own = copies().find(|copy| copy.journal() == writer).map(Creation::revision);
+            let own = copies().find(|copy| copy.journal() == Some(writer)).map(Creation::revision);
             !generations.is_active(generation)
-                || copies().any(|copy| is_up(copy.journal()) && own <= Some(copy.revision()))
+                || copies()
+                    .any(|copy| copy.journal().is_some_and(is_up) && own <= Some(copy.revision()))
         })
     } else if let Key::Ended(scope, child, generation) = key {
-        let is_kept = |end: &End| end.covers(generation) && end.journals().iter().any(is_up);
-        value.is_none()
-            || cluster.children.child(&(scope, child)).is_none_or(
-                |Child { generations, .. }| {
-                    generations.end_of(generation).is_none()
-                        || generations.ends().iter().any(is_kept)
-                },
-            )
+        let Some(entry) = value.and_then(|value| EndedEntry::decode(value)) else { return true };
+        let is_kept =
+            |end: &End| end.implies(generation, &entry) && end.journals().iter().any(is_up);
+        cluster.children.child(&(scope, child)).is_none_or(|Child { generations, .. }| {
+            generations.recorded_ends(generation).next().is_none()
+                || generations.ends().iter().any(is_kept)
+        })
     } else if let Key::SharedEntry(SharedKey::GivenUp(..), _) = key
         && value.and_then(|value| Write::decode(value)).is_some_and(|write| write.value.is_some())
     {

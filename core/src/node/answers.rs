@@ -152,7 +152,7 @@ impl Answers<'_> {
                 .generations
                 .active()
                 .filter(|creation| creation.generation() == generation)
-                .map(Creation::journal)
+                .filter_map(Creation::journal)
         };
         let found = own != Some(generation);
         let is_on_two = |journal: &MemberId| {

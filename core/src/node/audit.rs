@@ -117,7 +117,8 @@ impl Audit<'_> {
         for (&(scope, id), child) in self.0.children.iter() {
             let none = (false, Blob::default());
             for of in child.generations.creations() {
-                known.insert((Key::Spec(scope, id, of.generation()), of.journal(), none.clone()));
+                let key = Key::Spec(scope, id, of.generation());
+                known.extend(of.journal().map(|journal| (key, journal, none.clone())));
             }
             for end in child.generations.ends() {
                 let key = Key::Ended(scope, id, end.generation());

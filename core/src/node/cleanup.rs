@@ -328,13 +328,14 @@ fn unused_tombstones<'a>(
 pub(super) fn lapsed_ends<'a>(
     cluster: &'a Cluster<'a>,
 ) -> impl Iterator<Item = (Key, &'a EndedEntry)> {
-    let is_held = |creation: &&Creation| cluster.membership.table().is_visible(creation.journal());
+    let is_held = |creation: &&Creation| {
+        creation.journal().is_some_and(|journal| cluster.membership.table().is_visible(journal))
+    };
     cluster.children.ended().filter_map(move |(key, child)| {
         let mut held = child.generations.creations().iter().filter(is_held);
         let end = held.find_map(|creation| {
-            let mut ends = child.generations.ends().iter();
-            let is_recorded =
-                ends.any(|end| end.covers(creation.generation()) && !end.journals().is_empty());
+            let mut ends = child.generations.recorded_ends(creation.generation());
+            let is_recorded = ends.any(|end| !end.journals().is_empty());
             child.generations.end_of(creation.generation()).filter(|_| !is_recorded)
         })?;
         Some((Key::Ended(key.0, key.1, end.generation()), end.entry()))
@@ -343,7 +344,8 @@ pub(super) fn lapsed_ends<'a>(
 
 /// Returns whether an entry still mentions a generation of `child` that `end` covers.
 fn is_end_needed(cluster: &Cluster<'_>, key: &ChildKey, child: &Child, end: &End) -> bool {
-    let is_covered = |generation| end.covers(generation);
+    let is_covered =
+        |generation| end.covers(generation) && !child.generations.has_outlived(generation, end);
     child.generations.creations().iter().map(Creation::generation).any(is_covered)
         || child.claims.iter().any(|claim| is_covered(claim.entry.generation()))
         // A member that learns of a nested child late needs the end of the parent.

@@ -290,6 +290,10 @@ impl<'a> Cluster<'a> {
         self.children.child(&key).filter(|child| child.settings().is_some())
     }
 
+    pub(super) fn has_own_entry(self, key: &Key) -> bool {
+        self.me.is_some_and(|me| self.replication.value(me, &key.encode()).is_some())
+    }
+
     /// Iterates over the journal keys of the end records of the child `key`.
     pub(super) fn end_keys(self, key: ChildKey) -> impl Iterator<Item = Key> {
         let ends = self.children.child(&key).into_iter().flat_map(|child| child.generations.ends());

@@ -128,9 +128,11 @@ impl Node {
         // That write can be in the journal of a node that has failed since, so repeat it.
         let spec = Key::Spec(key.0, key.1, current.generation());
         let cluster = self.cluster();
-        let has_spread = cluster.version_of(current.journal(), &spec).is_some_and(|version| {
-            cluster.is_held_by(Replicas::Up, current.journal(), version)
-                && cluster.is_on_majority(current.mode(), current.journal(), version)
+        let has_spread = current.journal().is_some_and(|journal| {
+            cluster.version_of(journal, &spec).is_some_and(|version| {
+                cluster.is_held_by(Replicas::Up, journal, version)
+                    && cluster.is_on_majority(current.mode(), journal, version)
+            })
         });
         if current.args() != args || !has_spread {
             let entry = current.revise(args, self.clock.stamp());
@@ -260,7 +262,7 @@ impl Node {
                 self.requests.failed_start(&cluster!(self), request_id)
             {
                 let outcome = ChildOutcome::StartFailed { reason };
-                self.effects.push_back(Effect::end(key, generation, self.clock.stamp(), outcome));
+                self.with_supervisor(|_, context| context.end_generation(key, generation, outcome));
             }
             self.requests.check(&cluster!(self), request_id);
             // A request that still waits for an entry that this node has lacks only the copies of

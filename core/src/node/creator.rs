@@ -136,6 +136,7 @@ mod tests {
             creator,
             failure,
             includes: <_>::default(),
+            inherited: <_>::default(),
         };
         let key = (scope(), ChildId::of_name(&name));
         let reason = DeletionReason::Ended;

@@ -77,9 +77,11 @@ impl Departure {
         // With only one or two voters, the remaining ones can never form a majority, so there is no
         // point in waiting for them.
         let may_be_relieved = || 2 < leasing.voters_up(cluster).1 && !timer.is_overdue(cluster.now);
+        let has_names =
+            || awaited_names(cluster).next().is_some() || cluster.registry.heirs().next().is_some();
         cluster.presence == MemberPhase::Leaving
             && self.remaining_children(cluster) == 0
-            && (awaited_names(cluster).next().is_none() || timer.is_overdue(cluster.now))
+            && (!has_names() || timer.is_overdue(cluster.now))
             && !(may_be_relieved() && leasing.is_needed_as_voter(cluster, &self.unaware(cluster)))
     }
 

@@ -21,7 +21,6 @@
 //!    input takes at most `STEPS_MAX` steps.
 //! 8. At the end of an input: configured values, `FOLLOW_UPS`, and requests with outdated replies.
 
-use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -36,13 +35,14 @@ use crate::messages::shorten;
 use crate::node::Node;
 use crate::node::cluster::cluster;
 use crate::node::leasing::Response;
+use crate::node::view::decode;
 use crate::node::waits::Wait;
 use crate::replication::ReplicationOutput;
 use crate::spec::VoterSet;
 use crate::supervisor::Supervisor;
-use crate::types::{Blob, ChildKey, Generation, MemberId, MemberKey, NodeId};
+use crate::types::{Blob, MemberId, MemberKey, NodeId};
 use crate::wire::entry::{
-    DeletionReason, Entry as _, GivenUpEntry, KeptNameEntry, Key, MemberPhase, SharedKey,
+    DeletionReason, EndedEntry, Entry as _, GivenUpEntry, Key, MemberPhase, SharedKey,
 };
 use crate::wire::message::{ChunkRequest, Envelope, Message};
 
@@ -55,13 +55,15 @@ const ROUNDS_PER_CHECK: u64 = 10_000_000;
 type FollowUp = (fn(&Node) -> bool, fn(&mut Node));
 
 /// Each follow-up runs at most once, after the effects of the earlier ones.
-const FOLLOW_UPS: [FollowUp; 4] = [
+const FOLLOW_UPS: [FollowUp; 6] = [
+    (|node| node.incarnation_ends_at.is_some(), Node::check_incarnation),
     (
         |node| node.supervisor.is_full(&node.config),
         |node| node.announce(true, node.announcement.can_lease()),
     ),
     (|node| node.readiness.is_copying(), Node::check_bootstrap),
     (Node::is_placement_view_outdated, Node::handle_members),
+    (|node| node.registry.heirs().next().is_some(), Node::release_passed_names),
     (|node| node.announcement.presence() != MemberPhase::Active, Node::check_leave),
 ];
 
@@ -145,6 +147,7 @@ impl Node {
                 && !self.placement_view.has_changed()
                 && self.supervisor.may_place(&self.config)
                 && !self.announcement.is_leaving()
+                && self.incarnation_ends_at.is_none()
                 && self.placement_view.candidates().cluster_health().is_informed
             {
                 self.steps += 1;
@@ -186,8 +189,11 @@ impl Node {
         match effect {
             Effect::Put { key, value } => {
                 let own = self.me.as_ref().and_then(|me| self.replication.value(me, &key));
-                // A generation ends only once, so keep the first entry that records its end.
-                let is_second_end = own.is_some() && Key::is_end_key(&key);
+                // Keep the first record of an end, unless the new one ends more processes.
+                let is_second_end = Key::is_end_key(&key)
+                    && decode::<EndedEntry>(own)
+                        .zip(EndedEntry::decode(&value))
+                        .is_some_and(|(first, second)| first.implies(&second));
                 if own != Some(&value) && !is_second_end {
                     self.replication.put(key, value);
                 }
@@ -208,33 +214,23 @@ impl Node {
             Effect::KeepNames { key, number, generation } => {
                 self.keep_names(key, number, generation)
             }
-            Effect::Running { number } => {
-                self.registry.handle_running(number);
-                // A nested child that has failed too often can make its parent fail. The parent
-                // `number` has just started, so clear those old failures. Otherwise it would fail
-                // too.
-                let Some(parent) = self.supervisor.runs().instances().child_of(number) else {
-                    return;
-                };
-                for key in self.children.escalating(&parent, self.placement_view.candidates()) {
-                    for record in self.cluster().given_up_records(key) {
-                        self.write_shared_entry(&record, None);
-                    }
-                }
+            Effect::SealNames { number } => self.registry.seal(number),
+            Effect::TakeNames { number, entries } => self.take_names(number, &entries),
+            Effect::MergeLateState { number, state } => {
+                self.with_conflicts(|conflicts, own| {
+                    conflicts.merge_late_state(own, number, state)
+                });
             }
+            Effect::Running { number } => self.handle_running(number),
             Effect::Removed { number } => self.handle_ended(number),
             Effect::Freeze { number, conflict } => self.freeze(number, conflict),
             Effect::Frozen { number, state } => {
                 self.with_conflicts(|conflicts, own| conflicts.handle_frozen(own, number, state));
             }
+            Effect::Release { number, heir } => self.release(number, &heir),
             // An unsupervised process has no specification, so the node cannot restart it.
-            Effect::Release { number } | Effect::Resume { number }
-                if self.registry.is_unsupervised(number) =>
-            {
+            Effect::Resume { number } if self.registry.is_unsupervised(number) => {
                 self.handle_ended(number);
-            }
-            Effect::Release { number } => {
-                self.with_runs(|runs, context| runs.release(context, number))
             }
             Effect::Resume { number } => {
                 self.registry.handle_frozen(number, false);
@@ -246,6 +242,7 @@ impl Node {
                     self.carry_out(deletion);
                 }
             }
+            Effect::Outlive { key } => self.with_runs(|runs, context| runs.outlive(context, key)),
             Effect::Ended { key } => self.create_again(key),
             Effect::Merged { number } => {
                 self.with_runs(|runs, context| runs.handle_merged(context, number));
@@ -278,42 +275,27 @@ impl Node {
         }
     }
 
-    fn keep_names(&mut self, key: ChildKey, number: u64, generation: Generation) {
-        let entry = || KeptNameEntry { generation, stamp: self.clock.stamp() };
-        // These writes must precede the deletion of the claim, which is already queued.
-        for write in self.registry.keep(key, number, entry) {
-            self.carry_out(write);
+    /// Removes the stopped loser `number`, whose winner runs on the member `heir`.
+    fn release(&mut self, number: u64, heir: &MemberId) {
+        let is_unsupervised = self.registry.is_unsupervised(number);
+        self.pass_names(number, heir, DeletionReason::LostConflict);
+        if is_unsupervised {
+            self.handle_ended(number);
+        } else {
+            self.with_runs(|runs, context| runs.release(context, number));
         }
     }
 
-    fn inherit_names(&mut self, number: u64) {
+    fn handle_running(&mut self, number: u64) {
+        self.registry.handle_running(number);
         let Some(key) = self.supervisor.runs().instances().child_of(number) else { return };
-        let Some(me) = &self.me else { return };
-        let is_active = |generation| {
-            self.children.child(&key).is_some_and(|child| child.generations.is_active(generation))
-        };
-        let mut writes = VecDeque::new();
-        self.registry.inherit((me, number), key, is_active, &self.replication, &mut writes);
-        // Write immediately: another start, which reads the journal, may already be queued.
-        for write in writes {
-            self.carry_out(write);
-        }
-    }
-
-    /// Deletes the names that this node keeps for the child `key` once nobody needs them: a later
-    /// process has them, or the child has ended.
-    pub(super) fn release_kept_names(&mut self, key: ChildKey) {
-        let Some((number, generation)) = self.registry.kept_for(&key) else { return };
-        let child = self.children.child(&key);
-        let Some(child) = child.filter(|child| child.generations.is_active(generation)) else {
-            return self.registry.release(key, DeletionReason::Ended, &mut self.effects);
-        };
-        let has_successor = child.active_claims().any(|claim| {
-            let process = (Some(&claim.member_id), claim.entry.rank_inputs.number);
-            claim.entry.running && process != (self.me.as_ref(), number)
-        });
-        if has_successor || self.registry.has_later_offer(&key) {
-            self.registry.release(key, DeletionReason::Moved, &mut self.effects);
+        self.inherit_late_names(key);
+        // A nested child that has failed too often can make its parent fail. The parent has just
+        // started, so clear those old failures. Otherwise it would fail too.
+        for nested in self.children.escalating(&key, self.placement_view.candidates()) {
+            for record in self.cluster().given_up_records(nested) {
+                self.write_shared_entry(&record, None);
+            }
         }
     }
 
@@ -426,6 +408,7 @@ impl Node {
                 }
                 self.handle_joined(member_id);
             }
+            MembershipOutput::Outdated => self.handle_outdated(),
             // A node that still copies the journals may have only an old member list.
             // `check_bootstrap` checks the list again.
             MembershipOutput::Leave(ExitReason::NotListed) if !self.is_ready() => {}

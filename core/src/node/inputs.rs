@@ -38,6 +38,11 @@ impl Node {
                 self.handle_request(request_id, timeout, command);
             }
             Input::Process { number, event } => self.handle_process(number, event),
+            Input::Merged { number, is_merged } => {
+                self.with_conflicts(|conflicts, own| {
+                    conflicts.handle_answer(own, number, is_merged)
+                });
+            }
             Input::WallTime(wall) => {
                 self.clock.handle_wall(wall);
                 self.membership.handle_wall(wall);
@@ -156,7 +161,8 @@ impl Node {
     fn ask_large_cluster(&mut self) {
         let own = self.me.iter().map(|me| (me, self.replication.head()));
         let awaited = own.chain(self.requests.awaited()).chain(self.adoption.awaited());
-        let awaited = awaited.chain(self.joins.awaited(self.cluster()));
+        let awaited =
+            awaited.chain(self.joins.awaited(self.cluster())).chain(self.registry.heirs());
         for (peer, journals) in self.cluster().missing_acks(awaited) {
             self.membership.request_rows(&peer, &journals);
         }
@@ -206,7 +212,16 @@ impl Node {
 
     fn handle_process(&mut self, number: u64, event: ProcessEvent) {
         let has_started = event == ProcessEvent::Started;
-        if !self.registry.is_unsupervised(number) {
+        if !has_started {
+            self.with_conflicts(|conflicts, own| conflicts.handle_exit(own, number));
+        }
+        if !has_started && self.registry.take_abandoned(number) {
+            if let ProcessEvent::Stopped { state, is_state_lost } = event
+                && (state.is_some() || is_state_lost)
+            {
+                self.report_interrupted(number);
+            }
+        } else if !self.registry.is_unsupervised(number) {
             self.with_supervisor(|own, context| own.handle_process(context, number, event));
         } else if let ProcessEvent::Stopped { state, is_state_lost } = event
             && self.conflicts.is_frozen(number)

@@ -7,7 +7,8 @@ use crate::crdt::{Journal, Version};
 use crate::leases::Voter;
 use crate::node::Node;
 use crate::node::audit::Audit;
-use crate::types::{ChildId, MemberId, Name, Scope, Stamp};
+use crate::spec::ChildOutcome;
+use crate::types::{ChildId, Generation, MemberId, Name, Scope, Stamp};
 use crate::wire::entry::{Key, SharedKey};
 
 /// How much work is in progress on a node, by kind.
@@ -62,6 +63,23 @@ pub trait NodeInternals {
     /// ended process that still holds them.
     fn kept_names(&self) -> impl Iterator<Item = ((Scope, ChildId), u64)>;
 
+    /// Returns whether this node still has the final state of its process `number`, or another
+    /// state of the same `child`.
+    fn holds_state(&self, child: Option<(Scope, ChildId)>, number: u64) -> bool;
+
+    /// Returns the recorded end of `generation`, even if a duplicate may still outlive it.
+    fn recorded_end(
+        &self,
+        child: (Scope, ChildId),
+        generation: Generation,
+    ) -> Option<&ChildOutcome>;
+
+    /// Returns whether a process of this node claims `name`, even if another node's claim wins.
+    fn claims_name(&self, scope: Scope, name: &Name) -> bool;
+
+    /// Returns whether the local process `number` is in `group`.
+    fn is_in_group(&self, scope: Scope, group: &Name, number: u64) -> bool;
+
     /// Returns whether a member that is up offers a state of `child` that no process has received.
     fn awaits_state(&self, scope: Scope, child: ChildId) -> bool;
 
@@ -105,6 +123,29 @@ impl NodeInternals for Node {
     fn kept_names(&self) -> impl Iterator<Item = ((Scope, ChildId), u64)> {
         let children = self.registry.moving_children();
         children.filter_map(|key| Some((*key, self.registry.kept_for(key)?.0)))
+    }
+
+    fn holds_state(&self, child: Option<(Scope, ChildId)>, number: u64) -> bool {
+        self.conflicts.is_frozen(number)
+            || child.is_some_and(|key| self.supervisor.runs().holds_state(key))
+    }
+
+    fn recorded_end(
+        &self,
+        child: (Scope, ChildId),
+        generation: Generation,
+    ) -> Option<&ChildOutcome> {
+        let generations = &self.children.child(&child)?.generations;
+        let end = generations.end_of(generation);
+        end.or_else(|| generations.recorded_ends(generation).next()).map(|end| &end.entry().outcome)
+    }
+
+    fn claims_name(&self, scope: Scope, name: &Name) -> bool {
+        self.cluster().has_own_entry(&Key::Name(scope, name.clone()))
+    }
+
+    fn is_in_group(&self, scope: Scope, group: &Name, number: u64) -> bool {
+        self.cluster().has_own_entry(&Key::Group(scope, group.clone(), number))
     }
 
     fn awaits_state(&self, scope: Scope, child: ChildId) -> bool {

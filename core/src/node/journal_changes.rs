@@ -5,13 +5,12 @@ use alloc::vec::Vec;
 
 use crate::api::{Output, ViewChange};
 use crate::crdt::{Change, Written};
-use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::cluster::cluster;
 use crate::node::view::{child_claimant, decode, is_oversized_spec, name_claimant};
 use crate::supervisor::{Child, Supervisor};
 use crate::types::limits::MEMBERS_MAX;
-use crate::types::{Blob, ChildKey, Generation, MemberId, Name, NodeId, ProcessId, Scope};
+use crate::types::{Blob, ChildKey, Generation, MemberId, Name, NodeId, ProcessId, Scope, Set};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry as _, GivenUpEntry, HandoverEntry,
     KeptNameEntry, Key, MemberEntry, SharedKey,
@@ -137,31 +136,32 @@ impl Node {
             generations.set_end(generation, member_id, entry)
         });
         if is_written && !is_own {
-            self.record_end_of_local_process(key);
+            self.repeat_end(key, generation);
         }
         self.reconcile(key);
-        let Some(child) = self.children.child(&key).filter(|_| is_written) else { return };
-        for earlier in child.generations.covered_ends(member_id, generation).filter(|_| is_own) {
-            let earlier = Key::Ended(key.0, key.1, earlier);
-            self.effects.push_back(Effect::delete(&earlier, DeletionReason::Ended));
-        }
-        for nested in self.children.nested(&key).collect::<Vec<ChildKey>>() {
-            self.reconcile(nested);
-        }
     }
 
-    /// Copies the end of the child `key` into this node's journal if the child runs here. The copy
-    /// precedes the deletion of the claim. Without it, a member that hears from this node sooner
-    /// than from the one that ended the child would see an unclaimed child, and start it again.
-    fn record_end_of_local_process(&mut self, key: ChildKey) {
+    /// Copies an end of the child `key` that another member has written into this node's journal:
+    ///
+    /// * If the child runs here. The copy precedes the deletion of the claim. Without it, a member
+    ///   that hears from this node sooner than from the one that ended the child would see an
+    ///   unclaimed child, and start it again.
+    /// * If this node has a weaker record of `generation`, which would otherwise count as a copy.
+    fn repeat_end(&mut self, key: ChildKey, generation: Generation) {
         let instances = self.supervisor.runs().instances();
-        if let Some(instance) = instances.process_of(&key).and_then(|number| instances.get(number))
-            && let Some(child) = self.children.child(&key)
-            && let Some(end) = child.generations.end_of(instance.claim.generation())
-        {
-            let record = Key::Ended(key.0, key.1, end.generation());
-            self.effects.push_back(Effect::put(&record, end.entry()));
-        }
+        let instance = instances.process_of(&key).and_then(|number| instances.get(number));
+        let running = instance.map(|instance| instance.claim.generation());
+        self.with_supervisor(|_, context| {
+            let Some(Child { generations, .. }) = context.children.child(&key) else { return };
+            let me = context.me;
+            let mut ends = generations.recorded_ends(generation);
+            let own =
+                ends.find(|end| end.generation() == generation && end.journals().contains(me));
+            let of_process = running.and_then(|running| generations.end_of(running));
+            for end in of_process.into_iter().chain(own) {
+                context.record_end(key, end.generation(), end.entry());
+            }
+        });
     }
 
     /// Applies a change to a journal entry that is valid only while its writer is up, such as a
@@ -222,12 +222,13 @@ impl Node {
                 self.update_kept_name((scope, child), (member_id, name), decode(shown))
             }
             Key::Merged(loser, number) => {
-                let is_ours = self.me.as_ref().is_some_and(|me| me.key() == loser);
-                if let Some(entry) = decode(shown).filter(|_| is_ours) {
+                let me = self.me.clone().filter(|me| me.key() == loser);
+                if let Some((entry, me)) = decode(shown).zip(me) {
+                    let loser = ProcessId { member_id: me, number };
                     // Release the loser now. If the same delta also ends the child, the node would
                     // otherwise report the merged state as lost.
                     let mut effects = VecDeque::new();
-                    self.conflicts.handle_merged(member_id, number, entry, &mut effects);
+                    self.conflicts.handle_merged(member_id, loser, entry, &mut effects);
                     effects.into_iter().for_each(|effect| self.carry_out(effect));
                 }
             }
@@ -259,6 +260,7 @@ impl Node {
             // here.
             self.clock.handle_stamp(entry.stamp);
             self.release_kept_names(key);
+            self.inherit_late_names(key);
         }
     }
 
@@ -272,7 +274,30 @@ impl Node {
         self.check_child_requests(key);
     }
 
+    /// Acts on a change of the child `key`, and then on what that means for its nested children.
     fn reconcile(&mut self, key: ChildKey) {
+        let mut due = Vec::new();
+        let mut done = Set::new();
+        let mut next = Some(key);
+        while let Some(key) = next {
+            self.reconcile_child(key);
+            // A claim can suspend the end of a parent, so any change can bring that end into force.
+            let children = &self.children;
+            if children.nested(&key).next().is_some()
+                && (children.has_ends(&key) || children.has_outlived(&key))
+                && done.insert(key)
+            {
+                due.extend(children.nested(&key));
+            }
+            next = due.pop();
+        }
+    }
+
+    fn reconcile_child(&mut self, key: ChildKey) {
+        if let Some(me) = self.me.as_ref().filter(|_| self.children.has_ends(&key)) {
+            // The claims or the parent may have changed, and with them the ends that are suspended.
+            self.children.change_generations(&self.config.rule, me, key, |_| ());
+        }
         self.release_kept_names(key);
         let parents = self.children.take_changed_parents();
         let shown = self.with_supervisor(|own, context| own.reconcile(context, key, parents));

@@ -265,8 +265,8 @@ impl Leasing {
             let waiting =
                 claim.and_then(|claim| ClaimEntry::decode(claim)).filter(|it| !it.running);
             let child = waiting.zip(cluster.children.child(&key));
-            if child.is_some_and(|(claim, of)| of.generations.end_of(claim.generation()).is_some())
-            {
+            let ends = child.map(|(claim, of)| of.generations.recorded_ends(claim.generation()));
+            if ends.is_some_and(|mut ends| ends.next().is_some()) {
                 voter.handle_claimed(from, key, None);
             }
         }

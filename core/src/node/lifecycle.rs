@@ -3,9 +3,8 @@
 
 use alloc::vec::Vec;
 use core::mem;
-use core::time::Duration;
 
-use crate::api::{Event, ExitReason, Output, Reply, RequestError, StopReason};
+use crate::api::{Event, ExitReason, Output, Reply, RequestError};
 use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::answers::Answers;
@@ -50,6 +49,7 @@ impl Node {
     pub(super) fn begin(&mut self, member_id: MemberId) {
         let before = self.me.clone();
         if let Some(before) = &before {
+            self.carry_over(before, &member_id);
             self.retire(before);
         }
         let is_leaving = self.announcement.is_leaving();
@@ -95,22 +95,6 @@ impl Node {
             self.adoption.remove(&writer);
             self.view.handle_deleted_journal(&writer);
             self.replication.remove(&writer);
-        }
-    }
-
-    /// Ends this node's previous incarnation and stops its processes.
-    fn end_incarnation(&mut self) {
-        let mut numbers = self.with_supervisor(Supervisor::abandon);
-        numbers.extend(self.registry.unsupervised());
-        self.leasing.abandon(self.now);
-        for key in self.registry.moving_children().copied().collect::<Vec<_>>() {
-            self.registry.release(key, DeletionReason::NodeLost, &mut self.effects);
-        }
-        for number in numbers {
-            let reason = StopReason::NodeDown;
-            let grace = Some(Duration::ZERO);
-            self.outputs.push_back(Output::Stop { number, reason, grace });
-            self.handle_ended(number);
         }
     }
 
@@ -253,6 +237,9 @@ impl Node {
             self.requests.reply(request_id, reply);
         }
         self.with_runs(Runs::discard_states);
+        let losers =
+            self.registry.unsupervised().filter(|it| self.conflicts.has_unmerged_state(*it));
+        Vec::from_iter(losers).into_iter().for_each(|number| self.report_interrupted(number));
         // Drop the remaining effects, except for events: the user must learn of lost states.
         for effect in mem::take(&mut self.effects) {
             if let Effect::Emit(event @ Output::Event(_)) = effect {

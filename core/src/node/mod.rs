@@ -72,6 +72,8 @@ mod convergence;
 mod creator;
 mod departure;
 mod effects;
+mod incarnations;
+mod inheritance;
 mod inputs;
 mod internals;
 mod joins;
@@ -249,6 +251,9 @@ pub struct Node {
 
     /// The queue of effects that the parts have requested. See the `effects` module for the order.
     effects: VecDeque<Effect>,
+    /// Set while the processes hand over their states, because this node needs a new incarnation.
+    /// At that time, it stops waiting for them.
+    incarnation_ends_at: Option<Time>,
     /// The incarnation that begins once the effects of the previous one are carried out.
     next_incarnation: Option<MemberId>,
     /// The children that this node has given up but not yet reported, each with its last failure.
@@ -327,6 +332,7 @@ impl Node {
             joins: Joins::default(),
             forwards_seen: RecentRequests::default(),
             effects: VecDeque::new(),
+            incarnation_ends_at: None,
             next_incarnation: None,
             given_up: VecDeque::new(),
             is_carrying_out: false,
@@ -499,6 +505,8 @@ impl Node {
             children: &self.children,
             instances: self.supervisor.runs().instances(),
             unbeaten: RefCell::default(),
+            journals: &self.replication,
+            journal_bytes_max: self.config.journal_limit(),
             batch_max: self.config.tuning.batch_max,
             effects: &mut self.effects,
         };
@@ -518,6 +526,7 @@ impl Node {
             + unconfirmed_members(&cluster)
             + usize::from(self.is_announcement_due())
             + self.conflicts.unmerged_losers()
+            + self.registry.heirs().count()
             + self.adoption.pending(self.config.role)
             + on_children;
         pending as u64

@@ -120,8 +120,7 @@ impl Node {
     /// Returns `None` in a node's first incarnation, so that a new cluster does not have to wait.
     pub fn votes_again_at(&self) -> Option<Time> {
         let remaining = self.leasing.voter()?.abstains_for(self.now);
-        let has_restarted = 1 < self.me.as_ref()?.incarnation().counter;
-        (has_restarted && !remaining.is_zero()).then(|| self.now + remaining)
+        (self.membership.has_predecessor() && !remaining.is_zero()).then(|| self.now + remaining)
     }
 
     /// Returns the members that are down and that an operator should look after, ordered by id.
@@ -130,13 +129,19 @@ impl Node {
     /// if it is a voter, is on the list of members, or is needed for a [`Quorum::Uniform`]. So a
     /// killed machine whose replacement has another name stops being a problem by itself.
     ///
+    /// All members that are down also count while this node sees no more than half of the members.
+    /// It is then probably on the smaller side of a partition, and its children run twice.
+    ///
     /// [`Quorum::Uniform`]: crate::quorum::Quorum::Uniform
     pub fn missing_members(&self) -> Vec<NodeId> {
         let table = self.membership.table();
         let uniform = Mode::Quorum(crate::quorum::Quorum::Uniform);
         let has_uniform_quorum = self.config.modes.values().any(|mode| *mode == uniform);
+        let up = table.counting().filter(|member| table.is_visible(member)).count();
+        let is_minority = up <= table.counting().count() / 2;
         let is_needed = |member: &MemberId| {
-            self.quorums.voters().is_some_and(|voters| voters.nodes.contains(member.node()))
+            is_minority && table.counts(member)
+                || self.quorums.voters().is_some_and(|voters| voters.nodes.contains(member.node()))
                 || match self.membership.listed() {
                     Some(listed) => table.counts(member) && listed.contains(member.node()),
                     None => table.counts(member) && has_uniform_quorum,

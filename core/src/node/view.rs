@@ -155,10 +155,10 @@ pub(super) fn claim(member_id: &MemberId, key: &Key, value: &Blob) -> Option<(Cl
 
 pub(super) fn child_claimant(member_id: &MemberId, entry: &ClaimEntry) -> Claimant {
     let rank = entry.rank_inputs.rank(member_id);
-    Claimant { rank, running: entry.running, value: Blob::default() }
+    Claimant { rank, running: entry.running, is_kept: false, value: Blob::default() }
 }
 
 pub(super) fn name_claimant(member_id: &MemberId, entry: NameEntry) -> Claimant {
     let rank = entry.rank_inputs.rank(member_id);
-    Claimant { rank, running: true, value: entry.value }
+    Claimant { rank, running: true, is_kept: entry.is_kept, value: entry.value }
 }

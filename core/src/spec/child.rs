@@ -168,4 +168,10 @@ impl ChildOutcome {
     pub(crate) fn is_failure(&self) -> bool {
         matches!(self, Self::StartFailed { .. } | Self::Failed { .. })
     }
+
+    /// Returns whether this outcome ends all processes of the child. The other outcomes tell of the
+    /// end of one process, which a duplicate of the child outlives.
+    pub(crate) fn is_final(&self) -> bool {
+        matches!(self, Self::Terminated | Self::Superseded)
+    }
 }

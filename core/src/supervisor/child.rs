@@ -375,7 +375,11 @@ impl Child {
     /// Returns the reason for the child's next start, the number of failovers, and the number of
     /// moves since the last failover. The next start counts if it is a failover or a move.
     pub(super) fn succession(&self) -> (StartReason, u32, u64) {
-        let Some(last) = self.last_claim() else { return (StartReason::Fresh, 0, 0) };
+        let Some(last) = self.last_claim() else {
+            // A node that has just met the source of a move never saw its claim.
+            let has_state = self.open_handovers().next().is_some();
+            return if has_state { (StartReason::Moved, 0, 1) } else { (StartReason::Fresh, 0, 0) };
+        };
         // While this node was cut off, another one can have run the child, and now moves it back.
         // That claim is deleted before this node sees it, so only its state tells of the move.
         let has_run_since =
@@ -402,7 +406,8 @@ impl Child {
     pub(crate) fn start_failure(&self, generation: Generation) -> Option<&str> {
         let mut claims =
             self.active_claims().filter(|claim| claim.entry.generation() == generation);
-        if claims.clone().any(|claim| claim.entry.running) {
+        let is_ending = self.generations.recorded_ends(generation).next().is_some();
+        if is_ending || claims.clone().any(|claim| claim.entry.running) {
             return None;
         }
         claims.find_map(|claim| claim.entry.failure.as_deref())
@@ -576,6 +581,10 @@ impl Child {
 
     /// Drops what remains of ended generations, and updates the parent links.
     pub(super) fn tidy(&mut self) {
+        let claims = &self.claims;
+        self.generations.forget_creations(|generation| {
+            claims.iter().any(|claim| claim.visible && claim.entry.generation() == generation)
+        });
         self.deleted_claim.take_if(|last| self.generations.end_of(last.generation).is_some());
         if self.generations.have_ended() {
             self.history = ThinList::default();
@@ -766,4 +775,4 @@ impl Child {
 }
 
 // Chosen so that a boxed `Child` plus the allocator's header is a multiple of 16 bytes.
-const _: () = assert!(size_of::<Child>() <= 296);
+const _: () = assert!(size_of::<Child>() <= 312);

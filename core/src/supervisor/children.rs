@@ -10,7 +10,7 @@ use crate::quorum::Mode;
 use crate::resolution::{Origin, Rule};
 use crate::spec::ChildOutcome;
 use crate::supervisor::child::Child;
-use crate::supervisor::generations::{Creation, Generations, RecentSettings};
+use crate::supervisor::generations::{Creation, End, Generations, RecentSettings};
 use crate::supervisor::loads::{ChildLocation, Loads};
 use crate::types::{
     Blob, ChildId, ChildKey, Generation, MemberId, ProcessId, Scope, Set, Table, TableSecret,
@@ -166,8 +166,8 @@ impl Children {
             return Some(StateLoss::ChildEnded);
         };
         if generations
-            .end_of(generation)
-            .is_some_and(|end| end.entry().outcome == ChildOutcome::Superseded)
+            .recorded_ends(generation)
+            .any(|end| end.entry().outcome == ChildOutcome::Superseded)
         {
             return Some(StateLoss::Superseded);
         }
@@ -241,9 +241,22 @@ impl Children {
             let origin = Some(Origin { stamp, id: key.1 });
             RankInputs { origin, ..RankInputs::unsupervised(0, stamp, precedence) }.rank(me)
         };
+        let claimed = self.claimed_generations(key);
+        let suspended = |end: &End| {
+            let outcome = &end.entry().outcome;
+            let is_of_parent = matches!(outcome, ChildOutcome::ParentEnded { .. });
+            let suspends = |claim: &&ClaimedGeneration| {
+                end.covers(claim.generation)
+                    && !outcome.is_final()
+                    && (!is_of_parent || claim.has_surviving_parent)
+            };
+            claimed.iter().filter(suspends).map(|claim| claim.generation).collect()
+        };
         self.change(key, |child| {
             let before = child.generations.current().cloned();
             change(&mut child.generations);
+            child.generations.suspend(suspended);
+            child.tidy();
             // Prefer a stricter mode to `Eventual`. A generation created by a node that did not
             // know the supervisor's declared mode must not weaken the child's guarantees.
             let is_eventual = |creation: &Creation| creation.mode() == Mode::Eventual;
@@ -256,6 +269,42 @@ impl Children {
                 child.shown = None;
             }
         });
+    }
+
+    /// Returns the generations of the child `key` that the members which are up claim.
+    fn claimed_generations(&self, key: ChildKey) -> Vec<ClaimedGeneration> {
+        let Some(child) = self.child(&key) else { return Vec::new() };
+        let survives = |(parent, generation)| {
+            self.child(&(key.0, parent)).is_some_and(|Child { generations, .. }| {
+                generations.is_active(generation)
+                    && (generations.recorded_ends(generation).next().is_some()
+                        || generations.outlived(generation).is_some())
+            })
+        };
+        let claimed = child.visible_claims().map(|claim| {
+            let generation = claim.entry.generation();
+            let mut creations = child.generations.creations().iter();
+            let creation = creations.find(|creation| creation.generation() == generation);
+            let has_surviving_parent = creation.and_then(Creation::parent).is_some_and(survives);
+            ClaimedGeneration { generation, has_surviving_parent }
+        });
+        claimed.collect()
+    }
+
+    pub(crate) fn is_active(&self, key: &ChildKey, generation: Generation) -> bool {
+        self.child(key).is_some_and(|child| child.generations.is_active(generation))
+    }
+
+    /// Returns whether a journal records the end of a generation of the child `key`.
+    pub(crate) fn has_ends(&self, key: &ChildKey) -> bool {
+        self.ended.contains(key)
+    }
+
+    /// Returns whether a process of the child `key` has outlived an end.
+    pub(crate) fn has_outlived(&self, key: &ChildKey) -> bool {
+        self.child(key).is_some_and(|Child { generations, .. }| {
+            generations.active().any(|it| generations.outlived(it.generation()).is_some())
+        })
     }
 
     /// Changes the state of the child `key`, and updates the indexes.
@@ -290,6 +339,14 @@ impl Children {
         }
         result
     }
+}
+
+/// A generation that a member claims, which suspends its ends unless they are final.
+struct ClaimedGeneration {
+    generation: Generation,
+    /// Whether a process of the parent has ended, but a duplicate keeps the parent alive. The end
+    /// of the parent then does not apply to this child either.
+    has_surviving_parent: bool,
 }
 
 /// What the indexes of [`Children`] say about one child.

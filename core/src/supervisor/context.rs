@@ -1,6 +1,7 @@
 //! The supervisor's access to the rest of the node.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use crate::api::Config;
 use crate::claims::ClaimIndex;
@@ -12,7 +13,7 @@ use crate::quorum::Quorums;
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::{ChildOutcome, Restart};
 use crate::supervisor::{Children, Creation};
-use crate::types::{ChildKey, Generation, HybridClock, MemberId, Random, Set, Time};
+use crate::types::{ChildKey, Generation, HybridClock, Map, MemberId, Random, Time};
 use crate::wire::entry::{EndedEntry, Key};
 
 /// The state of the node that the supervisor uses while it handles an input. The other parts are
@@ -43,25 +44,29 @@ impl Context<'_> {
         *self.numbers
     }
 
-    /// Ends all generations of the child `key` that this node knows.
+    /// Ends all generations of the child `key` that this node knows. A final `outcome` also
+    /// replaces the ends that a duplicate could still outlive.
     pub(crate) fn end(&mut self, key: ChildKey, outcome: &ChildOutcome) {
         let Some(child) = self.children.child(&key) else { return };
+        let generations = &child.generations;
         let started = child.last_start(&self.config.rule);
-        let kind_of = |generation| {
-            child.generations.get(generation).map(|creation| &creation.settings().kind)
-        };
-        for generation in
-            child.generations.active().map(Creation::generation).collect::<Set<Generation>>()
-        {
+        let kind_of =
+            |generation| generations.get(generation).map(|creation| &creation.settings().kind);
+        let mut processes = Map::new();
+        let open = generations.ends().iter().filter(|end| !end.entry().outcome.is_final());
+        for end in open.filter(|_| outcome.is_final()) {
+            processes.insert(end.generation(), end.entry().process.clone());
+        }
+        for generation in generations.active().map(Creation::generation) {
             // Concurrent generations of one kind share their process.
             let started =
                 started.clone().filter(|(_, other)| kind_of(*other) == kind_of(generation));
-            let entry = EndedEntry {
-                stamp: self.clock.stamp(),
-                outcome: outcome.clone(),
-                process: started.map(|(process, _)| process),
-            };
-            self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1, generation), &entry));
+            processes.insert(generation, started.map(|(process, _)| process));
+        }
+        for (generation, process) in processes {
+            let stamp = generations.stamp_of_next_end(self.clock.stamp());
+            let entry = EndedEntry { stamp, outcome: outcome.clone(), process };
+            self.record_end(key, generation, &entry);
         }
     }
 
@@ -96,12 +101,41 @@ impl Context<'_> {
         has_orphans
     }
 
-    pub(super) fn end_generation(
+    /// Ends one generation of the child `key`, and names no process.
+    pub(crate) fn end_generation(
         &mut self,
         key: ChildKey,
         generation: Generation,
         outcome: ChildOutcome,
     ) {
-        self.effects.push_back(Effect::end(key, generation, self.clock.stamp(), outcome));
+        let now = self.clock.stamp();
+        let child = self.children.child(&key);
+        let stamp = child.map_or(now, |child| child.generations.stamp_of_next_end(now));
+        self.record_end(key, generation, &EndedEntry { stamp, outcome, process: None });
+    }
+
+    /// Writes the end of a generation into this node's journal.
+    ///
+    /// If the child has ended because the process of an ancestor has finished, the ends of the
+    /// ancestors come first. A duplicate can outlive these, and its node must know that before it
+    /// stops its own copy of the nested child.
+    pub(crate) fn record_end(&mut self, key: ChildKey, generation: Generation, entry: &EndedEntry) {
+        let mut records = Vec::from([(key.1, generation, entry)]);
+        let mut outcome = &entry.outcome;
+        while let ChildOutcome::ParentEnded { parent } = *outcome
+            // Only a faulty member can nest children in a cycle.
+            && records.iter().all(|(child, ..)| *child != parent)
+            && let Some(ancestor) = self.children.child(&(key.0, parent))
+            && let Some(end) = ancestor.generations.ends().iter().max_by_key(|it| it.entry().stamp)
+        {
+            records.push((parent, end.generation(), end.entry()));
+            outcome = &end.entry().outcome;
+        }
+        if outcome.is_final() || matches!(outcome, ChildOutcome::ParentEnded { .. }) {
+            records.truncate(1);
+        }
+        for (child, generation, entry) in records.into_iter().rev() {
+            self.effects.push_back(Effect::put(&Key::Ended(key.0, child, generation), entry));
+        }
     }
 }

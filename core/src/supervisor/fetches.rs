@@ -45,7 +45,8 @@ impl Fetches {
     }
 
     /// Starts to fetch the state that `handover` offers, unless that transfer is already under way.
-    /// For example, a failing child can be due for its restart while this node takes its state over.
+    /// For example, a failing child can be due for its restart while this node takes its state
+    /// over.
     fn fetch(&mut self, context: &mut Context<'_>, key: ChildKey, handover: &Handover) {
         if self.get(&key).is_some_and(|transfer| handover.is_fetched_by(key, transfer)) {
             return;

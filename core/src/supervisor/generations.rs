@@ -15,6 +15,21 @@
 //! An end record therefore also covers the earlier generations of the same creator, and a journal
 //! needs only one such record per creator.
 //!
+//! # A process that finishes ends only itself
+//!
+//! A node that is cut off gets no calls, so its copy of a session stops for idleness. That must not
+//! end the copy in use on the other side. Only a *final* end, such as a termination, stops all
+//! processes. Any other end passes through up to three states:
+//!
+//! * It is *suspended* for a generation while a member that is up still claims that generation.
+//!   Without a duplicate, that lasts until the claim of the finished process is deleted.
+//! * It is *outlived* once the specification says so. A node writes that if it learns of the end
+//!   while it runs another process (`duplicates.rs`). The record is then deleted.
+//! * Otherwise it is in force.
+//!
+//! The generation stays the same, so its nested children, its states in transit and a concurrent
+//! termination all still refer to it.
+//!
 //! Source: Bieniusa et al., "An Optimized Conflict-free Replicated Set", arXiv:1210.3368.
 
 use alloc::collections::VecDeque;
@@ -60,7 +75,9 @@ impl RecentSettings {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Creation {
     generation: Generation,
-    journal: MemberId,
+    /// `None` once all journals have deleted the specification, although a member still claims the
+    /// generation. That member may be about to write it again, and callers must not see a gap.
+    journal: Option<MemberId>,
     settings: Arc<Settings>,
     /// The encoded entry. It shares its memory with the journal.
     bytes: Blob,
@@ -78,7 +95,7 @@ impl Creation {
         let mut entry = SpecEntry::decode(bytes)?;
         entry.spec.name = None;
         entry.spec.args = Blob::default();
-        let journal = journal.clone();
+        let journal = Some(journal.clone());
         let bytes = bytes.clone();
         Some(Self {
             generation,
@@ -92,8 +109,8 @@ impl Creation {
         self.generation
     }
 
-    pub(crate) fn journal(&self) -> &MemberId {
-        &self.journal
+    pub(crate) fn journal(&self) -> Option<&MemberId> {
+        self.journal.as_ref()
     }
 
     /// Returns the specification without the name and the arguments.
@@ -111,8 +128,8 @@ impl Creation {
     }
 
     /// Orders the specifications of one generation. The bytes break a tie, so that all nodes agree.
-    pub(crate) fn revision(&self) -> (Stamp, &Blob) {
-        (self.settings.entry.revision, &self.bytes)
+    pub(crate) fn revision(&self) -> (Stamp, Stamp, &Blob) {
+        (self.settings.entry.revision, self.settings.entry.outlived, &self.bytes)
     }
 
     pub(crate) fn is_revised(&self) -> bool {
@@ -152,6 +169,8 @@ pub(crate) struct End {
     generation: Generation,
     entry: EndedEntry,
     journals: Vec<MemberId>,
+    /// The generations for which this end is suspended, because a member that is up claims them.
+    suspended: Vec<Generation>,
 }
 
 impl End {
@@ -170,6 +189,11 @@ impl End {
 
     pub(crate) fn covers(&self, generation: Generation) -> bool {
         self.generation.creator() == generation.creator() && generation <= self.generation
+    }
+
+    /// Returns whether this end makes the record `entry` of `generation` redundant.
+    pub(crate) fn implies(&self, generation: Generation, entry: &EndedEntry) -> bool {
+        self.covers(generation) && self.entry.implies(entry)
     }
 }
 
@@ -233,27 +257,80 @@ impl Generations {
         !self.ends.is_empty() && self.current().is_none()
     }
 
-    /// Returns the earliest end that covers `generation`.
+    /// Returns the end that is in force for `generation`. A final one takes precedence.
     pub(crate) fn end_of(&self, generation: Generation) -> Option<&End> {
-        let place = self.ends.partition_point(|end| end.generation < generation);
-        self.ends.get(place).filter(|end| end.covers(generation))
+        let mut ends = self.recorded_ends(generation);
+        let final_end = ends.clone().find(|end| end.entry.outcome.is_final());
+        final_end.or_else(|| ends.find(|end| !end.suspended.contains(&generation)))
     }
 
-    /// Iterates over the latest end of each creator.
-    pub(crate) fn latest_ends(&self) -> impl Iterator<Item = &End> {
-        self.ends.chunk_by(|end, next| next.covers(end.generation)).filter_map(<[End]>::last)
-    }
-
-    /// Iterates over the generations whose end records in `journal` are redundant, because a later
-    /// record covers them. Considers only generations with the same creator as `generation`.
-    pub(crate) fn covered_ends(
+    /// Iterates over the ends that cover `generation`, and that it has not outlived. Each is either
+    /// in force or suspended.
+    pub(crate) fn recorded_ends(
         &self,
-        journal: &MemberId,
         generation: Generation,
-    ) -> impl Iterator<Item = Generation> {
-        let ends =
-            self.ends.iter().filter(move |end| end.generation.creator() == generation.creator());
-        ends.filter(move |end| end.journals.contains(journal)).rev().skip(1).map(End::generation)
+    ) -> impl Iterator<Item = &End> + Clone {
+        let place = self.ends.partition_point(|end| end.generation < generation);
+        let covering = self.ends[place..].iter().take_while(move |end| end.covers(generation));
+        covering.filter(move |end| !self.has_outlived(generation, end))
+    }
+
+    /// Returns whether the specification of `generation` says that `end` does not apply to it.
+    pub(crate) fn has_outlived(&self, generation: Generation, end: &End) -> bool {
+        !end.entry.outcome.is_final()
+            && self.outlived(generation).is_some_and(|outlived| end.entry.stamp <= outlived)
+    }
+
+    /// Returns the stamp of the latest end that `generation` has outlived.
+    pub(super) fn outlived(&self, generation: Generation) -> Option<Stamp> {
+        let copies = self.creations.iter().filter(|creation| creation.generation == generation);
+        let latest = copies.map(|creation| creation.settings.entry.outlived).max();
+        latest.filter(|stamp| *stamp != Stamp::default())
+    }
+
+    /// Returns the stamp for a new end. It is later than all that a process has outlived or may be
+    /// about to outlive, even if the clock (`now`) is behind.
+    pub(super) fn stamp_of_next_end(&self, now: Stamp) -> Stamp {
+        let outlived = self.creations.iter().map(|creation| creation.settings.entry.outlived);
+        let latest = outlived.chain(self.ends.iter().map(|end| end.entry.stamp)).max();
+        now.max(Stamp::from_u64(latest.unwrap_or_default().as_u64().saturating_add(1)))
+    }
+
+    /// Returns the specification with which the active `generation` outlives its suspended ends.
+    /// Returns `None` if it has none, and a journal holds its specification.
+    pub(super) fn renewal(&self, generation: Generation) -> Option<SpecEntry> {
+        let creation = self.get(generation)?;
+        let suspended = self.recorded_ends(generation).map(|end| end.entry.stamp).max();
+        let outlived = suspended.max(self.outlived(generation)).unwrap_or_default();
+        (suspended.is_some() || creation.journal.is_none()).then(|| SpecEntry {
+            spec: creation.spec(),
+            outlived,
+            ..creation.settings.entry
+        })
+    }
+
+    /// Iterates over the ends that no other end implies. That is usually the latest of each
+    /// creator.
+    pub(crate) fn latest_ends(&self) -> impl Iterator<Item = &End> {
+        let is_latest = |(place, end): &(usize, &End)| {
+            let later = self.ends[place + 1..].iter();
+            !later
+                .take_while(|later| later.covers(end.generation))
+                .any(|later| later.entry.implies(&end.entry))
+        };
+        self.ends.iter().enumerate().filter(is_latest).map(|(_, end)| end)
+    }
+
+    /// Iterates over the generations whose end records in `journal` are redundant: the generation
+    /// has outlived its end, or a later record in the same journal implies it.
+    pub(crate) fn redundant_ends(&self, journal: &MemberId) -> impl Iterator<Item = Generation> {
+        let held = move || self.ends.iter().filter(move |end| end.journals.contains(journal));
+        let is_redundant = move |end: &&End| {
+            let mut later = held().filter(|later| end.generation < later.generation);
+            self.has_outlived(end.generation, end)
+                || later.any(|later| later.implies(end.generation, &end.entry))
+        };
+        held().filter(is_redundant).map(End::generation)
     }
 
     /// Returns whether the child has so many entries that this node ignores those of `generation`.
@@ -269,10 +346,37 @@ impl Generations {
         journal: &MemberId,
         new: Option<Creation>,
     ) {
-        self.creations.take(|known| (known.generation, &known.journal) == (generation, journal));
+        let is_replaced = |known: &Creation| {
+            known.generation == generation && known.journal.as_ref() == Some(journal)
+        };
+        let old = self.creations.take(is_replaced).map(|(_, old)| old);
         if let Some(new) = new {
+            self.creations.take(|known| known.generation == generation && known.journal.is_none());
             self.creations.insert(self.creations.len(), new);
+        } else if let Some(old) = old
+            && self.creations.iter().all(|known| known.generation != generation)
+        {
+            // `forget_creations` drops it, unless a member still claims the generation.
+            self.creations.insert(self.creations.len(), Creation { journal: None, ..old });
         }
+    }
+
+    /// Drops the specifications that no journal holds any more, unless their generation is active
+    /// and `is_claimed`.
+    pub(super) fn forget_creations(&mut self, is_claimed: impl Fn(Generation) -> bool) {
+        let deleted = self.creations.iter().filter(|creation| creation.journal.is_none());
+        let unused = deleted
+            .map(Creation::generation)
+            .filter(|generation| !is_claimed(*generation) || self.end_of(*generation).is_some());
+        for generation in unused.collect::<Vec<_>>() {
+            self.creations.take(|creation| creation.generation == generation);
+        }
+    }
+
+    /// Suspends each end for the generations that `claimed` returns for it, and for no others. Call
+    /// [`Self::choose`] afterwards.
+    pub(super) fn suspend(&mut self, claimed: impl Fn(&End) -> Vec<Generation>) {
+        self.ends.edit(|ends| ends.iter_mut().for_each(|end| end.suspended = claimed(end)));
     }
 
     /// Replaces the end of `generation` in `journal`. Call [`Self::choose`] afterwards. A deleted
@@ -290,15 +394,16 @@ impl Generations {
                     end.journals.retain(|known| known != journal);
                     if let Some(entry) = entry {
                         end.journals.push(journal.clone());
-                        // All nodes keep the earliest entry, so that they report the same outcome.
-                        end.entry = entry.min(end.entry.clone());
+                        // All nodes keep the same entry, so that they report the same outcome.
+                        let is_tie = entry.implies(&end.entry) && end.entry.implies(&entry);
+                        if !end.entry.implies(&entry) || is_tie && entry < end.entry {
+                            end.entry = entry;
+                        }
                     }
                 }
                 (Err(place), Some(entry)) => {
-                    ends.insert(
-                        place,
-                        End { generation, entry, journals: Vec::from([journal.clone()]) },
-                    );
+                    let journals = Vec::from([journal.clone()]);
+                    ends.insert(place, End { generation, entry, journals, suspended: Vec::new() });
                 }
                 (Err(_), None) => (),
             }
@@ -328,9 +433,12 @@ impl Generations {
             return;
         }
         let generations = self.creations.iter().map(Creation::generation).chain(in_use);
-        let needed: Vec<Generation> = generations
-            .filter_map(|generation| Some(self.end_of(generation)?.generation))
-            .collect();
+        let strongest = |generation| {
+            let latest = || self.recorded_ends(generation).max_by_key(|end| end.entry.stamp);
+            let final_end = self.end_of(generation).filter(|end| end.entry.outcome.is_final());
+            final_end.or_else(latest).map(End::generation)
+        };
+        let needed: Vec<Generation> = generations.filter_map(strongest).collect();
         self.ends.edit(|ends| {
             ends.retain(|end| !end.journals.is_empty() || needed.contains(&end.generation));
         });

@@ -188,11 +188,19 @@ impl Supervisor {
             context.effects.push_back(Effect::Emit(Output::View(change)));
         }
         self.reconcile_generations(context, key);
-        let has_ended =
-            |number: &u64| !self.runs.instances()[*number].runs_active_generation(context.children);
-        if let Some(number) = self.runs.instances().process_of(&key).filter(has_ended) {
-            self.runs.stop_nested_first(context, number, StopReason::Terminated);
-        } else if is_unclaimed {
+        match self.runs.instances().process_of(&key) {
+            Some(number)
+                if self.runs.instances()[number].runs_active_generation(context.children) =>
+            {
+                self.runs.check_suspended_end(context, number);
+            }
+            Some(number) => {
+                self.runs.stop_nested_first(context, number, StopReason::Terminated);
+                return is_new.then_some(shown);
+            }
+            None => (),
+        }
+        if is_unclaimed {
             self.placer.check(key);
         } else {
             self.withdraw_if_outranked(context, key);
@@ -201,20 +209,20 @@ impl Supervisor {
     }
 
     /// Ends the generations of the child `key` that cannot continue, if this node has their
-    /// specification in its journal or runs them. Deletes the specifications of ended generations.
+    /// specification in its journal or runs them. Deletes the specifications of ended generations,
+    /// and the end records that have become redundant.
     fn reconcile_generations(&self, context: &mut Context<'_>, key: ChildKey) {
         let Some(child) = context.children.child(&key) else { return };
         let mut ends = Vec::new();
         for creation in child.generations.creations() {
             let generation = creation.generation();
-            let is_own = creation.journal() == context.me;
+            let is_own = creation.journal() == Some(context.me);
             match child.generations.end_of(generation) {
                 Some(end) if is_own => {
                     // Each member that deletes a specification also records the end. If the only
                     // record were lost, another copy of the specification would revive the
                     // generation.
-                    let record = Key::Ended(key.0, key.1, end.generation());
-                    context.effects.push_back(Effect::put(&record, end.entry()));
+                    context.record_end(key, end.generation(), end.entry());
                     let spec = Key::Spec(key.0, key.1, generation);
                     context.effects.push_back(Effect::delete(&spec, DeletionReason::Ended));
                 }
@@ -234,6 +242,10 @@ impl Supervisor {
         }
         for (generation, outcome) in ends {
             context.end_generation(key, generation, outcome);
+        }
+        for generation in child.generations.redundant_ends(context.me) {
+            let record = Key::Ended(key.0, key.1, generation);
+            context.effects.push_back(Effect::delete(&record, DeletionReason::Ended));
         }
     }
 

@@ -363,6 +363,7 @@ fn duplicate_does_not_move_before_its_conflict_is_resolved() {
     let mut scene = Scene::new();
     let mut runs = scene.run(2);
     let claimants = [0, 1].map(|node| Claimant {
+        is_kept: false,
         rank: runs.instances()[1].claim.rank_inputs.rank(&member(node, 1)),
         running: true,
         value: Blob::default(),

@@ -132,7 +132,8 @@ short_text! {
 )]
 pub struct Incarnation {
     /// The sequence number of the incarnation. A joining node chooses a counter above the highest
-    /// one that it is known to have used. The counter is 0 if the node has not joined.
+    /// one that it is known to have used. If it cannot ask all its seeds, it takes the seconds of
+    /// its wall clock instead. The counter is 0 if the node has not joined.
     pub counter: u64,
     /// A random number that distinguishes incarnations with the same counter.
     pub nonce: u64,

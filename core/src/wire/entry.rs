@@ -272,7 +272,11 @@ where
     Ok(items)
 }
 
-fn includes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ThinList<HandoverId>, D::Error> {
+fn includes<'de, D, T>(deserializer: D) -> Result<ThinList<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de>,
+{
     truncated::<_, _, INCLUDES_MAX>(deserializer).map(ThinList::from)
 }
 
@@ -298,6 +302,8 @@ pub(crate) struct NameEntry {
     /// The rank of the process, which decides conflicts over the name.
     pub(crate) rank_inputs: RankInputs,
     pub(crate) value: Blob,
+    /// Whether the process has ended in a move, and only holds the name for its successor.
+    pub(crate) is_kept: bool,
 }
 
 /// A claim: a journal entry in which a node announces that it is starting, running or stopping a
@@ -325,6 +331,10 @@ pub(crate) struct ClaimEntry {
     /// process.
     #[serde(deserialize_with = "includes")]
     pub(crate) includes: ThinList<HandoverId>,
+    /// The [stamps](KeptNameEntry::stamp) of the offers of names and groups that the process has
+    /// dealt with. The members that keep these entries can then delete them.
+    #[serde(deserialize_with = "includes")]
+    pub(crate) inherited: ThinList<Stamp>,
 }
 
 impl ClaimEntry {
@@ -376,12 +386,21 @@ pub(crate) struct SpecEntry {
     pub(crate) parent_generation: Option<Generation>,
     /// The mode that the supervisor had when the child was created.
     pub(crate) mode: Mode,
+    /// The stamp of the latest [`EndedEntry`] that a process of this generation has outlived; zero
+    /// if there is none. Such an end, and each earlier one, does not apply to the generation.
+    pub(crate) outlived: Stamp,
 }
 
 impl SpecEntry {
     /// Returns the first revision of a child without a parent, in the default mode.
     pub(crate) fn new(spec: ChildSpec) -> Self {
-        Self { revision: Stamp::default(), spec, parent_generation: None, mode: Mode::default() }
+        Self {
+            revision: Stamp::default(),
+            spec,
+            parent_generation: None,
+            mode: Mode::default(),
+            outlived: Stamp::default(),
+        }
     }
 
     /// Decodes only the name and the arguments of a valid entry.
@@ -405,6 +424,14 @@ pub(crate) struct EndedEntry {
     pub(crate) process: Option<ProcessId>,
 }
 
+impl EndedEntry {
+    /// Returns whether this record ends every process that `other` ends. A final end beats all
+    /// others. Of those, a later one beats an earlier one, which a process may have outlived.
+    pub(crate) fn implies(&self, other: &Self) -> bool {
+        self.outcome.is_final() || !other.outcome.is_final() && other.stamp <= self.stamp
+    }
+}
+
 /// A record of a merge: the process that won a conflict has merged the state of the losing process.
 /// The winner's node writes the record, and the loser's node reads it as an acknowledgement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -413,6 +440,20 @@ pub(crate) struct MergedEntry {
     /// The sequence number of the conflict, assigned by the node of the losing process. The number
     /// is needed because a losing process can resume, and then lose another conflict.
     pub(crate) round: u64,
+    pub(crate) outcome: ConflictOutcome,
+}
+
+/// What has become of the state of a process that lost a conflict.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ConflictOutcome {
+    /// The winner has merged the state.
+    Merged,
+    /// The state is lost, because the winner has no merge function or cannot decode it. The
+    /// winner's node also reports [`Event::StateLost`](crate::Event::StateLost).
+    Discarded,
+    /// The loser has handed over no state.
+    NoState,
 }
 
 /// Identifies the state that a child hands over when it moves to another node. Consists of the
@@ -447,6 +488,8 @@ pub(crate) struct KeptNameEntry {
     pub(crate) generation: Generation,
     /// When the process ended. Only the names of the child's latest process pass to the next one.
     pub(crate) stamp: Stamp,
+    /// The number of names and groups that the process had, which tells when all have arrived.
+    pub(crate) count: u64,
 }
 
 /// A journal entry that names the member that must run a child. A node writes this entry when the

@@ -338,8 +338,11 @@ pub struct LoserState {
     /// The sequence number of the conflict on the sender. A losing process can resume, and then
     /// lose another conflict. The number tells these conflicts apart.
     pub round: u64,
-    /// The length of the loser's final state, or `None` if there is no state to fetch.
+    /// The length of the loser's final state, or `None` if it has none.
     pub bytes: Option<u64>,
+    /// The length of the loser's other names and its groups, which precede the state in the
+    /// transfer.
+    pub names_bytes: u64,
 }
 
 /// Identifies a state on the node that offers it.

@@ -104,6 +104,7 @@ fn messages(protocol: u16) -> Vec<Message> {
             loser: 2,
             round: 3,
             bytes: Some(4),
+            names_bytes: 5,
         }),
         forward(Operation::Register { scope, name: name(), number, value: blob() }),
         forward(Operation::Unregister { scope, name: name(), number }),

@@ -257,40 +257,37 @@ fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> 
     let summary = |mut children: Vec<ChildId>| {
         let count = children.len();
         children.truncate(CHILDREN_MAX);
-        (supervisor.to_owned(), count, children)
+        let name = children.first().and_then(|first| machine.spec(scope, *first)?.name);
+        (supervisor.to_owned(), count, children, name.map(|name| name.to_string()))
     };
     let stranded = machine.stranded(scope);
     if let Some(&first) = stranded.first() {
-        let spec = machine.spec(scope, first);
-        let name = spec.as_ref().and_then(|spec| spec.name.as_ref()).map(ToString::to_string);
-        let kind = spec.map(|spec| spec.kind.clone()).unwrap_or_default();
-        let (supervisor, count, children) = summary(stranded);
+        let kind = machine.spec(scope, first).map(|spec| spec.kind).unwrap_or_default();
+        let (supervisor, count, children, name) = summary(stranded);
         problems.push(Problem::Stranded { supervisor, count, children, name, kind });
     }
     let delayed: Vec<_> = machine.delayed(scope).collect();
     for (delay, _) in LASTING_DELAYS {
         let children = delayed.iter().filter(|(_, cause)| *cause == delay).map(|(child, _)| *child);
-        let (supervisor, count, children) = summary(children.collect());
-        let problem = Problem::Delayed { supervisor, count, children, delay };
+        let (supervisor, count, children, name) = summary(children.collect());
+        let problem = Problem::Delayed { supervisor, count, children, name, delay };
         problems.extend((0 < count).then_some(problem));
     }
     for Failing { kind, children, reason, .. } in machine.failing(scope) {
-        let (supervisor, count, children) = summary(children);
-        problems.push(Problem::Failing { supervisor, kind, count, children, reason });
+        let (supervisor, count, children, name) = summary(children);
+        problems.push(Problem::Failing { supervisor, kind, count, children, name, reason });
     }
-    if let Some((first, bytes)) = machine.oversized(scope).next() {
-        let name = machine.spec(scope, first).and_then(|spec| spec.name);
-        let name = name.as_ref().map(ToString::to_string);
-        let (supervisor, count, children) =
+    if let Some((_, bytes)) = machine.oversized(scope).next() {
+        let (supervisor, count, children, name) =
             summary(machine.oversized(scope).map(|(child, _)| child).collect());
         problems.push(Problem::StateTooLarge { supervisor, count, children, name, bytes });
     }
     let quarantined = machine.quarantined(scope);
     if let Some(first) = quarantined.first() {
         let reason = first.given_up.last().map(|by| by.reason.clone()).unwrap_or_default();
-        let (supervisor, count, children) =
+        let (supervisor, count, children, name) =
             summary(quarantined.iter().map(|one| one.child).collect());
-        problems.push(Problem::Quarantined { supervisor, count, children, reason });
+        problems.push(Problem::Quarantined { supervisor, count, children, name, reason });
     }
     problems
 }

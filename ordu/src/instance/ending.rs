@@ -22,8 +22,6 @@ pub(crate) struct Ending {
     pub(crate) dropped: usize,
     /// The code that has not run to its end, and the cause.
     pub(crate) interrupted: Option<(Dropped, String)>,
-    /// The number of states of losers that the process has not merged.
-    pub(crate) unmerged: usize,
     pub(crate) watchers: Watchers,
 }
 
@@ -38,7 +36,6 @@ impl Instance {
         let mut last = self.close();
         let interrupted = self.interrupted_code(&last, outcome.as_ref());
         let is_method_cut_off = outcome.is_none() && matches!(last.code, UserCode::Method(_));
-        let unmerged = last.loser_states.len();
         let (mut unread, calls): (Vec<_>, Vec<_>) =
             std::mem::take(&mut last.messages).into_iter().partition(Delivery::outlives_process);
         // A refused call drops its arguments if its caller is gone, and that can panic.
@@ -68,7 +65,7 @@ impl Instance {
             let fits = state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX);
             *is_state_lost |= (0 < dropped || is_method_cut_off) && fits;
         }
-        Ending { event, dropped, interrupted, unmerged, watchers }
+        Ending { event, dropped, interrupted, watchers }
     }
 
     /// Returns what the end of the process has interrupted, and the cause.

@@ -124,20 +124,30 @@ impl Instance {
         self.mailbox_capacity / 8
     }
 
-    /// Adds to the inbox the state of a process that lost a conflict. Returns `false` if this
-    /// process has ended. Drops the messages that come with the state: they would be out of order.
-    pub(crate) fn merge(&self, loser: Blob) -> bool {
-        let Some(loser) = HandoverPayload::decode(loser).state else { return true };
+    /// Adds to the inbox the state of a process that lost a conflict. Drops the messages that come
+    /// with the state: they would be out of order.
+    ///
+    /// Returns whether the state is merged, if that is clear without the process. Otherwise the
+    /// process answers, or ends.
+    pub(crate) fn merge(&self, loser: Blob) -> Option<bool> {
+        let Some(loser) = HandoverPayload::decode(loser).state else { return Some(true) };
         let mut state = lock(&self.state);
         // A running process without a state has nothing to merge it into.
-        if state.phase == ProcessPhase::Ended
-            || state.phase == ProcessPhase::Running && !state.has_state
-        {
-            return false;
+        if state.phase == ProcessPhase::Running && !state.has_state {
+            return Some(false);
         }
-        state.loser_states.push_back(loser);
-        self.notify(state);
-        true
+        if state.phase != ProcessPhase::Ended {
+            state.loser_states.push_back(loser);
+            self.notify(state);
+        }
+        None
+    }
+
+    /// Drops a state that has arrived during the start of a process that cannot merge it. Returns
+    /// whether there was one.
+    pub(crate) fn drop_unmergeable(&self) -> bool {
+        let mut state = lock(&self.state);
+        !state.has_state && state.loser_states.pop_front().is_some()
     }
 
     /// Makes the gap hook run before the next message.

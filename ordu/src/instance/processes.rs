@@ -88,11 +88,13 @@ impl Processes {
 
     /// Returns the label of the process `number`, which may have ended.
     pub(crate) fn label(&self, number: u64) -> ProcessLabel {
-        if let Some(instance) = self.get(number) {
-            return instance.label();
-        }
-        let ended = lock(&self.ended).iter().rfind(|label| label.number == number).cloned();
-        ended.unwrap_or_else(|| ProcessLabel::unknown(number))
+        self.find_label(number).unwrap_or_else(|| ProcessLabel::unknown(number))
+    }
+
+    /// Returns the label of the process `number`, unless it has ended long ago.
+    pub(crate) fn find_label(&self, number: u64) -> Option<ProcessLabel> {
+        let ended = || lock(&self.ended).iter().rfind(|label| label.number == number).cloned();
+        self.get(number).map(|instance| instance.label()).or_else(ended)
     }
 
     pub(crate) fn clear(&self) {

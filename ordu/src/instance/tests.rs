@@ -61,7 +61,7 @@ async fn stop_request_precedes_messages_but_not_merges() {
     deliver(&instance, 1).unwrap();
     instance.stop(StopReason::Terminated, Some(at(60)));
     instance.stop(StopReason::NodeDown, Some(at(60)));
-    assert!(instance.merge(Blob::from("theirs")));
+    assert_eq!(instance.merge(Blob::from("theirs")), None);
 
     assert_eq!(next(&instance).await, Next::Merge(Blob::from("theirs")));
     assert_eq!(next(&instance).await, Next::Stop(StopReason::Terminated));
@@ -72,7 +72,9 @@ async fn stop_request_precedes_messages_but_not_merges() {
     assert!(last.stop_by.is_some());
     assert!(last.messages.iter().map(argument).eq([1]));
     assert_eq!(deliver(&instance, 2), Err(CallFailure::NoProcess));
-    assert!(!instance.merge(Blob::from("too late")));
+    // No answer releases this loser, so it keeps its state.
+    assert_eq!(instance.merge(Blob::from("too late")), None);
+    assert!(lock(&instance.state).loser_states.is_empty());
 }
 
 /// The process completes its start just after it was told to stop, so it can have state to save.

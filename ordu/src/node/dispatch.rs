@@ -159,6 +159,6 @@ impl Mailboxes for Inbound<'_> {
         let reason = "a message arrived twice or after a later one; the transport is faulty".into();
         let event = Event::Refused { peer: self.link.node.clone(), reason };
         let now = self.node.runtime().now();
-        self.node.reporter().record_event(now, event, &|child| child.to_string());
+        self.node.reporter().record_event(now, event, self.node);
     }
 }

@@ -4,7 +4,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use ordu_core::transport::BoxFuture;
-use ordu_core::{CallFailure, Input, Name, ProcessEvent, ProcessId, Start};
+use ordu_core::{CallFailure, Command, Input, Name, ProcessEvent, ProcessId, Start};
+use tokio::sync::oneshot;
 
 use crate::engine::mail::Mail;
 use crate::instance::Instance;
@@ -67,10 +68,9 @@ impl LocalProcess {
     /// Runs `body`, the code of the process, and reports how the process ended.
     pub(crate) async fn run(self, body: BoxFuture<ProcessEvent>) {
         let outcome = self.instance.guarded(body).await;
-        let Ending { event, dropped, interrupted, unmerged, watchers } =
+        let Ending { event, dropped, interrupted, watchers } =
             self.instance.finish(outcome, self.node.reporter().log_limiter());
         self.node.processes().remove_name(&self.instance);
-        (0..unmerged).for_each(|_| self.report_unmerged());
         if let Some((what, cause)) = interrupted {
             self.report_drop(what, &cause, 1);
         }
@@ -87,6 +87,9 @@ impl LocalProcess {
     pub(crate) async fn report_started(&self) {
         for failure in self.instance.set_running() {
             self.report_refused(failure);
+        }
+        if self.instance.drop_unmergeable() {
+            self.report_merge(false);
         }
         if self.instance.start().is_some() {
             self.report(ProcessEvent::Started).await;
@@ -131,9 +134,21 @@ impl LocalProcess {
         self.node.processes().remember_ended(label);
     }
 
-    pub(crate) fn report_unmerged(&self) {
-        let child = self.instance.child().map(|(_, child)| child);
-        self.node.reporter().record_unmerged_state(child, &self.instance.label());
+    /// Tells the node whether the process has merged the state that it was given.
+    pub(crate) fn report_merge(&self, is_merged: bool) {
+        self.node.engine().post(Mail::Input(Input::Merged { number: self.number(), is_merged }));
+    }
+
+    /// Asks the node to terminate the child of this process, if it has one. The request precedes
+    /// the end of the process, and takes effect even though nobody awaits its reply.
+    pub(crate) fn terminate_child(&self) {
+        let Some((scope, child)) = self.instance.child() else { return };
+        self.node.engine().post(Mail::Request {
+            command: Command::Terminate { scope, child },
+            deadline: self.node.runtime().now(),
+            launch: None,
+            answer: oneshot::channel().0,
+        });
     }
 
     /// See [`Instance::take_excess_message`]. Each message also restarts the timeout of a leave.

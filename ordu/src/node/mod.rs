@@ -7,6 +7,7 @@
 pub(crate) mod decoder;
 pub(crate) mod dispatch;
 mod identity;
+mod labels;
 pub(crate) mod layer;
 pub(crate) mod local;
 pub(crate) mod operation;

@@ -279,8 +279,26 @@ impl<P> Context<P> {
     ///
     /// A child starts again from its arguments, unless its [restart policy](crate::Restart) is
     /// `Transient` or `Temporary`.
+    ///
+    /// This ends only this process. If a partition or a freeze has left a second copy of the child
+    /// on another node, that copy continues. So use `stop` when this copy has nothing left to do,
+    /// such as an idle session. To close something for everyone, use
+    /// [`terminate`](Self::terminate).
     pub fn stop(&self) {
         self.local.instance().end(None);
+    }
+
+    /// Ends the process like [`stop`](Self::stop), and terminates its child, whatever the restart
+    /// policy. Every other copy of the child stops too, as soon as its node hears of that. Use this
+    /// to close something on purpose, such as a room or a game.
+    ///
+    /// This does not wait until another node knows of the end. If a crash of this node right
+    /// afterwards must not bring the child back, let a caller await
+    /// [`Handle::terminate`](crate::Handle::terminate) instead. A process that runs no child just
+    /// stops.
+    pub fn terminate(&self) {
+        self.local.terminate_child();
+        self.stop();
     }
 
     /// Ends the process with a failure after the current message. A process that is an `async fn`

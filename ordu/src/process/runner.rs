@@ -142,12 +142,7 @@ impl<'a, P: Child> Runner<'a, P> {
                 Ok(Incoming::Question(question)) => {
                     question.answer(shown_state(|| self.process.inspect()))
                 }
-                Ok(Incoming::Merge(loser)) => {
-                    self.watch.note(|| Fact::Merged(loser.clone()));
-                    if !self.cx.merge(&mut self.process, &loser) {
-                        self.local.report_unmerged();
-                    }
-                }
+                Ok(Incoming::Merge(loser)) => self.merge(&loser),
                 Ok(Incoming::Stop(reason)) => match &self.open_replies {
                     Some(open) if reason.is_planned_move() && postponed.is_none() => {
                         postponed = Some(postpone_move(instance, open.clone(), reason));
@@ -162,6 +157,25 @@ impl<'a, P: Child> Runner<'a, P> {
                 }
             }
         }
+    }
+
+    fn merge(&mut self, loser: &Blob) {
+        /// Answers even if the hook panics. Otherwise the loser would offer the same state again,
+        /// and make each restart of the winner panic too.
+        struct Answer<'a> {
+            local: &'a LocalProcess,
+            is_merged: bool,
+        }
+
+        impl Drop for Answer<'_> {
+            fn drop(&mut self) {
+                self.local.report_merge(self.is_merged);
+            }
+        }
+
+        self.watch.note(|| Fact::Merged(loser.clone()));
+        let mut answer = Answer { local: self.local, is_merged: false };
+        answer.is_merged = self.cx.merge(&mut self.process, loser);
     }
 
     async fn handle(&mut self, Delivery { message, method, mut reply, .. }: Delivery) {

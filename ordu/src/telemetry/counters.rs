@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ordu_core::{Event, StartReason, Time};
+use ordu_core::{ConflictOutcome, Event, StartReason, Time};
 use tokio::sync::Notify;
 
 use crate::telemetry::drops::Dropped;
@@ -213,7 +213,12 @@ impl Counters {
             Event::ChildFailed { .. } => totals().failures += 1,
             Event::ChildGivenUp { quarantined: true, .. } => totals().quarantines += 1,
             Event::Conflict(_) => totals().conflicts += 1,
-            Event::Merged { .. } => totals().merges += 1,
+            // Only one of the two nodes counts, so that the sum over the cluster is right.
+            Event::ConflictResolved { outcome, has_won: false, .. }
+                if *outcome != ConflictOutcome::Discarded =>
+            {
+                totals().merges += 1;
+            }
             Event::StateMoved { bytes, .. } => totals().moved_bytes += *bytes as u64,
             Event::StateLost { .. } => totals().lost_states += 1,
             Event::LeaseExpired(_) => totals().expired_leases += 1,

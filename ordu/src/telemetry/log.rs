@@ -3,22 +3,52 @@
 use std::collections::BTreeMap;
 
 use ordu_core::internal::hash64;
-use ordu_core::{ChildId, ClaimKey, Conflict, Event, Scope};
+use ordu_core::{ChildId, ClaimKey, Conflict, ConflictOutcome, Event, Scope};
 use tracing::{debug, info, warn};
 
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::log_limiter::{LogLimiter, counted};
 
-/// Returns what the log calls a child: its name, or else its id.
-pub(crate) type ChildLabel<'a> = &'a dyn Fn(ChildId) -> String;
+/// What the log knows about the children that an event mentions.
+pub(crate) trait ChildLabels {
+    /// Returns what the log calls a child: its name, or else its id. `process` is a local process
+    /// of that child, if the event names one.
+    fn label(&self, child: ChildId, process: Option<u64>) -> String;
+
+    /// Returns whether the child is a shard of entities.
+    fn is_shard(&self, child: ChildId) -> bool;
+}
+
+/// Logs `event` if it only tells of a shard that changes its owner, and returns whether it does.
+///
+/// The store lets only one owner of a shard commit, and has all its data. So unlike for other
+/// children, neither a second claim nor an interrupted process does any harm.
+pub(crate) fn change_of_owner(children: &dyn ChildLabels, event: &Event) -> bool {
+    let (Event::Conflict(Conflict { claim_key: ClaimKey::Child(_, child), .. })
+    | Event::ConflictResolved { claim_key: ClaimKey::Child(_, child), .. }
+    | Event::StateLost { child: Some(child), .. }) = event
+    else {
+        return false;
+    };
+    let is_shard = children.is_shard(*child);
+    if is_shard {
+        debug!(shard = children.label(*child, None), ?event, "a shard changes its owner");
+    }
+    is_shard
+}
 
 /// `names` has the name of each supervisor that this node declares.
 pub(crate) fn event(
     log_limiter: &LogLimiter,
     names: &BTreeMap<Scope, String>,
-    label: ChildLabel<'_>,
+    children: &dyn ChildLabels,
     event: &Event,
 ) {
+    let label = |child| children.label(child, None);
+    let subject = |claim_key: &ClaimKey| match claim_key {
+        ClaimKey::Child(_, child) => (Some(label(*child)), None),
+        ClaimKey::Name(_, name) => (None, Some(name.to_string())),
+    };
     match event {
         Event::Joined { member_id } => info!(parent: None, %member_id, "joined the cluster"),
         Event::Ready { member_id } => {
@@ -37,19 +67,38 @@ pub(crate) fn event(
         Event::Conflict(Conflict { claim_key, rule, winner, loser, .. }) => {
             let winner = &winner.process;
             let loser = &loser.process;
-            let (child, name) = match claim_key {
-                ClaimKey::Child(_, child) => (Some(label(*child)), None),
-                ClaimKey::Name(_, name) => (None, Some(name.to_string())),
-            };
+            let (child, name) = subject(claim_key);
             counted!(
                 log_limiter, warn, "two processes claim one child or name",
                 %winner, %loser, child, name, rule
             );
         }
-        Event::Merged { winner, loser } => {
+        Event::ConflictResolved { claim_key, winner, loser, outcome, .. } => {
+            let (child, name) = subject(claim_key);
+            if *outcome == ConflictOutcome::Merged {
+                counted!(
+                    log_limiter, info, "the winner of a conflict has merged the loser's state",
+                    %winner, %loser, child, name
+                );
+            } else if *outcome == ConflictOutcome::Discarded {
+                counted!(
+                    log_limiter, warn, "the winner of a conflict has discarded the loser's state",
+                    %winner, %loser, child, name
+                );
+            } else {
+                counted!(
+                    log_limiter, info, "the loser of a conflict has stopped without a state",
+                    %winner, %loser, child, name
+                );
+            }
+        }
+        Event::ChildContinued { child, outcome, .. } => {
             counted!(
-                log_limiter, info, "merged a process into the winner of a conflict",
-                %winner, loser
+                log_limiter,
+                warn,
+                "a child has ended on another node, but continues here; terminate it to end all copies",
+                child = label(*child),
+                ?outcome
             );
         }
         Event::StateMoved { child, to, bytes, duration, .. } => {
@@ -58,7 +107,7 @@ pub(crate) fn event(
         Event::StateLost { child, number, reason } => {
             counted!(
                 log_limiter, warn, "discarded the final state of a process",
-                child = child.map(label), number, %reason
+                child = child.map(|child| children.label(child, Some(*number))), number, %reason
             );
         }
         Event::MoveAborted { child, source, next } => {

@@ -173,7 +173,7 @@ pub enum Problem {
     #[error(
         "no member can run {count} of the children of supervisor {supervisor:?}, such as {} of \
          kind {kind:?}; `explain` shows what each member lacks",
-        .name.clone().unwrap_or_else(|| first_text(.children))
+        first_text(.name, .children)
     )]
     Stranded {
         /// The name of the supervisor.
@@ -190,7 +190,7 @@ pub enum Problem {
     /// Some children do not start, although a member can run them.
     #[error(
         "{count} of the children of supervisor {supervisor:?} are not starting, such as {}: {}",
-        first_text(.children), delay_text(*.delay)
+        first_text(.name, .children), delay_text(*.delay)
     )]
     Delayed {
         /// The name of the supervisor.
@@ -199,6 +199,8 @@ pub enum Problem {
         count: usize,
         /// The first of these children. The list can be shorter than `count`.
         children: Vec<ChildId>,
+        /// The name of the first child, if it has one.
+        name: Option<String>,
         /// What the first child waits for.
         delay: StartDelay,
     },
@@ -209,7 +211,7 @@ pub enum Problem {
     #[error(
         "{count} of the children of kind {kind:?} of supervisor {supervisor:?} keep failing on \
          this node, most recently {} ({reason}); fix the cause",
-        first_text(.children)
+        first_text(.name, .children)
     )]
     Failing {
         /// The name of the supervisor.
@@ -220,6 +222,8 @@ pub enum Problem {
         count: usize,
         /// The first of these children. The list can be shorter than `count`.
         children: Vec<ChildId>,
+        /// The name of the first child, if it has one.
+        name: Option<String>,
         /// The last failure of the first child.
         reason: String,
     },
@@ -239,7 +243,7 @@ pub enum Problem {
     #[error(
         "supervisor {supervisor:?} has {count} of its children in quarantine, such as {} \
          ({reason}); fix the cause, then release them",
-        first_text(.children)
+        first_text(.name, .children)
     )]
     Quarantined {
         /// The name of the supervisor.
@@ -248,6 +252,8 @@ pub enum Problem {
         count: usize,
         /// The first of these children. The list can be shorter than `count`.
         children: Vec<ChildId>,
+        /// The name of the first child, if it has one.
+        name: Option<String>,
         /// The last failure of the first child.
         reason: String,
     },
@@ -257,7 +263,7 @@ pub enum Problem {
     #[error(
         "supervisor {supervisor:?} cannot move {count} of its children off this node, such as {} \
          with a state of {bytes} bytes; shrink the states to 16 MiB before the node leaves",
-        .name.clone().unwrap_or_else(|| first_text(.children))
+        first_text(.name, .children)
     )]
     StateTooLarge {
         /// The name of the supervisor.
@@ -439,8 +445,9 @@ pub enum Problem {
         max: usize,
     },
     /// Some members have gone silent without a leave. If they still run, the cluster is split.
-    /// The problem ends after five minutes, unless a member is a voter, is on the list of members,
-    /// or counts towards a quorum.
+    /// The problem lasts while this node sees no more than half of the members. Otherwise it ends
+    /// after five minutes, unless a member is a voter, is on the list of members, or counts towards
+    /// a quorum.
     #[error(
         "members are down: {}; start them, repair the network, or evict them",
         .nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
@@ -587,6 +594,7 @@ fn seeds_text(seeds: &[Seed]) -> String {
     if texts.is_empty() { String::new() } else { format!(" ({})", texts.join("; ")) }
 }
 
-fn first_text(children: &[ChildId]) -> String {
-    children.first().map(ChildId::to_string).unwrap_or_default()
+/// Returns the name of the first of `children`, or else its id.
+fn first_text(name: &Option<String>, children: &[ChildId]) -> String {
+    name.clone().or_else(|| children.first().map(ChildId::to_string)).unwrap_or_default()
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 
-use ordu_core::{CallFailure, ChildId, Config, Conflict, Event, Scope, StateLoss, Time};
+use ordu_core::{CallFailure, Config, Conflict, Event, Scope, Time};
 
 use crate::telemetry::counters::Counters;
 use crate::telemetry::drops::{Dropped, ProcessLabel};
 use crate::telemetry::events::{Broadcast, Events};
-use crate::telemetry::log::{self, ChildLabel};
+use crate::telemetry::log::{self, ChildLabels};
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::symptoms::{Symptoms, push_recent};
 use crate::util::locks::lock;
@@ -61,13 +61,17 @@ impl Reporter {
         lock(&self.conflicts).iter().cloned().collect()
     }
 
-    pub(crate) fn record_event(&self, now: Time, event: Event, label: ChildLabel<'_>) {
+    pub(crate) fn record_event(&self, now: Time, event: Event, children: &dyn ChildLabels) {
+        if log::change_of_owner(children, &event) {
+            return self.events.send(|| event);
+        }
         self.counters.count_event(&event);
         self.symptoms.handle_event(now, &event);
         if let Event::Conflict(conflict) = &event {
             push_recent(&mut lock(&self.conflicts), CONFLICTS_MAX, conflict.clone());
         }
-        self.publish(event, label);
+        log::event(&self.log_limiter, &self.names, children, &event);
+        self.events.send(|| event);
     }
 
     /// Logs and counts `count` equal drops of the process or entity `key`.
@@ -100,17 +104,6 @@ impl Reporter {
         for _ in 0..count {
             self.events.send(|| Event::MessageDropped { number, failure: CallFailure::NoProcess });
         }
-    }
-
-    pub(crate) fn record_unmerged_state(&self, child: Option<ChildId>, winner: &ProcessLabel) {
-        let event = Event::StateLost { child, number: winner.number, reason: StateLoss::NotMerged };
-        self.counters.count_event(&event);
-        self.publish(event, &|_| winner.key.clone());
-    }
-
-    fn publish(&self, event: Event, label: ChildLabel<'_>) {
-        log::event(&self.log_limiter, &self.names, label, &event);
-        self.events.send(|| event);
     }
 
     /// Ends all subscriptions and writes the counts of the log, because the node has stopped.

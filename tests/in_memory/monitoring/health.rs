@@ -263,6 +263,7 @@ async fn children_are_reported_while_they_cannot_run() {
         supervisor: supervisor.clone(),
         count: 1,
         children: children.clone(),
+        name: None,
         reason: "as ordered".into(),
     };
     assert_eq!(problems(&a).await, [quarantined]);
@@ -327,7 +328,7 @@ async fn full_journal_is_reported_until_it_has_room() {
 #[tokio::test(start_paused = true)]
 async fn crashing_child_is_reported_until_it_recovers() {
     let a = started(Rig::new().node("a").child::<Puppet>(())).await;
-    let child = a.supervisor().start::<Puppet>(()).await.unwrap();
+    let child = a.supervisor().ensure::<Puppet>("pinocchio", ()).await.unwrap();
     for _ in 0..3 {
         assert_eq!(codes(&a).await, HEALTHY);
         child.fail().send_at_most_once().await.unwrap();
@@ -338,8 +339,10 @@ async fn crashing_child_is_reported_until_it_recovers() {
         kind: "puppet".into(),
         count: 1,
         children: vec![child.as_handle().child_id().unwrap()],
+        name: Some("pinocchio".into()),
         reason: "as ordered".into(),
     };
+    assert!(failing.to_string().contains("most recently pinocchio"), "{failing}");
     assert_eq!(problems(&a).await, [failing]);
     pass(12).await;
     assert_eq!(codes(&a).await, HEALTHY);

@@ -141,7 +141,7 @@ fn heartbeat(of: &MemberId, counter: u64, silent_ms: u64, link: LinkStatus) -> M
 fn name_entry(number: u64, stamp: u64, value: Blob) -> NameEntry {
     let stamp = Stamp::from_u64(stamp);
     let rank_inputs = RankInputs::unsupervised(number, stamp, Precedence::default());
-    NameEntry { rank_inputs, value }
+    NameEntry { rank_inputs, value, is_kept: false }
 }
 
 fn child(key: &str) -> ChildId {

@@ -600,7 +600,7 @@ fn stopping_process_gets_no_message_and_its_exit_counts_as_a_lost_state() {
 }
 
 #[test]
-fn merge_that_is_open_at_the_end_of_its_process_counts_as_a_lost_state() {
+fn loser_continues_if_the_winner_ends_before_it_has_answered_the_merge() {
     for is_answered in [false, true] {
         // Two clusters each run the cart, and then meet. The older cart wins.
         let alone = |node| Config { kinds: vec!["cart".into()], seeds: vec![], ..config(node) };
@@ -622,13 +622,13 @@ fn merge_that_is_open_at_the_end_of_its_process_counts_as_a_lost_state() {
             pair.handle(0, Input::Merged { number: 1, is_merged: true });
         }
         pair.handle(0, Input::Process { number: 1, event: ProcessEvent::Exited { failure: None } });
-        let losses = pair.count(|output| {
-            let Output::Event(Event::StateLost { child, reason, .. }) = output else {
-                return false;
-            };
-            child.is_some() && *reason == StateLoss::NotMerged
-        });
-        assert_eq!(losses, usize::from(!is_answered));
+        pair.run(1);
+        let is_resumed = |output: &Output<_>| matches!(output, Output::Start(start) if start.state == Some("milk".into()));
+        assert_eq!(pair.count(is_resumed), usize::from(!is_answered));
+        assert_eq!(
+            pair.count(|output| matches!(output, Output::Event(Event::StateLost { .. }))),
+            0
+        );
     }
 }
 

@@ -81,6 +81,7 @@ const CHILDREN: &[Row] = &[
             creator,
             failure,
             includes,
+            inherited: <_>::default(),
         };
         let key = Key::Claim(scope(), child("job"));
         c.write(&key, claim.encode());
@@ -237,6 +238,7 @@ fn request_reports_the_winner_of_claims_that_appear_together() {
                 creator: MemberKey(0),
                 failure: None,
                 includes: vec![].into(),
+                inherited: <_>::default(),
             };
             let entries = vec![
                 entry(1, Key::Member.encode(), Cluster::member_entry(node, MemberPhase::Active)),

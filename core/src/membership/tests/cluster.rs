@@ -160,6 +160,8 @@ impl Machine for Member {
                 continue;
             } else if let MembershipOutput::Emit(output) = &output {
                 actions.extend(action_of(output));
+            } else if output == MembershipOutput::Outdated {
+                self.membership.take_next_incarnation();
             } else if let MembershipOutput::Joined { member_id, .. } = &output {
                 self.heads.insert(member_id.clone(), 0);
                 self.publish_entry(now, MemberPhase::Active, Role::Worker);

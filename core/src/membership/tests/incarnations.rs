@@ -247,6 +247,7 @@ fn forgotten_node_takes_a_new_incarnation_although_it_may_create_no_cluster() {
     let forgotten = cluster.of_mut(2);
     forgotten.settings.may_create_cluster = false;
     forgotten.handle_welcome(&id(1), &Welcome { counter, ..Welcome::default() });
+    forgotten.take_next_incarnation();
     assert!(counter < forgotten.table().incarnation().counter);
 }
 

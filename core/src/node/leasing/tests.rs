@@ -123,6 +123,7 @@ fn claim(ballot: u64) -> Blob {
         creator: member(0, 1).key(),
         failure: None,
         includes: Default::default(),
+        inherited: <_>::default(),
     };
     entry.encode()
 }

@@ -19,10 +19,16 @@ struct Faults {
     loses_states: bool,
     /// Whether the requests for the states that it keeps are lost.
     withholds_states: bool,
+    /// Whether processes never end when they are told to stop.
+    hangs: bool,
 }
 
 impl Tap for Faults {
     fn handle(&mut self, node: &mut Node, now: Time, mut input: Input, outputs: &mut Vec<Output>) {
+        if self.hangs && matches!(input, Input::Process { event: ProcessEvent::Stopped { .. }, .. })
+        {
+            return;
+        }
         if let Input::Process { event: event @ ProcessEvent::Stopped { .. }, .. } = &mut input
             && self.loses_states
         {
@@ -172,10 +178,10 @@ fn eviction_does_not_report_states_that_were_lost_before_it() {
 #[test]
 fn eviction_does_not_report_states_that_an_earlier_incarnation_has_lost() {
     let (mut cluster, _) = Cluster::with_cart(|_| ());
-    cluster[0].tap.withholds_states = true;
+    cluster[0].tap.hangs = true;
     cluster.submit(0, Command::SetCordon { node: id(0), cordon: Some(Cordon::Drained) });
 
-    // A peer refuses the incarnation of the drained node, which still keeps the state.
+    // A peer refuses the incarnation of the drained node, whose process does not stop.
     let node = &mut cluster[0].node;
     let counter = node.member_id().unwrap().incarnation().counter + 1;
     node.membership.handle_welcome(&id(1), &Welcome { counter, ..Welcome::default() });

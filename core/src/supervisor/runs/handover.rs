@@ -37,10 +37,10 @@ use crate::effect::Effect;
 use crate::spec::Restart;
 use crate::supervisor::child::Child;
 use crate::supervisor::fetches::{Abort, abort, must_take_over};
-use crate::supervisor::instances::{Instance, RunPhase};
+use crate::supervisor::instances::RunPhase;
 use crate::supervisor::runs::Runs;
 use crate::supervisor::{Children, Context};
-use crate::types::{Blob, ChildKey, MemberId, Time};
+use crate::types::{Blob, ChildKey, MemberId, Stamp, ThinList, Time};
 use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, Key};
 use crate::wire::message::{ChunkRequest, StateChunk, StateId};
 
@@ -66,18 +66,44 @@ impl Runs {
         context.effects.push_back(Effect::KeepNames { key: instance.key, number, generation });
     }
 
-    /// Reports as lost all states that this node has not handed over when its incarnation ends. A
-    /// leaving node also reports each child whose process has not moved yet.
+    /// Records in the claim of the process `number` which offers of names it has dealt with.
+    pub(crate) fn record_inherited(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        stamps: Vec<Stamp>,
+    ) {
+        let instance = self.instances.edit(number);
+        instance.claim.inherited = ThinList::from(stamps);
+        // A process that is starting writes its claim when it runs.
+        if instance.phase == RunPhase::Running {
+            self.write_claim(context, number);
+        }
+    }
+
+    /// Reports as lost all states that this node has not handed over when it exits.
     pub(crate) fn discard_states(&mut self, context: &mut Context<'_>) {
-        let is_unmoved = |instance: &Instance| {
-            instance.own_state.is_some() || context.is_leaving && instance.phase.has_process()
-        };
-        let unmoved = self.instances.iter().filter(|(_, instance)| is_unmoved(instance));
-        let unmoved = unmoved.map(|(number, instance)| (instance.key, number));
-        for (key, number) in self.kept.iter().chain(unmoved).collect::<Vec<_>>() {
+        for (key, number) in self.kept.iter().collect::<Vec<_>>() {
             self.kept.report_loss(context, key, number, StateLoss::Interrupted);
         }
         self.kept.clear();
+        self.report_unmoved(context);
+    }
+
+    /// Reports as lost the state of each child that is still here when this incarnation ends.
+    pub(super) fn report_unmoved(&mut self, context: &mut Context<'_>) {
+        for (number, instance) in self.instances.iter() {
+            let is_needed = context.is_leaving || instance.runs_active_generation(context.children);
+            if instance.own_state.is_some() || instance.phase.has_process() && is_needed {
+                self.kept.report_loss(context, instance.key, number, StateLoss::Interrupted);
+            }
+        }
+    }
+
+    /// Returns whether this node has a state of the child `key` that no process has taken yet.
+    pub(crate) fn holds_state(&self, key: ChildKey) -> bool {
+        self.kept.contains(key)
+            || self.instances.of_child(&key).is_some_and(|instance| instance.own_state.is_some())
     }
 
     /// Counts the unfinished handovers of children's states. The count includes each state that
@@ -160,7 +186,7 @@ impl Runs {
             instance.initial_state = Some(id);
             self.end_fetch(context, key, number);
         } else if instance.phase == RunPhase::Running {
-            context.effects.push_back(Effect::Emit(Output::Merge { number, state }));
+            context.effects.push_back(Effect::MergeLateState { number, state });
             instance.include(context.children, id);
             self.write_claim(context, number);
         }

@@ -3,6 +3,7 @@
 //! `Runs` owns the table of `Instances`, the `KeptStates` of children that have left, the `Fetches`
 //! of states that arrive, and the `LeaveTimer`.
 
+mod duplicates;
 mod handover;
 mod stops;
 
@@ -104,7 +105,6 @@ impl Runs {
         // plus a run long enough to count as a recovery.
         let window = config.max_backoff.saturating_mul(2).saturating_add(config.failure_timeout);
         let crashes = child.crashes(stamp.wall(), window);
-        let includes = ThinList::default();
         let claim = ClaimEntry {
             rank_inputs,
             epoch,
@@ -113,7 +113,8 @@ impl Runs {
             crashes,
             creator,
             failure,
-            includes,
+            includes: ThinList::default(),
+            inherited: ThinList::default(),
         };
 
         let instance = Instance {

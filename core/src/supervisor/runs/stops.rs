@@ -21,7 +21,7 @@ use crate::types::{Blob, ChildKey, Scope, Time};
 use crate::wire::entry::{DeletionReason, Key};
 
 impl Runs {
-    fn stop(
+    pub(super) fn stop(
         &mut self,
         context: &mut Context<'_>,
         number: u64,
@@ -358,7 +358,8 @@ impl Runs {
         } else if loss != Some(StateLoss::ChildEnded)
             && self.take_final_state(context, number, event).is_some()
         {
-            self.kept.report_loss(context, key, number, StateLoss::Superseded);
+            // An active child has a suspended end, to which this process has yielded.
+            self.kept.report_loss(context, key, number, loss.unwrap_or(StateLoss::ChildEnded));
         }
         self.drop_instance(context, number, reason);
     }
@@ -449,12 +450,27 @@ impl Runs {
         context.effects.push_back(Effect::Removed { number });
     }
 
+    /// Stops all processes as for a move, so that their states can pass to the next incarnation of
+    /// this node. Returns the longest of their grace periods.
+    pub(crate) fn stop_all(&mut self, context: &mut Context<'_>) -> Duration {
+        let longest = self.instances.iter().map(|(_, instance)| instance.spec.grace).max();
+        let staying = self.instances.iter().filter(|(_, instance)| !instance.is_ending());
+        let restarts = |phase| {
+            matches!(phase, RunPhase::Stopping { then: AfterStop::Restarted | AfterStop::Failed })
+        };
+        let moving = staying.filter(|(_, instance)| !restarts(instance.phase));
+        for number in moving.map(|(number, _)| number).collect::<Vec<_>>() {
+            self.move_away(context, number);
+        }
+        longest.unwrap_or_default()
+    }
+
     /// Removes all processes, because this incarnation of the node has ended. Returns the local ids
     /// of the processes.
     ///
     /// A child does not start on this node again until its old process has stopped.
     pub(in crate::supervisor) fn abandon(&mut self, context: &mut Context<'_>) -> Vec<u64> {
-        self.discard_states(context);
+        self.report_unmoved(context);
         self.oversized.clear();
         self.fetches = Fetches::default();
         let instances = mem::take(&mut self.instances);

@@ -96,6 +96,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         creator: GENERATION.creator(),
         failure: Some("x".into()),
         includes: includes.clone(),
+        inherited: [STAMP].to_vec().into(),
     };
     let failure = StrategyFailure { generation: GENERATION, reason: "x".into() };
     let ballot = Some(1);
@@ -108,13 +109,16 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         includes,
         taken_over,
     };
-    let kept = KeptNameEntry { generation: GENERATION, stamp: STAMP };
+    let kept = KeptNameEntry { generation: GENERATION, stamp: STAMP, count: 3 };
     vec![
         sample(Key::Member, member),
         sample(Key::Group(scope(), name(), 4), value.clone()),
-        sample(Key::Name(scope(), name()), NameEntry { rank_inputs, value }),
+        sample(Key::Name(scope(), name()), NameEntry { rank_inputs, value, is_kept: true }),
         sample(Key::Claim(scope(), CHILD), claim),
-        sample(Key::Merged(MemberKey(9), 4), MergedEntry { winner: 1, round: 2 }),
+        sample(
+            Key::Merged(MemberKey(9), 4),
+            MergedEntry { winner: 1, round: 2, outcome: ConflictOutcome::Discarded },
+        ),
         sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: Ok(node()) }),
         sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: Err(failure) }),
         sample(Key::Handover(scope(), CHILD, 4), handover),
@@ -161,6 +165,7 @@ fn shared_entries() -> Vec<(Key, Blob)> {
                 spec,
                 parent_generation: Some(GENERATION),
                 mode: Mode::Exclusive,
+                outlived: STAMP,
             },
         ),
         sample(
@@ -253,14 +258,14 @@ fn unknown_deletion_reason_counts_as_ended() {
 fn name_entry_is_small() {
     let stamp = Stamp::first_of(WallTime::from_millis(1_800_000_000_000));
     let rank_inputs = RankInputs::unsupervised(70_000, stamp, Precedence::default());
-    let entry = NameEntry { rank_inputs, value: Blob::default() };
+    let entry = NameEntry { rank_inputs, value: Blob::default(), is_kept: false };
     let key = Key::Name(scope(), name()).encode();
     assert!(entry.encode().len() + key.len() - "cart/7".len() <= 45 - 4, "{entry:?}");
 }
 
 #[test]
 fn entries_of_unknown_format_are_not_decoded() {
-    let entry = MergedEntry { winner: 1, round: 2 };
+    let entry = MergedEntry { winner: 1, round: 2, outcome: ConflictOutcome::Discarded };
     let mut bytes = entry.encode().as_bytes().to_vec();
     assert_eq!(MergedEntry::decode(&bytes), Some(entry));
     bytes[0] = FORMAT + 1;

@@ -176,20 +176,14 @@ impl Effects {
                 record_saver.expect("only nodes with a store persist records").save(number, record);
             }
             Output::Merge { number, state } => {
-                let winner = self.node.processes().get(number);
-                let child = winner.as_ref().and_then(|instance| instance.child());
-                let reporter = self.node.reporter();
                 if let count @ 1.. = HandoverPayload::count_messages(&state) {
                     let cause = "it arrived after the next process of its child had started";
-                    reporter.record_unread_messages(
-                        &self.node.processes().label(number),
-                        cause,
-                        count,
-                    );
-                }
-                if !winner.is_some_and(|instance| instance.merge(state)) {
                     let winner = self.node.processes().label(number);
-                    reporter.record_unmerged_state(child.map(|(_, child)| child), &winner);
+                    self.node.reporter().record_unread_messages(&winner, cause, count);
+                }
+                let winner = self.node.processes().get(number);
+                if let Some(is_merged) = winner.and_then(|instance| instance.merge(state)) {
+                    self.inputs.push(Input::Merged { number, is_merged });
                 }
             }
             Output::Keep { child, state } => self.count_moving_messages(child, &state),
@@ -310,7 +304,7 @@ impl Effects {
             let cause = format!("it was lost with the state of its child: {reason}");
             self.node.reporter().record_unread_messages(&process, &cause, count);
         }
-        self.node.reporter().record_event(now, event, &|child| self.node.view().label(child));
+        self.node.reporter().record_event(now, event, &self.node);
     }
 
     /// Stops all processes, and waits until they have ended or `stop_by` has passed. A process

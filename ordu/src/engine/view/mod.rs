@@ -224,10 +224,9 @@ impl View {
         self.read().scope(scope).children.get(child)
     }
 
-    /// Returns the name of a child of any supervisor, or else its id.
-    pub(crate) fn label(&self, child: ChildId) -> String {
-        let name = self.read().scopes().find_map(|scope| scope.children.get(child)?.name);
-        name.map_or_else(|| child.to_string(), |name| name.to_string())
+    /// Returns a child of any supervisor.
+    pub(crate) fn any_child(&self, child: ChildId) -> Option<ChildView> {
+        self.read().scopes().find_map(|scope| scope.children.get(child))
     }
 
     pub(crate) fn process(&self, (scope, child): (Scope, ChildId)) -> Option<ProcessId> {

@@ -11,6 +11,9 @@ pub struct Behaviour {
     /// How long processes run before they end by themselves, and the error if they fail. `None` if
     /// they run until they are stopped.
     pub lifetime: Option<(Duration, Option<String>)>,
+    /// How long processes wait for their next message before they end by themselves, like a session
+    /// that expires. `None` if they wait forever.
+    pub idle: Option<Duration>,
     /// How long processes take to stop. At the end of their grace period, they are stopped by
     /// force. A process whose lifetime ends first exits by itself, like a task that finishes.
     pub stop: Duration,
@@ -61,6 +64,7 @@ impl Behaviour {
         Self {
             start: Starting::Takes(Duration::from_millis(1)),
             lifetime: None,
+            idle: None,
             stop: Duration::from_millis(1),
             blocks: Duration::ZERO,
             replies: Replies::None,
@@ -70,6 +74,11 @@ impl Behaviour {
     /// Returns a process that adds up the numbers that it receives. The sum is its state.
     pub fn counter() -> Self {
         Self { replies: Replies::Count, ..Self::ok() }
+    }
+
+    /// Returns a counter that exits normally once it has had no message for `idle`.
+    pub fn session(idle: Duration) -> Self {
+        Self { idle: Some(idle), ..Self::counter() }
     }
 
     /// Returns a process that exits normally after `lifetime`.
@@ -111,7 +120,7 @@ impl Behaviour {
             Starting::Takes(_) | Starting::FailsOn(_) => true,
             Starting::Never | Starting::Hangs | Starting::Ignores => false,
         };
-        starts && self.lifetime.is_none()
+        starts && self.lifetime.is_none() && self.idle.is_none()
     }
 }
 

@@ -180,6 +180,12 @@ catalog! {
         LaterStart = "S59",
         /// a node requests a chunk of a state without a fault
         FaultlessChunk = "S60",
+        /// a node stops a process that has confirmed changes
+        OwedState = "S61",
+        /// a winner must get a name of its loser
+        InheritedName = "S62",
+        /// a name passes to the next process without a fault
+        MovedName = "S62",
     }
 }
 

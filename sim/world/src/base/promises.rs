@@ -175,4 +175,8 @@ const PROMISES: &[Promise] = &[
         .says("a node calls a start fresh only if it has never shown a process of that child"),
     promise("S60", Bounds, "ordu_core::Output::Send")
         .says("without a fault, no node repeats or aborts the fetch of a state"),
+    promise("S61", Safety, "ordu_core::Event::StateLost")
+        .says("what a process has confirmed reaches a later process, or its loss is reported"),
+    promise("S62", Safety, "ordu_core::Output::Merge")
+        .says("names and groups follow the state, and a name is never free on the way"),
 ];

@@ -49,7 +49,7 @@ pub fn message(bytes: &[u8]) -> MessageRun {
 const HEADER_BYTES: usize = 2;
 
 const fn is_known(kind: u8) -> bool {
-    matches!(kind, 0..=13 | 15 | 16 | 18..=25)
+    matches!(kind, 0..=13 | 15 | 16 | 18..=26)
 }
 
 fn check_read(bytes: &[u8], envelope: Envelope) {

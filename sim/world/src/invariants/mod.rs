@@ -157,6 +157,8 @@ fn all_invariants() -> Vec<Watch> {
         watch::<children::s57_reported_losses_are_real::ReportedLossesAreReal>("S57"),
         watch::<children::s59_fresh_starts_are_first::FreshStartsAreFirst>("S59"),
         watch::<traffic::s60_fetches_need_no_retry::FetchesNeedNoRetry>("S60"),
+        watch::<children::s61_confirmed_changes_survive::ConfirmedChangesSurvive>("S61"),
+        watch::<names::s62_names_follow_the_state::NamesFollowTheState>("S62"),
     ]
 }
 

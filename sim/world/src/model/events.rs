@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ordu_core::{ChildId, Event, NodeId, ProcessId, StateLoss};
+use ordu_core::{ChildId, ConflictOutcome, Event, NodeId, ProcessId, StateLoss};
 use ordu_sim::Host;
 use ordu_sim::internal::CheckResult;
 
@@ -16,7 +16,7 @@ pub(super) enum Report {
     Down(NodeId),
     Retired(NodeId),
     Conflict { winner: ProcessId, loser: ProcessId },
-    Merged { winner: ProcessId, loser: u64 },
+    Merged { winner: ProcessId, loser: ProcessId },
     StateMoved { child: ChildId, number: u64, to: NodeId },
     StateLost { child: Option<ChildId>, number: u64, reason: StateLoss },
     ChildFailed(ChildId),
@@ -42,7 +42,9 @@ impl Report {
             Event::Conflict(conflict) => {
                 Self::Conflict { winner: conflict.winner.process, loser: conflict.loser.process }
             }
-            Event::Merged { winner, loser } => Self::Merged { winner, loser },
+            Event::ConflictResolved { winner, loser, outcome: ConflictOutcome::Merged, .. } => {
+                Self::Merged { winner, loser }
+            }
             Event::StateMoved { child, number, to, .. } => Self::StateMoved { child, number, to },
             Event::StateLost { child, number, reason } => Self::StateLost { child, number, reason },
             Event::ChildFailed { child, .. } => Self::ChildFailed(child),
@@ -126,7 +128,7 @@ impl Events {
             return self.unpredictable.contains(child);
         }
         // Nothing else causes conflicts in such a step.
-        let is_merge = matches!(event, Event::Conflict(_) | Event::Merged { .. });
+        let is_merge = matches!(event, Event::Conflict(_) | Event::ConflictResolved { .. });
         is_merge && !self.unpredictable.is_empty()
     }
 

@@ -87,6 +87,17 @@ impl Counter {
         self.process().map(host_of)
     }
 
+    /// Adds the sum, the names and the groups of a counter that has been merged into this one.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.sum += other.sum;
+        for (name, value) in other.names {
+            self.names.entry(name).or_insert(value);
+        }
+        for (group, metadata) in other.groups {
+            self.groups.entry(group).or_insert(metadata);
+        }
+    }
+
     /// Forgets the names and the groups that `view` does not show.
     pub(super) fn keep_shown(&mut self, view: &ReadView) {
         let process = self.process().cloned();

@@ -22,7 +22,7 @@ use crate::plan::operators::draw_operations;
 use crate::plan::scale::{LONG, SMALL, Scale};
 use crate::plan::{
     Action, ChildAdmin, ClientRequest, ModelSteps, OperatorRequest, Plan, ProcessRef, Profile,
-    ProfileChoice, Setup, Step, WorldFault,
+    ProfileChoice, RegistryWrite, Setup, Step, WorldFault,
 };
 
 /// The named children that end and are created again, each with its kind and restart policy.
@@ -37,6 +37,8 @@ const RECREATED_FROM: u32 = 1_000_000;
 /// The kinds of children that take long to move, and where the plan's numbers for them begin.
 const MOVERS: [&str; 4] = ["slow-move", "slow-stop", "busy", "fails-with-state"];
 const MOVERS_FROM: u32 = 2_000_000;
+/// Where the plan's numbers for sessions begin.
+const SESSIONS_FROM: u32 = 3_000_000;
 
 pub(super) fn draw(seed: u64, choice: ProfileChoice) -> Plan {
     let mut random = Random::new(seed ^ 0x0b5e_55ed);
@@ -61,6 +63,7 @@ pub(super) fn draw(seed: u64, choice: ProfileChoice) -> Plan {
     let ending = drawing.draw_ending(profile);
     drawing.draw_generations();
     drawing.draw_rivals();
+    drawing.draw_sessions();
     drawing.draw_interrupted_moves();
     let mut steps = drawing.steps;
     steps.retain(|step| step.at_ms < scale.faults_ms);
@@ -208,21 +211,61 @@ impl PlanBuilder<'_> {
         }
     }
 
-    /// Draws pairs of processes that register one name at almost the same moment.
+    /// Draws two to four processes that register one name at almost the same moment. Each is also
+    /// in a group, and counts something at once, so that a loser has something to lose.
     fn draw_rivals(&mut self) {
-        for pair in 0..self.random.below(6) as u32 {
+        let mut process = RECREATED_FROM;
+        for round in 0..self.random.below(6) {
             let began_ms = self.random.below(self.scale.faults_ms - 10);
-            for process in [0, 1].map(|place| RECREATED_FROM + 2 * pair + place) {
+            let name = format!("rival-{round}");
+            let spread_ms = one_of(&[1, 10], &mut self.random);
+            for _ in 0..2 + self.random.below(3) {
+                process += 1;
                 let host = self.draw_host();
-                let at_ms = began_ms + self.random.below(10);
-                let name = format!("rival-{pair}");
-                let holder = ProcessRef::Process(process);
-                let register =
-                    ClientRequest::Register { name, holder, replicas: Replicas::default() };
+                let at_ms = began_ms + self.random.below(spread_ms);
                 self.steps.push(Step::request(at_ms, host, ClientRequest::Spawn { process }));
-                self.steps.push(Step::request(at_ms, host, register));
+                self.draw_holder(at_ms, host, ProcessRef::Process(process), name.clone());
+                let call = ClientRequest::CallName { name: name.clone() };
+                self.steps.push(Step::request(at_ms, host, call));
             }
         }
+    }
+
+    /// Draws named children that stop when they are idle. The user of each stays with one node for
+    /// a while, so in a partition one copy is in use, and the other one is idle.
+    fn draw_sessions(&mut self) {
+        for session in 0..self.random.below(4) as u32 {
+            let child = SESSIONS_FROM + session;
+            let name = format!("session-{session}");
+            let mut host = self.draw_host();
+            let mut at_ms = self.random.below(self.scale.faults_ms / 2);
+            while at_ms < self.scale.faults_ms {
+                let ensure =
+                    ClientRequest::start(child, "session", Restart::Transient, Some(&name));
+                self.steps.push(Step::request(at_ms, host, ensure));
+                for _ in 0..log_uniform((1, 16), &mut self.random) {
+                    at_ms += 1 + self.random.below(3_500);
+                    self.steps.push(Step::request(at_ms, host, ClientRequest::CallChild { child }));
+                    if happens(150, &mut self.random) {
+                        let user = format!("user-{session}-{}", self.random.below(2));
+                        self.draw_holder(at_ms, host, ProcessRef::Child(child), user);
+                    }
+                }
+                at_ms += self.random.below(6_000);
+                if happens(300, &mut self.random) {
+                    host = self.draw_host();
+                }
+            }
+        }
+    }
+
+    /// Registers `name` for `holder`, and adds that process to a group.
+    fn draw_holder(&mut self, at_ms: u64, host: Host, holder: ProcessRef, name: String) {
+        let group = format!("holders-{}", self.random.below(2));
+        let join = RegistryWrite::JoinGroup { group, holder, metadata: name.clone() };
+        let register = ClientRequest::Register { name, holder, replicas: Replicas::default() };
+        self.steps.push(Step::request(at_ms, host, register));
+        self.steps.push(Step::request(at_ms, host, ClientRequest::Write(join)));
     }
 
     /// Draws requests and crashes that hit children during their moves, for every third seed. A

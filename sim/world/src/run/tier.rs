@@ -54,6 +54,7 @@ impl PlanRun {
             .kind("busy", Behaviour::counter().stopping_in(Duration::from_secs(7)))
             // Models a task that ignores stop requests, and so can finish during a move.
             .kind("task", Behaviour::ends_after(Duration::from_secs(12)).stopping_in(Duration::MAX))
+            .kind("session", Behaviour::session(Duration::from_secs(4)))
             .kind("slow-move", Behaviour::counter().starting_in(SLOW).stopping_in(SLOW))
             .kind("fails-with-state", Behaviour { replies: Replies::Count, ..fails_later })
             .configure(move |host, config| {

@@ -55,6 +55,10 @@ pub(crate) enum Event {
         round: u64,
         event: ProcessEvent,
     },
+    /// A process merges the state that it was given.
+    Merge {
+        number: u64,
+    },
     /// A process has a reply ready.
     Answer {
         call: CallId,

@@ -87,6 +87,8 @@ struct Process {
     round: u64,
     total: u64,
     mailbox: VecDeque<(Blob, Option<CallId>)>,
+    /// The state of another process that this one is about to merge.
+    unmerged: Option<Blob>,
     run: Option<usize>,
 }
 
@@ -155,6 +157,7 @@ impl Processes {
             phase: Phase::Starting,
             round: self.rounds,
             mailbox: VecDeque::new(),
+            unmerged: None,
             run: None,
             start: Some(start),
         };
@@ -172,6 +175,7 @@ impl Processes {
             round: 0,
             total: 0,
             mailbox: VecDeque::new(),
+            unmerged: None,
             run: Some(self.runs.len()),
         };
         self.runs.push(Run::new(host, number, "counter", None, now));
@@ -230,15 +234,28 @@ impl Processes {
         timeline.plan(delay, host, Event::Process { number, round: process.round, event });
     }
 
-    /// Lets a process merge the state of a conflict's loser. Returns `false` if it has ended.
-    pub(crate) fn merge(&mut self, host: Host, number: u64, state: &Blob) -> bool {
-        let Some(process) = self.live.get_mut(&(host, number)) else { return false };
-        match process.behaviour.replies {
-            Replies::Count => process.total += number_in(state).unwrap_or(0),
-            Replies::Ballast => process.ballast.extend_from_slice(state),
-            Replies::None | Replies::Echo => {}
+    /// Gives a process a state, which it merges soon, unless it ends first.
+    pub(crate) fn offer_merge(&mut self, key: ProcessKey, state: Blob, timeline: &mut Timeline) {
+        let (host, number) = key;
+        let Some(process) = self.live.get_mut(&key) else { return };
+        if process.unmerged.replace(state).is_some() {
+            timeline.violate("S36", format!("process {number} of {host} gets two states at once"));
         }
-        true
+        let delay = up_to(Duration::from_millis(2), timeline.random());
+        timeline.plan(delay, host, Event::Merge { number });
+    }
+
+    /// Lets a process merge the state that it was given. Returns whether its kind can merge, or
+    /// `None` if it has no such state.
+    pub(crate) fn merge(&mut self, key: ProcessKey) -> Option<bool> {
+        let process = self.live.get_mut(&key)?;
+        let state = process.unmerged.take()?;
+        match process.behaviour.replies {
+            Replies::Count => process.total += number_in(&state).unwrap_or(0),
+            Replies::Ballast => process.ballast.extend_from_slice(&state),
+            Replies::None | Replies::Echo => return Some(false),
+        }
+        Some(true)
     }
 
     /// Records that the child of a process is given the number in `bytes`.
@@ -261,6 +278,7 @@ impl Processes {
             None => answer(host, call, Err(CallFailure::NoProcess), timeline),
             Some(process) if process.phase == Phase::Running => {
                 answer(host, call, process.reply(&payload, &mut self.handled), timeline);
+                self.renew_idle_timer((host, number), timeline);
             }
             Some(process) => process.mailbox.push_back((payload, call)),
         }
@@ -332,6 +350,15 @@ impl Processes {
         self.live.get(&(host, number)).map(|process| process.total)
     }
 
+    /// Returns whether a process is a counter that has run, and has counted anything.
+    pub(crate) fn has_changes(&self, host: Host, number: u64) -> bool {
+        self.live.get(&(host, number)).is_some_and(|process| {
+            process.behaviour.replies == Replies::Count
+                && process.run.is_some()
+                && 0 < process.total
+        })
+    }
+
     /// Returns whether a counter's total exceeds all that its child was given, which means that
     /// something was counted twice.
     pub(crate) fn has_excess(&self, host: Host, number: u64) -> bool {
@@ -378,6 +405,17 @@ impl Processes {
         while let Some((payload, call)) = process.mailbox.pop_front() {
             answer(host, call, process.reply(&payload, &mut self.handled), timeline);
         }
+        self.renew_idle_timer((host, number), timeline);
+    }
+
+    /// Plans the end of a running process that ends when it is idle, in place of its earlier plan.
+    fn renew_idle_timer(&mut self, (host, number): ProcessKey, timeline: &mut Timeline) {
+        let process = self.live.get_mut(&(host, number)).expect("a running process is live");
+        let Some(idle) = process.behaviour.idle else { return };
+        self.rounds += 1;
+        process.round = self.rounds;
+        let event = ProcessEvent::Exited { failure: None };
+        timeline.plan(idle, host, Event::Process { number, round: self.rounds, event });
     }
 
     fn remove(&mut self, key: ProcessKey, timeline: &mut Timeline) {

@@ -192,7 +192,8 @@ impl World {
     }
 
     /// Flushes every node that has received an input, and asks for it. Like a shell, the world
-    /// omits all other flushes, so a node that forgets to ask is late. Returns whether there was one.
+    /// omits all other flushes, so a node that forgets to ask is late. Returns whether there was
+    /// one.
     fn flush(&mut self) -> bool {
         let hosts = self.state.event_queue().unflushed();
         for &host in &hosts {
@@ -281,6 +282,7 @@ impl World {
             Event::Process { number, round, event } => {
                 self.step_process(host, number, round, event)
             }
+            Event::Merge { number } => self.merge(host, number),
             Event::Answer { call, result } => {
                 self.route(host, RouterInput::Answer { call, result })
             }
@@ -327,6 +329,14 @@ impl World {
                 let reason = format!("{host} got an invalid frame from {from}: {wrong}");
                 self.violate("S7", reason);
             }
+        }
+    }
+
+    /// Lets a process merge the state that waits for it, if it has one.
+    fn merge(&mut self, host: Host, number: u64) {
+        if let Some(is_merged) = self.state.processes.merge((host, number)) {
+            self.checker.handle_merge(self, host, number);
+            self.deliver_input(host, Input::Merged { number, is_merged });
         }
     }
 
@@ -397,11 +407,8 @@ impl World {
                 {
                     self.state.processes.record_delivery((host, number), &state);
                 }
-                if !self.state.processes.merge(host, number, &state) {
-                    let remark = format!("the state for process {number} arrived too late");
-                    return self.state.timeline.remark(host, &remark);
-                }
-                self.checker.handle_merge(self, host, number);
+                let WorldState { processes, timeline, .. } = &mut self.state;
+                processes.offer_merge((host, number), state, timeline);
             }
             Output::Persist { number, record } => {
                 let (state, timeline) = self.state.host_and_timeline(host);

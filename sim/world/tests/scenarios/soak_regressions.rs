@@ -57,15 +57,20 @@ fn failed_start_during_partition_keeps_remote_child() {
 
 /// A leaving node may miss where a child runs, and its own writes may be lost with it.
 #[test]
-fn leaving_node_refuses_to_terminate_children() {
+fn leaving_node_terminates_only_the_children_that_it_still_runs() {
     for mut world in clusters(5, 3) {
-        let (child, host) = place(&mut world, spec("slow-stop"));
+        let children = populate(&mut world, "slow-stop", 20);
+        let own = children[0];
+        let host = home(&world, own);
+        let child = *children.iter().find(|child| home(&world, **child) != host).unwrap();
         let _ = world.request(host, Command::Leave);
+        let _ = world.request(host, Command::Terminate { scope: scope(), child: own });
         let request_id = world.request(host, Command::Terminate { scope: scope(), child });
         let refused = Reply::Terminate(Err(RequestError::NotReady.into()));
         assert_eq!(world.reply(request_id), Some(&refused));
         settle(&mut world);
         home(&world, child);
+        assert_eq!(world.running_child(own), []);
     }
 }
 

@@ -234,6 +234,14 @@ impl Harness {
         event
     }
 
+    async fn is_merged(&mut self) -> bool {
+        let Mail::Input(Input::Merged { number: 1, is_merged }) = self.node.engine().next().await
+        else {
+            panic!("the mail is no answer to a merge")
+        };
+        is_merged
+    }
+
     async fn next_event(&mut self) -> (u64, ProcessEvent) {
         let Mail::Input(Input::Process { number, event }) = self.node.engine().next().await else {
             panic!("the mail is no event of a process")

@@ -100,27 +100,27 @@ async fn winner_merges_loser_state_before_it_stops() {
     let call = harness.call(Do::Add(40));
     harness.output(Output::Merge { number: 1, state: state(2).unwrap() });
     assert_eq!(call.await, Ok(42));
+    assert!(harness.is_merged().await);
     harness.output(Output::Merge { number: 1, state: state(8).unwrap() });
     let claim_key = ClaimKey::Name(start().scope, Name::new("cart").unwrap());
     let lost = StopReason::Conflict(NameConflict { claim_key, winner: process(9) });
-    assert_eq!(harness.stop(lost).await, stopped(state(50)));
+    harness.output(Output::Stop { number: 1, reason: lost, grace: Some(SECOND) });
+    assert!(harness.is_merged().await);
+    assert_eq!(harness.event().await, stopped(state(50)));
 }
 
-/// The first state is of another type, and the second is for a process that has ended.
 #[tokio::test(start_paused = true)]
-async fn states_that_are_not_merged_are_counted() {
+async fn state_of_another_type_is_not_merged() {
     let mut harness = Harness::running(None).await;
-    for number in [1, 2] {
-        harness.output(Output::Merge { number, state: encode(&"seven") });
-    }
-    sleep(SECOND).await;
-    assert_eq!(harness.node.stats().totals.lost_states, 2);
+    harness.output(Output::Merge { number: 1, state: encode(&"seven") });
+    assert!(!harness.is_merged().await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn panic_while_merging_fails_the_winner() {
     let mut harness = Harness::running(state(7)).await;
     harness.output(Output::Merge { number: 1, state: state(13).unwrap() });
+    assert!(!harness.is_merged().await, "the loser would offer its state again");
     let event = harness.event().await;
     assert!(matches!(event, ProcessEvent::Exited { failure: Some(_) }), "{event:?}");
 }

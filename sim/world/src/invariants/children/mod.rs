@@ -13,3 +13,4 @@ pub(crate) mod s54_planned_moves_are_invisible;
 pub(crate) mod s55_ended_children_never_return;
 pub(crate) mod s57_reported_losses_are_real;
 pub(super) mod s59_fresh_starts_are_first;
+pub(crate) mod s61_confirmed_changes_survive;

@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::{Generation, Input, Output, ProcessEvent, Restart, StartReason, StopReason};
+use ordu_core::{
+    ChildId, Event, Generation, Input, Output, ProcessEvent, Restart, StartReason, StopReason,
+};
 
 use crate::base::coverage::Precondition;
+use crate::base::shorthands::scope;
 use crate::invariants::children::removed_members::RemovedMembers;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
@@ -31,6 +34,18 @@ struct Endings {
     restarting: BTreeSet<Generation>,
 }
 
+impl RestartsFollowThePolicy {
+    /// Forgets how the processes of `child` have ended, because a duplicate has outlived them.
+    fn handle_continued(&mut self, context: &NodeContext<'_>, child: ChildId) {
+        for (generation, _) in context.node.generations(scope(), child) {
+            for (_, node) in self.nodes.0.values_mut() {
+                node.succeeded.remove(&generation);
+                node.failed.remove(&generation);
+            }
+        }
+    }
+}
+
 impl Invariant for RestartsFollowThePolicy {
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
         let Input::Process { number, event } = input else { return Ok(()) };
@@ -52,6 +67,9 @@ impl Invariant for RestartsFollowThePolicy {
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
         self.members.handle_output(context, output);
+        if let Output::Event(Event::ChildContinued { child, .. }) = output {
+            self.handle_continued(context, *child);
+        }
         let node = self.nodes.of(context);
         // A process that exits after a stop request did not exit by itself.
         if let Output::Stop { number, reason, .. } = output {

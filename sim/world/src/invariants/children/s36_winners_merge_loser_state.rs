@@ -45,8 +45,10 @@ impl Invariant for WinnersMergeLoserState {
             && let StateLoss::TooLarge { .. } = reason
         {
             self.states.of(context).remove(number);
-        } else if let Output::Event(Event::Merged { winner, loser }) = output
-            && let Some(state) = self.states.of(context).get(loser)
+        } else if let Output::Event(Event::ConflictResolved {
+            winner, loser, has_won: false, ..
+        }) = output
+            && let Some(state) = self.states.of(context).get(&loser.number)
         {
             context.count(Precondition::ReleasedLoser);
             if !self.merged.contains(&(winner.clone(), state.clone())) {

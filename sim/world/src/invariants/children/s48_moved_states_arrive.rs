@@ -170,11 +170,9 @@ impl Invariant for MovedStatesArrive {
         } else if let Output::Stop { number, reason, .. } = output
             && let Some(run) = node.processes.get_mut(number)
         {
-            // A new incarnation of the node counts as a crash of the old one, and restarting the
-            // child discards its state. Either one cancels the move.
-            run.is_moving = matches!(reason, StopReason::Moving | StopReason::Leaving)
-                || run.is_moving
-                    && !matches!(reason, StopReason::NodeDown | StopReason::Restarting);
+            // Restarting the child discards its state, and so cancels the move.
+            run.is_moving =
+                reason.is_planned_move() || run.is_moving && *reason != StopReason::Restarting;
         } else if let Output::Merge { number, state } = output
             && let Some(run) = node.processes.get(number)
         {

@@ -10,6 +10,7 @@ use ordu_core::{
 };
 
 use crate::base::coverage::Precondition;
+use crate::base::shorthands::scope;
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
 
 /// Records the generations that each node has known, and the final states of their processes.
@@ -18,6 +19,8 @@ pub(crate) struct GenerationsStayApart {
     known: BTreeMap<(HostIncarnation, ChildId), BTreeSet<Generation>>,
     /// For each generation, the generations that had ended on the node that created it.
     earlier: BTreeMap<Generation, BTreeSet<Generation>>,
+    /// The generations that have not ended after all, because a duplicate has outlived their end.
+    continued: BTreeSet<Generation>,
     /// The generations that a node knew while it had a reason to end their child.
     may_end: BTreeSet<Generation>,
     /// The kind of each named child. `None` if a start had another kind, had a parent, or was
@@ -39,6 +42,7 @@ impl GenerationsStayApart {
 
     fn is_before(&self, generation: Generation, later: Generation) -> bool {
         self.earlier.get(&later).is_some_and(|earlier| earlier.contains(&generation))
+            && !self.continued.contains(&generation)
     }
 
     fn record_generations(&mut self, context: &NodeContext<'_>, scope: Scope, child: ChildId) {
@@ -110,6 +114,8 @@ impl Invariant for GenerationsStayApart {
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
         if let Output::View(ViewChange::Child { scope, child, .. }) = output {
             self.record_generations(context, *scope, *child);
+        } else if let Output::Event(Event::ChildContinued { child, .. }) = output {
+            self.continued.extend(generations(context, scope(), *child));
         } else if let Output::Start(start) = output
             && let Some(process) = context.process(start.number)
         {

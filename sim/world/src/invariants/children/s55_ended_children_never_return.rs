@@ -4,15 +4,20 @@
 //! A node drops the record of an end once it believes that no member has the child any more. This
 //! check keeps that record for as long as the node runs.
 //!
+//! The end of one process is not the end of a duplicate. So unless the child was terminated, it can
+//! return while a member still claims it, and for good once a node has reported that it continues.
+//!
 //! The cleanup does not wait for a member that was evicted, taken off the list or forgotten. If the
 //! process of such a member keeps running, and another node accepts it again, its old entries look
 //! like new ones. The guide states that limit, and both checks end at that moment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::Message;
 use ordu_core::{
-    Blob, ChildId, Command, Generation, Input, Name, Output, Reply, Scope, ViewChange,
+    Blob, ChildId, ChildOutcome, Command, Event, Generation, Input, Name, Output, Reply, Scope,
+    ViewChange,
 };
 
 use crate::base::coverage::Precondition;
@@ -24,13 +29,16 @@ pub(crate) struct EndedChildrenNeverReturn {
     members: RemovedMembers,
     /// The generations of each child that any node has shown.
     generations: BTreeMap<ChildId, BTreeSet<Generation>>,
+    /// The children of which a process has outlived an end.
+    continued: BTreeSet<ChildId>,
     nodes: PerIncarnation<KnownEnds>,
 }
 
 /// The ends that one node has known.
 #[derive(Default)]
 struct KnownEnds {
-    all: BTreeSet<Generation>,
+    /// Each generation that has ended, and whether it was terminated.
+    all: BTreeMap<Generation, bool>,
     first: Option<(Scope, ChildId, Generation)>,
 }
 
@@ -48,17 +56,25 @@ impl Invariant for EndedChildrenNeverReturn {
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
         self.members.handle_output(context, output);
+        if let Output::Event(Event::ChildContinued { child, .. }) = output {
+            self.continued.insert(*child);
+        }
         let Output::View(ViewChange::Child { scope, child, .. }) = *output else { return Ok(()) };
+        let end_of = |generation| context.node.recorded_end((scope, child), generation);
         let ends = self.nodes.of(context);
         let known = self.generations.entry(child).or_default();
         for (generation, _) in context.node.generations(scope, child) {
-            if ends.all.contains(&generation) && !self.members.has_returned {
+            let may_continue = end_of(generation).is_some() || self.continued.contains(&child);
+            let is_back =
+                ends.all.get(&generation).is_some_and(|is_final| *is_final || !may_continue);
+            if is_back && !self.members.has_returned {
                 return Err(format!("{} shows {child} again after its end", context.host));
             }
             known.insert(generation);
         }
         for &generation in known.iter().filter(|it| context.node.has_ended(scope, child, **it)) {
-            ends.all.insert(generation);
+            *ends.all.entry(generation).or_default() |=
+                end_of(generation) == Some(&ChildOutcome::Terminated);
             ends.first.get_or_insert((scope, child, generation));
         }
         Ok(())

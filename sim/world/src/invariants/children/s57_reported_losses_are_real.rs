@@ -124,13 +124,14 @@ impl Invariant for ReportedLossesAreReal {
             if let Some((process, state)) = context.process(start.number).zip(start.state.as_ref())
             {
                 node.fetched.insert(start.child);
-                // Each counter that was never called has its first sum, which identifies no process.
+                // A counter that was never called has its first sum, which names no process.
                 if number_in(state) != Some(number_in(&start.args).unwrap_or(0)) {
                     self.first_states.insert(process, (hash64(state), context.now));
                 }
             }
         } else if let Output::Event(
-            Event::StateMoved { number, .. } | Event::Merged { loser: number, .. },
+            Event::StateMoved { number, .. }
+            | Event::ConflictResolved { loser: ProcessId { number, .. }, has_won: false, .. },
         ) = output
         {
             node.account_for(*number);

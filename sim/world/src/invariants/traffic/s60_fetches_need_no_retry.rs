@@ -28,7 +28,9 @@ impl Invariant for FetchesNeedNoRetry {
             requested.push(chunk);
         } else if let Output::Start(start) = output {
             // If this start fails, the next one fetches the state again.
-            let is_used = |id: &ChunkId| matches!(id.state, StateId::Moved(_, child, _) if child == start.child);
+            let child = start.child;
+            let is_used =
+                |id: &ChunkId| matches!(id.state, StateId::Moved(_, of, _) if of == child);
             self.requested.of(context).retain(|(_, id)| !is_used(id));
         }
         if is_retry && context.world.is_undisturbed() {

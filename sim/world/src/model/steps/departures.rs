@@ -91,12 +91,13 @@ impl<S: Subject> Trial<'_, S> {
         self.wait_until_down(node).await?;
         for call in calls {
             let answer = self.answer(call, Duration::ZERO).await?;
-            require!(answer, Answer::Sum(Err(error)) if !matches!(error, CallError::TimedOut { .. }));
+            let error = require!(answer, Answer::Sum(Err(error)) => error.clone());
+            require!(error, error if !matches!(error, CallError::TimedOut { .. }));
         }
         self.moves.may_rebalance = true;
         self.converge().await?;
         self.check_member_counts().await?;
-        // A child that has ended with the node can be created again only when its lease has expired.
+        // A child that has ended with the node can start again only once its lease has expired.
         let voters = self.layout.settings().voters.as_ref();
         self.subject.pass(voters.map_or(Duration::ZERO, |voters| voters.lease * 5 / 4)).await;
         self.take_steps_without_a_machine().await?;
@@ -143,7 +144,8 @@ impl<S: Subject> Trial<'_, S> {
         let ticket = self.subject.begin(last, Request::Command(Command::Leave, EVENTUALLY));
         let answer =
             self.answer(ticket, 2 * self.layout.settings().heartbeat_interval + PROMPT).await?;
-        require!(answer, Answer::Reply(Reply::Leave(result)) if result.as_ref().err() == loss.as_ref());
+        let result = require!(answer, Answer::Reply(Reply::Leave(result)) => result.clone());
+        require!(result.err(), error if *error == loss);
         Ok(())
     }
 

@@ -145,9 +145,9 @@ impl<S: Subject> Trial<'_, S> {
         let Some(node) = node.filter(|node| self.layout.workers().contains(node)) else {
             return Ok(Outcome::Impossible);
         };
-        // A temporary child ends on one side, and is then stopped on the other at the heal. Bound
-        // children are stranded. The step `crash` covers both. Of two generations, the older one
-        // wins a conflict, and the model cannot tell which one runs.
+        // A temporary child ends on the other side, and a bound child is stranded there. The step
+        // `crash` covers both. Of two generations, the older one wins a conflict, and the model
+        // cannot tell which one runs.
         let is_special = |child: &&Child| {
             child.spec.restart == Restart::Temporary
                 || child.bound_to().is_some()
@@ -307,25 +307,23 @@ impl<S: Subject> Trial<'_, S> {
                 self.expect_merge(&original, replacement);
             } else if *replacement != original && !mode.is_exclusive() {
                 // The node has kept the state that it could not hand over.
-                self.state.counter_mut(replacement).sum += counter.sum;
+                self.state.counter_mut(replacement).merge(counter.clone());
                 self.events.ignore_handovers_of(child);
             }
         }
     }
 
-    /// Takes the process of each reunited child from the cluster, with the names that it has kept.
+    /// Takes the process of each reunited child from the cluster.
     ///
     /// The isolated node hands the state to the replacement. But if it regains its quorum before it
-    /// sees the replacement, it resumes the child, and the two are merged. Only the sum is certain.
+    /// sees the replacement, it resumes the child, and the two are merged. Either process then has
+    /// the sum, the names and the groups.
     pub(in crate::model) fn follow_reunited(&mut self) {
         for kept in self.moves.reunited.clone() {
             let Some((child, host)) = kept.id().zip(kept.host()) else { continue };
             let view = self.subject.view(host);
             let Some(process) = view.process(&Target::Child(scope(), child)) else { continue };
-            let counter = self.state.child_mut(child);
-            counter.place = Place::Runs(process);
-            (counter.names, counter.groups) = (kept.names, kept.groups);
-            counter.keep_shown(&view);
+            self.state.child_mut(child).place = Place::Runs(process);
         }
     }
 }

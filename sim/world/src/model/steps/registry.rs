@@ -158,14 +158,15 @@ impl<S: Subject> Trial<'_, S> {
 
     /// Records that `loser` loses a conflict, and that `winner` adds its sum.
     pub(super) fn expect_merge(&mut self, winner: &ProcessId, loser: &ProcessId) {
-        let sum = self.state.counter_mut(loser).sum;
-        self.state.counter_mut(winner).sum += sum;
+        let lost = self.state.counter_mut(loser).clone();
+        self.state.counter_mut(winner).merge(lost);
         self.state.counters.retain(|counter| counter.process() != Some(loser));
         self.expect_end(loser, &[EndReason::Stopped]);
         let conflict = Report::Conflict { winner: winner.clone(), loser: loser.clone() };
         self.events.expect(host_of(winner), conflict.clone());
         self.events.expect(host_of(loser), conflict);
-        let merged = Report::Merged { winner: winner.clone(), loser: loser.number };
+        let merged = Report::Merged { winner: winner.clone(), loser: loser.clone() };
+        self.events.expect(host_of(winner), merged.clone());
         self.events.expect(host_of(loser), merged);
     }
 

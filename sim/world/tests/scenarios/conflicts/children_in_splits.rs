@@ -229,14 +229,20 @@ fn merged_state_is_not_reported_as_lost_when_its_child_ends() {
         wait(&mut world, LONG, |world| world.running_child(child).len() == 2);
         world.heal();
         wait(&mut world, LONG, |world| {
-            events_of(world, winner).any(|event| matches!(event, Event::Conflict(_)))
+            events_of(world, winner).any(|event| matches!(event, Event::ConflictResolved { .. }))
         });
 
         world.cut_one_way(winner, loser);
         world.request(winner, Command::Terminate { scope: scope(), child });
         world.run_for(millis(100));
         heal(&mut world);
-        assert_eq!(count_events(&world, |event| matches!(event, Event::Merged { .. })), 1);
+        assert_eq!(
+            count_events(&world, |event| matches!(
+                event,
+                Event::ConflictResolved { has_won: false, .. }
+            )),
+            1
+        );
         assert_eq!(count_events(&world, |event| matches!(event, Event::StateLost { .. })), 0);
     }
 }

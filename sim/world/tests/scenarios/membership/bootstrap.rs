@@ -280,8 +280,8 @@ fn new_nodes_wait_for_a_silent_seed() {
     }
 }
 
-/// n2 meets n1, but gets no `Welcome` before n1 restarts alone. In about half of the seeds, n1 then
-/// draws an incarnation below the one that n2 remembers.
+/// n2 meets n1, but gets no `Welcome` before n1 restarts alone, with its wall clock reset. In about
+/// half of the seeds, n1 then draws an incarnation below the one that n2 remembers.
 #[test]
 fn node_joins_through_a_peer_that_restarted_with_a_lower_incarnation() {
     let mut lower = 0;
@@ -294,8 +294,10 @@ fn node_joins_through_a_peer_that_restarted_with_a_lower_incarnation() {
         wait(&mut world, SHORT, |world| world.status(N2, N1).is_some());
         let is_joining = !has_joined(&world, N2);
         world.cut_link(N1, N2);
+        world.set_wall_offset_ms(N1, i64::MIN / 1_000_000);
         world.restart(N1);
         world.run_for(secs(6));
+        world.set_wall_offset_ms(N1, 0);
         lower += usize::from(is_joining && incarnation(&world) < before);
 
         world.heal();

@@ -136,7 +136,12 @@ fn missing_outputs_are_detected() {
     };
     check("S8: ", |of| matches!(of, Output::View(ViewChange::Name { .. })));
     check("S8: ", |of| matches!(of, Output::View(ViewChange::Child { .. })));
-    check("S36: ", |of| matches!(of, Output::Merge { .. }));
+    check("L10: ", |of| matches!(of, Output::Merge { .. }));
+    let emptying_states = altered_nodes(|_, output| {
+        let Output::Merge { number, .. } = output else { return vec![output] };
+        vec![Output::Merge { number, state: Blob::default() }]
+    });
+    assert_panics("S36: ", || run_scenario(emptying_states));
     assert_panics("S5: ", || run_scenario(editing_deltas(|entries| drop(entries.pop()))));
     assert_panics("L13: ", || crash_member(repeating(0, |output| shown_down(output).is_some())));
 
