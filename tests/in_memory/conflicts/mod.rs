@@ -1,4 +1,6 @@
 //! Partitions, and the conflicts and merges that follow them.
 
+mod duplicates;
+mod losses;
 mod names;
 mod wrong_merges;

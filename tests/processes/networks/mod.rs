@@ -6,6 +6,7 @@ mod cluster;
 mod mixed;
 pub(crate) mod network;
 pub(crate) mod node;
+mod sessions;
 
 use std::time::{Duration, Instant};
 

@@ -5,6 +5,7 @@
 //! transports. Each run checks a new cluster, injects [random faults](faults), and checks again.
 
 mod drivers;
+mod duplicates;
 mod faults;
 mod record;
 mod subject;
