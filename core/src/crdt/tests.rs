@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::testing::network::member;
-use crate::types::{Blob, Random, Stamp};
+use crate::types::{Blob, MemberKey, Random, Stamp};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
@@ -21,6 +21,18 @@ proptest! {
         laws::check_merge(&writes)?;
         laws::check_write(&writes, &writer)?;
     }
+}
+
+/// Otherwise one faulty write would make each later write of its key too large for a frame.
+#[test]
+fn write_does_not_inherit_an_endless_version_vector() {
+    let mut entry = SharedEntry::default();
+    let mut faulty = entry.prepare(&member(0, 1), Stamp::from_u64(1), Some("old".into()));
+    faulty.write.seen.extend((0..20_000).map(|writer| (MemberKey(writer), Stamp::from_u64(1))));
+    entry.merge(faulty);
+
+    let next = entry.prepare(&member(1, 1), Stamp::from_u64(2), None);
+    assert_eq!(next.write.seen, [(member(0, 1).key(), Stamp::from_u64(1))]);
 }
 
 /// Returns a journal at each of its versions, with all tombstones.

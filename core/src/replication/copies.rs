@@ -406,3 +406,18 @@ impl ForgottenKeys {
         self.keys.contains(&key)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A cluster that runs for years forgets any number of incarnations.
+    #[test]
+    fn oldest_forgotten_key_makes_room_for_a_new_one() {
+        let mut forgotten = ForgottenKeys::default();
+        let last = ForgottenKeys::LEN_MAX as u64;
+        (0..=last).for_each(|number| forgotten.insert(MemberKey(number)));
+        let are_known = [0, 1, last].map(|number| forgotten.contains(MemberKey(number)));
+        assert_eq!(are_known, [false, true, true]);
+    }
+}

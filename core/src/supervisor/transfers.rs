@@ -282,6 +282,16 @@ mod tests {
     }
 
     #[test]
+    fn replaced_transfer_frees_its_place_in_the_window() {
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
+        for state in [STATE, StateId::Lost(7, 2)] {
+            transfers.begin(Time::ZERO, 1, (member(0, 1), state), 3, 1, effects);
+        }
+        assert_eq!(effects.len(), 2, "each of the states is requested");
+    }
+
+    #[test]
     fn lost_chunk_is_requested_again_while_other_chunks_arrive() {
         let mut transfers = Transfers::default();
         let effects = &mut VecDeque::new();

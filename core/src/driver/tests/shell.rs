@@ -1001,3 +1001,14 @@ fn payload_that_equals_a_question_is_delivered_or_refused() {
     assert_eq!(pair.deliveries(), 1);
     assert!(matches!(pair.responses()[..], [Response::Sent(Ok(_)), Response::Call(Err(_))]));
 }
+
+#[test]
+fn node_that_stops_answers_a_call_between_two_attempts() {
+    let mut pair = call_restarting_child();
+    assert_eq!(pair.responses(), []);
+
+    // A clock that runs backwards stops the node.
+    pair.elapsed = Duration::ZERO;
+    pair.handle(1, Input::Tick);
+    assert_eq!(pair.responses(), [Response::Call(Err(RequestError::Interrupted.into()))]);
+}

@@ -1,4 +1,5 @@
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::vec;
 
 use proptest::collection::vec;
@@ -179,11 +180,19 @@ fn details_of_a_call_are_limited() {
 fn long_texts_are_cut() {
     let mut pair = Pair::connected();
     let monitor = pair.monitor(1);
-    let call = pair.call(2);
     let text = |length| "x".repeat(length);
-    let other_kind = |length| CallFailure::OtherKind { kind: text(length), expected: text(length) };
-    let frame = pair.b.reply(call, Err(other_kind(5_000))).unwrap();
-    assert_eq!(pair.answer(&frame), Arrival::Reply { tag: 2, result: Err(other_kind(1_024)) });
+    let failures: [fn(String) -> CallFailure; 4] = [
+        |text| CallFailure::OtherKind { kind: text.clone(), expected: text },
+        |reason| CallFailure::Malformed { reason },
+        |reason| CallFailure::UnencodableReply { reason },
+        |method| CallFailure::UnknownMethod { method },
+    ];
+    for failure in failures {
+        let call = pair.call(2);
+        let frame = pair.b.reply(call, Err(failure(text(5_000)))).unwrap();
+        let result = Err(failure(text(1_024)));
+        assert_eq!(pair.answer(&frame), Arrival::Reply { tag: 2, result });
+    }
 
     let reason = |length| EndReason::Failed(text(length));
     assert!(pair.b.is_open(monitor));

@@ -114,3 +114,20 @@ impl ObservedCommits {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise a commit of the new store would look as if a handover had skipped it.
+    #[test]
+    fn history_forgets_the_epochs_of_the_store_from_which_it_was_copied() {
+        let commit = |epoch, sequence| CommitId { epoch, sequence };
+        let mut history = History::default();
+        history.begin(commit(1, 5), 900, &Bounds::default());
+        assert!(history.lacks(commit(7, 1), commit(900, 0)));
+
+        history.begin(commit(0, 0), 7, &Bounds::default());
+        assert!(!history.lacks(commit(7, 1), commit(7, 1)));
+    }
+}

@@ -125,6 +125,16 @@ fn writes_of_a_turn_have_their_limits_and_share_one_commit() {
 }
 
 #[test]
+fn writes_that_go_with_their_entity_cannot_fail_its_deletion() {
+    let mut world = World::simple();
+    world.call(0, &code([Do::Fill { id: 0, rows: 1, bytes: 1 }]));
+    let too_large = Do::Fill { id: 0, rows: 1, bytes: STORED_BYTES_MAX + 1 };
+    assert_eq!(world.call(0, &code([too_large, Do::Delete])), reply(&[]));
+    world.settle();
+    assert!(world.store.rows.is_empty());
+}
+
+#[test]
 fn subscriber_gets_rows_only_after_their_commit_and_blocks_no_turn() {
     let mut world = World::simple();
     world.call(0, &push(1));

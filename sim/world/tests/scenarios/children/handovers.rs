@@ -7,7 +7,7 @@ use ordu_core::internal::message::Message;
 use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::placement::Cordon;
 use ordu_core::quorum::Quorum;
-use ordu_core::{Budget, LeaveError, Mode, StartDelay, StateLoss, Voters};
+use ordu_core::{Budget, LeaveError, Mode, Restart, StartDelay, StateLoss, Voters};
 use ordu_world::{Replies, Starting};
 
 use crate::leases::drift::run_until_voters_grant;
@@ -557,5 +557,36 @@ fn move_is_no_failover_after_a_new_node_has_started_a_waiting_child() {
         cordon(&mut world, new, Some(Cordon::Drained));
         assert_eq!(home(&world, child), old);
         assert_eq!(world.runs_of(child).last().unwrap().reason, Some(StartReason::Moved));
+    }
+}
+
+/// Its next process would have no state, so it would be a restart.
+#[test]
+fn temporary_child_ends_if_its_state_finds_no_node() {
+    for mut world in clusters_with(5, 2, |builder| builder.unsupported(N2, "counter")) {
+        let (child, _) = place(&mut world, ChildSpec { restart: Restart::Temporary, ..cart() });
+        assert_eq!(world.count(N1, "cart", 7), Ok(7));
+        assert!(world.leave(N1).is_err());
+
+        world.start(N1);
+        settle(&mut world);
+        assert_eq!(world.runs_of(child).len(), 1);
+        assert!(world.children(N2).is_empty());
+    }
+}
+
+/// The child has no state, so only its names keep the node.
+#[test]
+fn leaving_node_waits_until_a_slow_successor_has_the_names() {
+    for mut world in clusters(5, 3) {
+        let (_, source) = place(&mut world, named("slow-start", "cart"));
+        let process = world.find(source, "cart").unwrap();
+        assert_eq!(world.register(source, "user/ann", &process), Ok(()));
+        assert_eq!(world.leave(source), Ok(()));
+
+        let other = world.up()[0];
+        assert!(holder(&world, other, "user/ann").is_some());
+        settle(&mut world);
+        assert_holder(&world, "user/ann", world.find(other, "cart").as_ref());
     }
 }

@@ -78,22 +78,21 @@ fn nested_children_end_only_with_their_parent() {
     }
 }
 
-/// This holds when the parent is terminated, and when its node leaves.
+/// This holds for the children on all nodes when the parent is terminated, and for those on its own
+/// node when that leaves.
 #[test]
 fn parent_stops_after_its_nested_children() {
-    for seed in seeds(10) {
+    for (seed, leaves) in seeds(5).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut world = World::new(seed, 3);
-        let on_one = |spec: ChildSpec| match seed % 2 {
-            0 => ChildSpec { needs: [Requirement::Node(N2.id())].into(), ..spec },
-            _ => spec,
+        let on = |host: Host, spec: ChildSpec| {
+            let node = if leaves { N2 } else { host }.id();
+            ChildSpec { needs: [Requirement::Node(node)].into(), ..spec }
         };
-        let top = start_known(&mut world, N1, on_one(spec("ok"))).child;
-        let middle = on_one(nested_spec(top, "slow-stop"));
-        let middle = start_known(&mut world, N2, middle).child;
-        let low = on_one(nested_spec(middle, "slow-stop"));
-        let low = start_known(&mut world, N3, low).child;
+        let top = start_known(&mut world, N1, on(N1, spec("ok"))).child;
+        let middle = start_known(&mut world, N2, on(N2, nested_spec(top, "slow-stop"))).child;
+        let low = start_known(&mut world, N3, on(N3, nested_spec(middle, "slow-stop"))).child;
         world.run_until_converged(CONVERGENCE);
-        if seed % 2 == 0 {
+        if leaves {
             world.request(N2, Command::Leave);
         } else {
             world.request(N3, Command::Terminate { scope: scope(), child: top });

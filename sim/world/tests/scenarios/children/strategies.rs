@@ -96,6 +96,7 @@ fn child_waits_while_strategy_chooses_no_member() {
         let Err(StartChildError::TimedOut { child }) = refused else { panic!("{refused:?}") };
         let delays = [N1, N3].map(|host| world.explain(host, child).unwrap().delay);
         assert_eq!(delays.iter().flatten().collect::<Vec<_>>(), [&StartDelay::NoMemberChosen]);
+        assert_eq!(count_events(&world, |event| matches!(event, Event::ChildStranded { .. })), 1);
         world.start(N2);
         world.run_until_converged(LONG);
         assert_eq!(home(&world, child), N2);

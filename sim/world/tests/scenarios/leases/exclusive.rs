@@ -451,3 +451,27 @@ fn restarted_process_has_a_new_token() {
         assert!(runs.iter().all(|run| run.host == runs[0].host));
     }
 }
+
+/// The backoff ends long after another node has got the lease.
+#[test]
+fn child_that_waits_for_its_restart_gives_up_with_its_lease() {
+    for seed in seeds(5) {
+        let patient = builder(seed, 3).configure(|_, config| config.min_backoff = secs(20));
+        let mut world = run_until_voters_grant(patient);
+        let child = start_leased(&mut world, 1)[0];
+        let first = home(&world, child);
+        while !world.running_child(child).is_empty() {
+            let process = world.children(first)[&child].process.clone().unwrap();
+            world.end_process(&process, Some("it crashed"));
+            world.run_for(SHORT);
+        }
+
+        let runs = world.runs_of(child).len();
+        isolate(&mut world, first);
+        world.run_for(secs(60));
+        assert_ne!(home(&world, child), first);
+        assert_eq!(world.runs_of(child).len(), runs + 1);
+        assert!(world.children(first).values().all(|child| child.process.is_none()));
+        heal(&mut world);
+    }
+}
