@@ -18,6 +18,7 @@ mod proxy;
 mod replicas;
 mod shortages;
 mod standing;
+mod sync_order;
 mod synchronous_standby;
 mod volume;
 

@@ -65,6 +65,9 @@ impl Volume for Folder {
         file.set_len(0)?;
         file.write_all(bytes)?;
         file.sync_all()?;
+        // The new content may refer to a file or a tree that was just created. A power loss can
+        // keep any of the unsynced changes of a directory, so it could keep only the rename.
+        sync_directory(&self.path)?;
         retry_transient_io(|| fs::rename(&draft, self.path.join(name)))?;
         // Windows syncs the new name with the file.
         if cfg!(unix) { sync_directory(&self.path) } else { file.sync_all() }
