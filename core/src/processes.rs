@@ -46,6 +46,8 @@ struct LocalProcess {
     is_kept: bool,
     /// Whether the process has stopped, and offers its names and groups to a successor or a winner.
     is_sealed: bool,
+    /// Whether its entries wait until all peers have those of its heir.
+    is_passed: bool,
     /// The names that the process has inherited and has not registered again itself. `None` if it
     /// has inherited neither a name nor a group.
     inherited: Option<Set<(Scope, Name)>>,
@@ -273,6 +275,7 @@ impl Registry {
             is_frozen: false,
             is_kept: false,
             is_sealed: false,
+            is_passed: false,
             inherited: None,
             names: Set::new(),
             groups: Set::new(),

@@ -7,7 +7,7 @@ use core::time::Duration;
 use crate::crdt::Version;
 use crate::spec::Voters;
 use crate::types::limits::REFUSALS_MAX;
-use crate::types::{ChildKey, Map, NodeId, Time};
+use crate::types::{ChildKey, Map, NodeId, Set, Time};
 use crate::wire::message::{LeaseReply, LeaseRequest, Message, UngrantedClaim};
 
 /// Minimum time between two lease requests. A request for new claims can follow sooner, once a
@@ -76,6 +76,19 @@ struct VoterReply {
     parts_received: u64,
 }
 
+impl LeaseAttempt {
+    /// Counts the voters that grant `claim`, and have not abstained since it was made.
+    fn count_grants(&self, key: &ChildKey, claim: &HolderClaim) -> usize {
+        let grants = |(voter, reply): &(&NodeId, &VoterReply)| {
+            reply.is_complete()
+                && claim.version <= reply.have
+                && !reply.refused.contains_key(key)
+                && !claim.restarted.contains(*voter)
+        };
+        self.replies.iter().filter(grants).count()
+    }
+}
+
 #[derive(Clone, Debug)]
 struct HolderClaim {
     number: u64,
@@ -89,6 +102,8 @@ struct HolderClaim {
     /// The earliest time at which each voter can grant the claim, as reported in that voter's first
     /// refusal.
     grantable_at: Map<NodeId, Time>,
+    /// The voters that have abstained since the claim was made, because they had just restarted.
+    restarted: Set<NodeId>,
     state: ClaimState,
 }
 
@@ -206,7 +221,9 @@ impl LeaseHolder {
         let made = now;
         let outbid = 0;
         let grantable_at = Map::new();
-        let claim = HolderClaim { number, version, ballot, made, outbid, grantable_at, state };
+        let restarted = Set::new();
+        let claim =
+            HolderClaim { number, version, ballot, made, outbid, grantable_at, restarted, state };
         self.claims.insert(key, claim);
         self.unsent_claim = self.unsent_claim.max(Some(version));
     }
@@ -378,6 +395,9 @@ impl LeaseHolder {
         };
         if reply.abstains_ms > 0 {
             for claim in self.claims.values_mut() {
+                if matches!(claim.state, ClaimState::Pending { .. }) {
+                    claim.restarted.insert(from.clone());
+                }
                 wait(claim, reply.abstains_ms);
             }
         }
@@ -424,6 +444,13 @@ impl LeaseHolder {
                 // An expired lease is never renewed, even if the runtime has not stopped the
                 // process yet.
                 ClaimState::Held { .. } | ClaimState::Ended => except.push(claim.number),
+                // A voter that has restarted has forgotten the tokens that it has granted, and this
+                // ballot may be older than those. One from after its abstention is higher.
+                ClaimState::Pending { .. }
+                    if grants >= majority && attempt.count_grants(key, claim) < majority =>
+                {
+                    self.outputs.push_back(claim.give_up(true));
+                }
                 ClaimState::Pending { .. } if grants >= majority => {
                     claim.state = ClaimState::Held { until, by: number };
                     self.earliest = Some(self.earliest.map_or(until, |at| at.min(until)));

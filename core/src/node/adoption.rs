@@ -277,7 +277,7 @@ impl InactiveWriter {
 fn is_only_on_this_client(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
     !cluster.config.role.counts()
         && cluster.view.has_stopped(writer)
-        && !cluster.replication.is_held_by_a_peer(writer)
+        && !cluster.others().any(|peer| cluster.replication.is_held_by(writer, peer))
 }
 
 /// Returns `true` if the entry `key` in the journal of `writer` is obsolete or already in the

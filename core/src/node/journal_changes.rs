@@ -294,11 +294,17 @@ impl Node {
     }
 
     fn reconcile_child(&mut self, key: ChildKey) {
-        if let Some(me) = self.me.as_ref().filter(|_| self.children.has_ends(&key)) {
-            // The claims or the parent may have changed, and with them the ends that are suspended.
+        let has_choice = self.children.has_ends(&key) || self.children.has_several_specs(&key);
+        if let Some(me) = self.me.as_ref().filter(|_| has_choice) {
+            // The claims or the parent may have changed, and with them the ends that are suspended
+            // and the specifications that are kept.
             self.children.change_generations(&self.config.rule, me, key, |_| ());
         }
         self.release_kept_names(key);
+        // The specification of the generation that an offer belongs to can arrive after the offer.
+        if self.registry.has_offers(&key) {
+            self.inherit_late_names(key);
+        }
         let parents = self.children.take_changed_parents();
         let shown = self.with_supervisor(|own, context| own.reconcile(context, key, parents));
         if let Some(shown) = shown {

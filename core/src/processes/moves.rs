@@ -89,6 +89,10 @@ impl Registry {
         }
     }
 
+    pub(crate) fn has_offers(&self, child: &ChildKey) -> bool {
+        self.offers.contains_key(child)
+    }
+
     /// Gives the starting process `number` the names and groups of the latest process of `child`.
     /// `is_active` tells whether a generation of the child has not ended.
     ///
@@ -266,7 +270,9 @@ impl Registry {
         reason: DeletionReason,
     ) {
         let Some(local) = self.processes.get_mut(&number) else { return };
-        if local.keys().next().is_some() {
+        // A process that loses both its child and a name is released once for each.
+        if local.keys().next().is_some() && !local.is_passed {
+            local.is_passed = true;
             local.is_kept = true;
             local.is_sealed = false;
             let passed = PassedNames { number, version, reason };

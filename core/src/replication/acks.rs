@@ -31,6 +31,11 @@ impl Acks {
         holders.filter_map(|(_, heads)| heads.get(&journal.key())).copied().max().unwrap_or(0)
     }
 
+    /// Returns `false` if the last digest of `by` omits `journal`.
+    pub(super) fn is_listed(&self, journal: &MemberId, by: &MemberId) -> bool {
+        self.listed.get(&by.key()).is_none_or(|listed| listed.contains(&journal.key()))
+    }
+
     pub(super) fn set_listed(&mut self, by: &MemberId, journals: Set<MemberKey>) {
         self.listed.insert(by.key(), journals);
     }

@@ -355,9 +355,9 @@ impl Replication {
         self.copies.get(member_id).map_or(0, |held| held.copy().received())
     }
 
-    /// Returns whether some peer has acknowledged `journal`, and still lists it in its digests.
-    pub(crate) fn is_held_by_a_peer(&self, journal: &MemberId) -> bool {
-        0 < self.acks.highest(journal)
+    /// Returns whether `peer` has acknowledged `journal`, and still lists it in its digests.
+    pub(crate) fn is_held_by(&self, journal: &MemberId, peer: &MemberId) -> bool {
+        0 < self.acks.acked(journal, peer) && self.acks.is_listed(journal, peer)
     }
 
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {

@@ -137,6 +137,11 @@ impl Children {
     }
 
     /// Returns the parents of the children that have changed since the last call.
+    /// Returns whether the child `key` has specifications for the conflict rule to choose from.
+    pub(crate) fn has_several_specs(&self, key: &ChildKey) -> bool {
+        self.child(key).is_some_and(|child| child.generations.creations().len() > 1)
+    }
+
     pub(crate) fn take_changed_parents(&mut self) -> Set<ChildKey> {
         core::mem::take(&mut self.changed_parents)
     }
@@ -253,7 +258,6 @@ impl Children {
             claimed.iter().filter(suspends).map(|claim| claim.generation).collect()
         };
         self.change(key, |child| {
-            let before = child.generations.current().cloned();
             change(&mut child.generations);
             child.generations.suspend(suspended);
             child.tidy();
@@ -263,11 +267,6 @@ impl Children {
             child.generations.choose(|a, b| {
                 is_eventual(a).cmp(&is_eventual(b)).then_with(|| rule.compare(&rank(a), &rank(b)))
             });
-            let specs = before.as_ref().zip(child.generations.current());
-            if specs.is_some_and(|(before, after)| before.settings() != after.settings()) {
-                // The supervisor then publishes the new specification to lookups.
-                child.shown = None;
-            }
         });
     }
 
@@ -311,8 +310,16 @@ impl Children {
     pub(crate) fn change<R>(&mut self, key: ChildKey, change: impl FnOnce(&mut Child) -> R) -> R {
         let child: &mut Child = self.table.get_or_default(&key);
         let before = Indexed::of(key, child);
+        let spec = child.generations.current().cloned();
         let result = change(child);
         child.tidy();
+        // The deletion of a claim can also change the specification, because `tidy` then drops one
+        // that only the claim has kept.
+        let specs = spec.as_ref().zip(child.generations.current());
+        if specs.is_some_and(|(before, after)| !before.has_settings_of(after)) {
+            // The supervisor then publishes the new specification to lookups.
+            child.shown = None;
+        }
         let has_no_entries = child.has_no_entries() && child.shown.is_none();
         let after = Indexed::of(key, child);
 

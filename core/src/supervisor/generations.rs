@@ -118,6 +118,10 @@ impl Creation {
         &self.settings.entry.spec
     }
 
+    pub(super) fn has_settings_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.settings, &other.settings) || self.settings() == other.settings()
+    }
+
     pub(crate) fn mode(&self) -> Mode {
         self.settings.entry.mode
     }

@@ -1,6 +1,5 @@
 //! Regression tests for bugs that the soak test found, each as short as possible.
 
-use ordu_core::RequestError;
 use ordu_core::internal::NodeInternals;
 
 use crate::*;
@@ -55,22 +54,21 @@ fn failed_start_during_partition_keeps_remote_child() {
     }
 }
 
-/// A leaving node may miss where a child runs, and its own writes may be lost with it.
+/// A leaving node must not exit before its peers have the ends, or the children would run again.
 #[test]
-fn leaving_node_terminates_only_the_children_that_it_still_runs() {
+fn leaving_node_terminates_children_wherever_they_run() {
     for mut world in clusters(5, 3) {
         let children = populate(&mut world, "slow-stop", 20);
         let own = children[0];
         let host = home(&world, own);
-        let child = *children.iter().find(|child| home(&world, **child) != host).unwrap();
+        let other = *children.iter().find(|child| home(&world, **child) != host).unwrap();
         let _ = world.request(host, Command::Leave);
-        let _ = world.request(host, Command::Terminate { scope: scope(), child: own });
-        let request_id = world.request(host, Command::Terminate { scope: scope(), child });
-        let refused = Reply::Terminate(Err(RequestError::NotReady.into()));
-        assert_eq!(world.reply(request_id), Some(&refused));
+        let terminate = |child| Command::Terminate { scope: scope(), child };
+        for request_id in [own, other].map(|child| world.request(host, terminate(child))) {
+            assert!(matches!(world.answer(request_id), Reply::Terminate(Ok(_))));
+        }
         settle(&mut world);
-        home(&world, child);
-        assert_eq!(world.running_child(own), []);
+        assert_eq!([own, other].map(|child| world.running_child(child)), [[], []]);
     }
 }
 

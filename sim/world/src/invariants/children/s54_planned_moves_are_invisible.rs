@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ordu_core::internal::NodeInternals as _;
 use ordu_core::{
     Command, DeletionReason, Input, Output, ProcessEvent, Restart, Start, StopReason, Time,
     ViewChange,
@@ -42,6 +43,8 @@ impl ProcessRecord {
         let Start { scope, child, generation, .. } = self.start;
         self.stop.as_ref().is_some_and(StopReason::is_planned_move)
             && context.node.generations(scope, child).iter().any(|active| active.0 == generation)
+            // The end of one process leaves the child active while another node claims it.
+            && context.node.recorded_end((scope, child), generation).is_none()
     }
 
     /// Returns whether this process, which ended with `event`, must be the child's last, because a

@@ -19,6 +19,7 @@ use ordu_core::{
     Blob, ChildId, ChildOutcome, Command, Event, Generation, Input, Name, Output, Reply, Scope,
     ViewChange,
 };
+use ordu_sim::Host;
 
 use crate::base::coverage::Precondition;
 use crate::invariants::children::removed_members::RemovedMembers;
@@ -71,6 +72,14 @@ impl Invariant for EndedChildrenNeverReturn {
                 return Err(format!("{} shows {child} again after its end", context.host));
             }
             known.insert(generation);
+        }
+        // The cleanup cannot ask a node of which no member has heard since its restart.
+        let is_stranger = |host: &Host| {
+            !context.view.members.contains_key(&host.id())
+                && context.world.node(*host).is_some_and(|node| node.member_id().is_some())
+        };
+        if context.world.up().iter().any(is_stranger) {
+            return Ok(());
         }
         for &generation in known.iter().filter(|it| context.node.has_ended(scope, child, **it)) {
             *ends.all.entry(generation).or_default() |=

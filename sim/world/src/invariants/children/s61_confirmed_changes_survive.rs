@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::internal::{NodeInternals, hash64};
 use ordu_core::{
-    ChildId, Command, Event, Generation, Input, Output, ProcessEvent, Reply, Scope, Start,
-    StopReason, ViewChange,
+    ChildId, ChildOutcome, Command, Event, Generation, Input, Output, ProcessEvent, Reply, Scope,
+    Start, StopReason, ViewChange,
 };
 use ordu_sim::Host;
 
@@ -59,6 +59,14 @@ struct ProcessRecord {
 impl ProcessRecord {
     fn child(&self) -> Option<(Scope, ChildId)> {
         self.start.as_ref().map(|start| (start.scope, start.child))
+    }
+
+    /// The parent can end while the process already stops for another reason.
+    fn has_ended_with_parent(&self, context: &NodeContext<'_>) -> bool {
+        self.start.as_ref().is_some_and(|start| {
+            let end = context.node.recorded_end((start.scope, start.child), start.generation);
+            matches!(end, Some(ChildOutcome::ParentEnded { .. }))
+        })
     }
 
     fn is_due(&self, terminated: &BTreeSet<Generation>) -> bool {
@@ -182,7 +190,9 @@ impl Invariant for ConfirmedChangesSurvive {
         }
         let mut owed = node.owed.iter();
         let dropped = owed.find(|(number, process)| {
-            process.is_due(&self.terminated) && !context.node.holds_state(process.child(), **number)
+            process.is_due(&self.terminated)
+                && !process.has_ended_with_parent(context)
+                && !context.node.holds_state(process.child(), **number)
         });
         dropped.map_or(Ok(()), |(number, process)| silent_loss(context.host, *number, process))
     }

@@ -6,7 +6,7 @@ use std::slice;
 use ordu_core::internal::{NodeInternals, Tables};
 use ordu_core::placement::Move;
 use ordu_core::quorum::Quorum;
-use ordu_core::{ChildId, Event, MemberId, MemberStatus, Node, ProcessId};
+use ordu_core::{ChildId, Event, MemberId, MemberStatus, Node, ProcessId, Time};
 use ordu_sim::Host;
 
 use crate::base::coverage::Precondition;
@@ -352,6 +352,11 @@ fn no_pending_work(world: &WorldState, core: &Core) -> CheckResult {
             // A node remembers a merged conflict loser until the loser's claim is gone, and an
             // unreachable node delays that.
             tables.merged_losers = 0;
+            // The timer of the digests also drops a transfer whose source is gone, and one profile
+            // switches that timer off.
+            if world.now().since(Time::ZERO) < world.host(host).config().tuning.digest_interval {
+                tables.staged = 0;
+            }
         }
         let is_failing = has_failing_children(world, host);
         world.timeline.count_if(!is_failing, Precondition::Tables);

@@ -29,6 +29,8 @@ pub(crate) struct ChildOracle {
     finished: BTreeMap<ChildId, u64>,
     /// Children with a run that failed, or that ended because its node did.
     failed: BTreeSet<ChildId>,
+    /// Children with a process that has failed to start.
+    failed_starts: BTreeSet<ChildId>,
     named: BTreeMap<ChildId, NamedChild>,
     /// The nodes that another node has ever considered down.
     were_down: BTreeSet<NodeId>,
@@ -92,6 +94,9 @@ impl ChildOracle {
             }
             // Only a client can know no member, and it drops the child if it has to join again.
             Err(StartChildError::NoEligibleMember { members, .. }) if members.is_empty() => (),
+            // A failed first start ends the child, unless a retry succeeds before its node hears of
+            // that end. The request times out if it cannot find out which has happened.
+            Err(StartChildError::TimedOut { child }) if self.failed_starts.contains(child) => (),
             Err(
                 StartChildError::TimedOut { child }
                 | StartChildError::NoEligibleMember { child, .. }
@@ -127,8 +132,10 @@ impl ChildOracle {
         match event {
             ProcessEvent::Exited { failure: None } => _ = self.finished.insert(child, self.starts),
             ProcessEvent::Ignored => _ = self.terminated.insert(child, self.starts),
-            ProcessEvent::Exited { .. } | ProcessEvent::StartFailed { .. } => {
-                _ = self.failed.insert(child)
+            ProcessEvent::Exited { .. } => _ = self.failed.insert(child),
+            ProcessEvent::StartFailed { .. } => {
+                self.failed.insert(child);
+                self.failed_starts.insert(child);
             }
             ProcessEvent::Started | ProcessEvent::Stopped { .. } => {}
         }

@@ -15,8 +15,8 @@ pub(crate) type Registration = (Scope, Name, ProcessId);
 pub(crate) struct NameOracle {
     /// The registrations that are still in force.
     held: BTreeSet<Registration>,
-    /// The registrations that a caller has asked to remove. Such a request may arrive late, and
-    /// remove a registration that was requested after it.
+    /// The registrations that a caller has asked to remove, or whose process was stopped before the
+    /// reply. A removal may arrive late, and remove a registration that was requested after it.
     unregistered: BTreeSet<Registration>,
     /// For each registration, the number of register and unregister requests that have not
     /// succeeded so far.
@@ -51,7 +51,13 @@ impl NameOracle {
 
     /// Records that the process `number` of `host` has stopped or was told to stop.
     pub(crate) fn handle_process_end(&mut self, host: Host, number: u64) {
-        self.held.retain(|(.., of)| of.number != number || Host::of(of.node()) != Some(host));
+        let is_of_process =
+            |(.., of): &Registration| of.number == number && Host::of(of.node()) == Some(host);
+        self.held.retain(|held| !is_of_process(held));
+        // A child that has lost a name resumes under the same number, so it may run when the reply
+        // to that registration arrives.
+        let open = self.unsettled.iter().filter(|(held, open)| **open > 0 && is_of_process(held));
+        self.unregistered.extend(open.map(|(held, _)| held.clone()));
     }
 
     pub(crate) fn handle_death(&mut self, host: Host) {
