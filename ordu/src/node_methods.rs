@@ -251,11 +251,11 @@ impl Node {
     /// A shard moves once its running turns and its stop hooks have committed. After three quarters
     /// of the timeout it cuts them off, and the leave returns [`LeaveError::CutOff`].
     ///
-    /// The node serves calls and sends until its children have moved. It then refuses new ones to
-    /// other nodes with [`RequestError::NotReady`], and waits for the open ones. This wait takes at
-    /// most half of the remaining timeout. Until three quarters have passed, it then waits until
-    /// each peer has received its messages, and has no open call to it. [`LeaveError::TimedOut`]
-    /// lists the peers that have not confirmed this as `unaware`.
+    /// The node serves calls, sends, starts and registrations until its children have moved. It
+    /// then refuses new ones that need other nodes with [`RequestError::NotReady`], and waits for
+    /// the open ones. This wait takes at most half of the remaining timeout. Until three quarters
+    /// have passed, it then waits until each peer has received its messages, and has no open call
+    /// to it. [`LeaveError::TimedOut`] lists the peers that have not confirmed this as `unaware`.
     ///
     /// The operation completes when the node has stopped. Leaving has no effect if the node had
     /// already stopped, but reports the states that an earlier leave or an eviction has lost.

@@ -91,7 +91,7 @@ fn messages_and_states_match_their_golden_file() {
     let call = Message::Moved(&("jar", "add"), Box::new(Jar { coins: 7 })).encode().unwrap();
     let mut publication = [0; PUBLICATION_HEADER_BYTES];
     let author = Author { generation: 4, claimed: 5 };
-    let stamp = PublicationStamp { publisher: 1, number: 2, previous: 3, pause: SECOND, author };
+    let stamp = PublicationStamp { series: 1, number: 2, previous: 3, pause: SECOND, author };
     stamp.write(&mut publication);
     let codec = Jar::STATE.unwrap();
     let jar = Jar { coins: 7 };

@@ -22,11 +22,11 @@ pub use crate::api::error::node::*;
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// This node is joining or leaving, or has stopped. The request has no effect. Ask another
-    /// node, or wait until this node has joined.
+    /// This node is joining, has handed over its children in a leave, or has stopped. The request
+    /// has no effect. Ask another node, or wait until this node has joined.
     #[error("the node is not ready: it is joining or leaving, or has stopped")]
     NotReady,
-    /// This node stopped or began to leave after it had accepted the request. The request may have
+    /// This node stopped after it had accepted the request. The request may have
     /// taken effect, or may still do so. Ask another node for the outcome.
     #[error("the node has stopped during the request, which may have taken effect")]
     Interrupted,

@@ -36,16 +36,20 @@ impl<T> Driver<T> {
 
     pub(super) fn track_groups(&mut self, change: &ViewChange) {
         if let ViewChange::Member { node, view } = change {
-            if self.subscribers.handle_member(node, view.as_ref()) {
+            if self.subscribers.handle_member(self.now, node, view.as_ref()) {
                 self.report_gaps();
             }
-        } else if let ViewChange::Group { scope, group, process, metadata } = change
-            && self.node().member_id() == Some(&process.member_id)
-        {
+        } else if let ViewChange::Group { scope, group, process, metadata } = change {
             let group = (*scope, group.clone());
-            match metadata {
-                Some(_) => self.subscribers.join(self.now, process.number, group),
-                None => self.subscribers.leave(process.number, &group),
+            if self.node().member_id() == Some(&process.member_id) {
+                match metadata {
+                    Some(_) => self.subscribers.join(self.now, process.number, group),
+                    None => self.subscribers.leave(process.number, &group),
+                }
+            } else if let Some(link) = metadata.as_ref().and(self.subscribers.link(process.node()))
+                && self.publications.has_skipped(&group, link, self.now)
+            {
+                self.planes.record_gap(&process.member_id, &group);
             }
         }
     }

@@ -7,7 +7,7 @@ use core::mem;
 use crate::api::{Config, Event, ExitReason, Input, Output, Reply, ViewChange};
 use crate::messages::{CapacityCheck, Router, RouterInput, RouterOutput};
 use crate::node::Node;
-use crate::types::{Blob, NodeId, Time};
+use crate::types::{Blob, MemberId, Name, NodeId, Scope, Time};
 use crate::wire::message::Lane;
 use crate::wire::{Plane, decode_frame, encode_frame, plane_of};
 
@@ -109,6 +109,10 @@ impl<T: Clone + Ord> Planes<T> {
     ) {
         self.now = self.now.max(now);
         self.router.handle_with_capacity(self.now, input, has_capacity);
+    }
+
+    pub(super) fn record_gap(&mut self, member_id: &MemberId, group: &(Scope, Name)) {
+        self.router.record_gap(member_id, group);
     }
 
     pub(super) fn report_gaps(&mut self) {

@@ -61,12 +61,21 @@ impl Subscribers {
         self.links.get_mut(peer).is_some_and(LinkWatch::handle_disconnected)
     }
 
-    pub(super) fn handle_member(&mut self, node: &NodeId, view: Option<&MemberView>) -> bool {
-        let is_interrupted = self.links.get_or_default(node.clone()).handle_member(view);
+    pub(super) fn handle_member(
+        &mut self,
+        now: Time,
+        node: &NodeId,
+        view: Option<&MemberView>,
+    ) -> bool {
+        let is_interrupted = self.links.get_or_default(node.clone()).handle_member(now, view);
         if view.is_none() {
             self.links.remove(node);
         }
         is_interrupted
+    }
+
+    pub(super) fn link(&self, node: &NodeId) -> Option<&LinkWatch> {
+        self.links.get(node)
     }
 
     pub(super) fn add_successor(&mut self, request_id: u64, number: u64) {

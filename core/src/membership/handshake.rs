@@ -104,6 +104,7 @@ impl Membership {
 
     pub(crate) fn handle_seeds(&mut self, addresses: &[Address]) {
         if !matches!(self.phase, JoinPhase::Stopped) {
+            self.settings.is_seed = addresses.contains(&self.settings.address);
             let others = addresses.iter().filter(|&address| *address != self.settings.address);
             self.peers.set_seeds(others, &mut self.outputs);
             self.try_to_join();
@@ -319,7 +320,8 @@ impl Membership {
     /// to stop. Counters grow more slowly than the seconds of the wall clock, so these are a safe
     /// guess unless that clock is wrong.
     fn guess_highest(&self) -> u64 {
-        let have_all_answered = self.peers.seeds().len() <= self.peers.sessions().count();
+        let expected = self.peers.seeds().len().max(usize::from(self.settings.is_seed));
+        let have_all_answered = expected <= self.peers.sessions().count();
         let wall = self.greeter.wall_at(self.now).filter(|_| !have_all_answered);
         wall.map_or(0, |wall| wall.as_millis() / 1_000).min(GUESSED_COUNTER_MAX)
     }

@@ -127,7 +127,8 @@ impl Joining {
     ///   after the failure timeout.
     /// * If peers have refused the node and none has accepted it, the node exits.
     /// * A node without seeds may start a cluster at once. A node with seeds waits for the failure
-    ///   timeout first, because its seeds may still be starting.
+    ///   timeout first, because its seeds may still be starting. So does a node that is its only
+    ///   seed, because the members of its cluster need a moment to dial it again.
     pub(super) fn outcome(
         &self,
         now: Time,
@@ -142,7 +143,10 @@ impl Joining {
             (Some(_), _) => have_answered() && !self.awaits_member(peers),
             (None, Some(_)) => have_answered() && peers.open_seeds() <= peers.sessions().count(),
             (None, None) => {
-                self.may_start_alone(settings) && !has_seeds && peers.sessions().next().is_none()
+                let expects_peers = has_seeds || settings.is_seed;
+                self.may_start_alone(settings)
+                    && !expects_peers
+                    && peers.sessions().next().is_none()
             }
         };
         if !is_time && !is_late {

@@ -174,6 +174,9 @@ struct MembershipSettings {
     /// Whether a node with no configured seeds waits for `Input::Seeds` before it starts a cluster.
     /// The wait lasts at most the failure timeout.
     awaits_seeds: bool,
+    /// Whether this node is among its own seeds. If so, the other members probably have it as a
+    /// seed too, and dial it after a restart.
+    is_seed: bool,
     heartbeat_interval: Duration,
     heartbeat_rows: usize,
     failure_timeout: Duration,
@@ -219,6 +222,7 @@ impl Membership {
             role: config.role,
             may_create_cluster: config.may_create_cluster && config.role.counts(),
             awaits_seeds: config.tuning.awaits_seeds,
+            is_seed: false,
             heartbeat_interval: config.heartbeat_interval,
             heartbeat_rows: config.tuning.heartbeat_rows.max(1),
             failure_timeout: config.failure_timeout,

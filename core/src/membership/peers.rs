@@ -312,17 +312,18 @@ impl Peers {
         self.next_redial
     }
 
-    /// Dials each disconnected peer once its redial delay has passed. If this node has no session
-    /// at all, it also dials the seeds.
+    /// Dials each disconnected peer once its redial delay has passed, and each seed without a
+    /// session.
+    ///
+    /// A seed is dialled even if its node has left, because the next node at that address may have
+    /// no other seed. The transport repeats a dial with a backoff until it leads to a session.
     pub(super) fn redial(
         &mut self,
         now: Time,
         is_retired: impl Fn(&NodeId) -> bool,
         outputs: &mut Outputs,
     ) {
-        if self.nodes.values().all(|known| known.session.is_none()) {
-            self.dial_seeds(outputs);
-        }
+        self.dial_seeds(outputs);
         for (node, known) in self.nodes.iter_mut() {
             let is_due = known.redial_at.take_if(|at| *at <= now).is_some();
             if let Some(address) = known.address.as_ref().filter(|_| is_due && !is_retired(node)) {

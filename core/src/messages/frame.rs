@@ -189,8 +189,9 @@ headers! {
     65 Reply { key: CallKey, result: Result<(), CallFailure>, }
     /// A message that needs no answer. The payload is the message.
     66 Send { to: MemberKey, number: u64, }
-    /// A message to a group's processes on the receiving node. The payload is the message.
-    67 Publish { to: MemberKey, scope: Scope, group: Name, }
+    /// A message to a group's processes on the receiving node, up to the one with the number
+    /// `newest`. The payload is the message.
+    67 Publish { to: MemberKey, scope: Scope, group: Name, newest: u64, }
     /// A request to report when a process ends. The fields `to` and `number` identify the process.
     68 Monitor { to: MemberKey, key: CallKey, number: u64, }
     /// The answer to a `Monitor` frame. Reports that the monitored process has ended.
@@ -262,7 +263,15 @@ mod tests {
         let none: &[u8] = &[];
         let frames = [
             (call(vec![(MemberKey(u64::MAX), u64::MAX); PATH_MAX]), message),
-            (Header::Publish { to: MemberKey(1), scope: Scope::named("s"), group }, message),
+            (
+                Header::Publish {
+                    to: MemberKey(1),
+                    scope: Scope::named("s"),
+                    group,
+                    newest: u64::MAX,
+                },
+                message,
+            ),
             (Header::Reply { key, result: Ok(()) }, message),
             (Header::Reply { key, result: Err(other_kind) }, none),
             (Header::Ended { key, reason: EndReason::Failed(text) }, none),

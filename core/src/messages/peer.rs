@@ -131,6 +131,8 @@ pub enum Arrival<T> {
         scope: Scope,
         /// The name of the group.
         group: Name,
+        /// The highest number of a process that may get the message. See [`Peer::publish`].
+        newest: u64,
         /// The message as its sender has encoded it.
         payload: Payload,
     },
@@ -289,9 +291,18 @@ impl<T> Peer<T> {
 
     /// Sends a message to the processes of `group` on the peer's incarnation `to`. Returns the
     /// frame to send. `payload` has the same size limit as in [`Peer::call`].
-    pub fn publish(&mut self, to: MemberKey, group: &(Scope, Name), payload: &[u8]) -> Blob {
+    ///
+    /// `newest` is the highest number of a member there that this node knows. A later process must
+    /// not get the message. It may have started while the frame was on its way, as the successor of
+    /// a process on another node that has already got the same message.
+    pub fn publish(
+        &mut self,
+        (to, newest): (MemberKey, u64),
+        group: &(Scope, Name),
+        payload: &[u8],
+    ) -> Blob {
         let (scope, group) = group.clone();
-        self.encode(&Header::Publish { to, scope, group }, payload)
+        self.encode(&Header::Publish { to, scope, group, newest }, payload)
     }
 
     /// Records that a publication could not be sent to the incarnation `to`. Returns `false` if a
@@ -305,7 +316,7 @@ impl<T> Peer<T> {
     /// recorded until [`Peer::clear_gap`], because the frame may find no room either.
     pub fn gap_report(&mut self) -> Option<Blob> {
         let (to, group) = self.gap.clone().filter(|_| self.is_connected)?;
-        Some(self.publish(to, &group, &[]))
+        Some(self.publish((to, 0), &group, &[]))
     }
 
     /// Forgets the recorded gap, because it was reported or the peer is down.
@@ -423,7 +434,9 @@ impl<T> Peer<T> {
             Header::Send { to, number } if to != me => Arrival::Misaddressed { number },
             Header::Publish { to, .. } if to != me => Arrival::Nothing,
             Header::Send { number, .. } => Arrival::Message { number, payload, call: None },
-            Header::Publish { scope, group, .. } => Arrival::Group { scope, group, payload },
+            Header::Publish { scope, group, newest, .. } => {
+                Arrival::Group { scope, group, newest, payload }
+            }
             Header::Bundle { to } => Arrival::Bundle {
                 // Copy each message, so that a queued one does not keep the whole frame in memory.
                 messages: bundle::split(&payload, |message| Blob::from(message).into())?,

@@ -8,7 +8,7 @@ use crate::api::{CallError, CallId, Published, RequestError, Target, ViewChange}
 use crate::messages::deadlines::Deadlines;
 use crate::messages::frame::CallKey;
 use crate::messages::peer::{Arrival, Peer, RemoteCall};
-use crate::messages::routing::{self, ArrivalMode, Mailboxes};
+use crate::messages::routing::{self, ArrivalMode, Mailboxes, group_by_node};
 use crate::messages::{
     AnswerWhen, CallInfo, EndReason, Payload, ReadView, RouterInput, RouterOutput,
 };
@@ -288,22 +288,29 @@ impl<T: Clone + Ord> Router<T> {
             return Err(RequestError::NotReady.into());
         }
         let mut published = Published::default();
-        for (member_id, members) in self.view.nodes_of_group(group) {
+        for (member_id, numbers) in group_by_node(self.view.groups.get(group)) {
+            let members = numbers.len();
+            let newest = *numbers.last().expect("each listed node has a member");
             if has_capacity(member_id.node())
                 && let Ok(peer) = connected(&mut self.peers, member_id.node())
             {
-                let frame = peer.publish(member_id.key(), group, payload);
+                let frame = peer.publish((member_id.key(), newest), group, payload);
                 self.send_frames(member_id.node(), [frame]);
                 published.nodes += 1;
                 published.members += members;
             } else {
                 published.unreachable += members;
-                if let Some(peer) = self.peers.get_mut(member_id.node()) {
-                    peer.record_gap(member_id.key(), group);
-                }
+                self.record_gap(&member_id, group);
             }
         }
         Ok(published)
+    }
+
+    /// Records that the members of `group` on `member_id` may have missed a publication.
+    pub(crate) fn record_gap(&mut self, member_id: &MemberId, group: &(Scope, Name)) {
+        if let Some(peer) = self.peers.get_mut(member_id.node()) {
+            peer.record_gap(member_id.key(), group);
+        }
     }
 
     /// Tells the peers that have missed publications, for lack of room or of a session.

@@ -95,7 +95,8 @@ impl PeerStatus {
 /// The processes of a group, each with its metadata.
 pub type GroupMembers = BTreeMap<ProcessId, Blob>;
 
-/// Returns the local ids of a group's processes, keyed by the incarnation that runs them.
+/// Returns the local ids of a group's processes in ascending order, keyed by the incarnation that
+/// runs them.
 ///
 /// A publication sends one frame to each incarnation. Takes O(n) time for n processes.
 #[inline]
@@ -195,8 +196,9 @@ pub fn dispatch<T>(arrival: Arrival<T>, to: &mut impl Mailboxes) -> Option<Arriv
         }
         Arrival::Misaddressed { number } => to.count_dropped(number, CallFailure::NoProcess),
         Arrival::Group { payload, .. } if payload.is_empty() => to.report_gap(),
-        Arrival::Group { scope, group, payload } => {
-            for number in to.group(scope, group.clone()) {
+        Arrival::Group { scope, group, newest, payload } => {
+            let members = to.group(scope, group.clone());
+            for number in members.into_iter().filter(|number| *number <= newest) {
                 let by = ArrivalMode::Published((scope, group.clone()));
                 deliver_or_count(to, number, payload.clone(), by);
             }

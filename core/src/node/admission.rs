@@ -82,32 +82,33 @@ pub(super) fn write_error(refusal: Refusal, name: Name, process: ProcessId) -> W
 pub(super) struct RequestValidator<'a>(pub(super) &'a Cluster<'a>);
 
 impl RequestValidator<'_> {
-    pub(super) fn order(&self, command: Command) -> RequestAction {
+    /// `is_serving` is the result of [`Departure::is_serving`](super::departure::Departure).
+    pub(super) fn order(&self, command: Command, is_serving: bool) -> RequestAction {
         let ready = self.0.is_ready;
-        // A leaving node accepts no writes, because it could exit before other members copy them.
+        let serving = ready && is_serving;
+        // A change of the members can take longer than a leaving node stays.
         let active = ready && self.0.presence == MemberPhase::Active;
-        // The processes of a leaving node can hold names and join groups until they stop.
+        // A spawned process runs until its node exits, and its own entries need no other node.
         let present = ready && self.0.presence != MemberPhase::Left;
+        let may_claim = |process: &ProcessId| serving || present && self.0.is_own(process);
+        let may_change = |process: &ProcessId| serving || ready && self.0.is_own(process);
         let write = |is_possible, order| admit(is_possible, order, Reply::Write);
         match command {
-            Command::Start { scope, spec } => admit(active, start(scope, spec), Reply::Start),
+            Command::Start { scope, spec } => admit(serving, start(scope, spec), Reply::Start),
             Command::Restart { scope, child } => {
-                admit(active, self.restart((scope, child)), Reply::Restart)
+                admit(serving, self.restart((scope, child)), Reply::Restart)
             }
             Command::ReplaceArgs { scope, child, kind, args } => {
-                write(active, self.replace_args((scope, child), &kind, args))
+                write(serving, self.replace_args((scope, child), &kind, args))
             }
             Command::Replicate { replicas } => {
                 write(ready, Ok(RequestAction::Write(None, replicas)))
             }
             Command::Release { scope, child } => {
-                admit(active, self.release((scope, child)), Reply::Release)
+                admit(serving, self.release((scope, child)), Reply::Release)
             }
             Command::Terminate { scope, child } => {
-                // A process may terminate its own child for as long as it runs. The end precedes
-                // the announcement that this node has left, which the peers must acknowledge.
-                let is_here = self.0.supervisor.runs().instances().process_of(&(scope, child));
-                admit(active || is_here.is_some(), self.terminate((scope, child)), Reply::Terminate)
+                admit(serving, self.terminate((scope, child)), Reply::Terminate)
             }
             Command::ChangeVoters { change } => {
                 admit(active, self.change_voters(change), Reply::ChangeVoters)
@@ -117,28 +118,29 @@ impl RequestValidator<'_> {
                 let is_new = self.0.shared_entries.has_value(&key) != is_paused;
                 let writes = Vec::from_iter(is_new.then(|| (key, is_paused.then(Blob::default))));
                 let order = RequestAction::Decide(writes, |token| Reply::PauseMoves(Ok(token)));
-                admit(active, Ok(order), Reply::PauseMoves)
+                admit(serving, Ok(order), Reply::PauseMoves)
             }
             Command::Spawn { precedence } => {
                 admit(ready, Ok(RequestAction::Spawn(precedence)), Reply::Spawn)
             }
             Command::Register { scope, name, process, value, replicas } => {
-                write(present, self.register((scope, name), process, value, replicas))
+                write(may_claim(&process), self.register((scope, name), process, value, replicas))
             }
             Command::Unregister { scope, name, process } => {
-                write(ready, self.unregister((scope, name), process))
+                write(may_change(&process), self.unregister((scope, name), process))
             }
             Command::Update { scope, name, process, expected, value } => {
-                write(ready, self.update((scope, name), process, expected, value))
+                write(may_change(&process), self.update((scope, name), process, expected, value))
             }
-            Command::JoinGroup { scope, group, process, metadata, replicas } => {
-                write(present, self.join_group((scope, group), process, metadata, replicas))
-            }
+            Command::JoinGroup { scope, group, process, metadata, replicas } => write(
+                may_claim(&process),
+                self.join_group((scope, group), process, metadata, replicas),
+            ),
             Command::LeaveGroup { scope, group, process } => {
-                write(ready, self.leave_group((scope, group), process))
+                write(may_change(&process), self.leave_group((scope, group), process))
             }
             Command::WriteMeta { scope, key, value, replicas } => {
-                write(active, self.write_meta((scope, key), value, replicas))
+                write(serving, self.write_meta((scope, key), value, replicas))
             }
             Command::CatchUp { token } => admit(ready, Ok(self.catch_up(token)), Reply::CatchUp),
             Command::SetMembers { members, in_advance, replicas } => {
@@ -147,8 +149,10 @@ impl RequestValidator<'_> {
             Command::Evict { node, at_once } => {
                 admit(active, self.evict(node, at_once), Reply::Evict)
             }
-            Command::SetCordon { node, cordon } => write(active, self.set_cordon(node, cordon)),
-            Command::SetRollout { kind, percent } => write(active, self.set_rollout(kind, percent)),
+            Command::SetCordon { node, cordon } => write(serving, self.set_cordon(node, cordon)),
+            Command::SetRollout { kind, percent } => {
+                write(serving, self.set_rollout(kind, percent))
+            }
             Command::Join { nodes } => admit(active, self.join(nodes), Reply::Join),
             Command::Leave => RequestAction::Leave,
             Command::AwaitMajority => RequestAction::Wait(Wait::Majority),

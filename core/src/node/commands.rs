@@ -27,7 +27,7 @@ impl Node {
         if self.requests.wait(request_id).is_some() {
             return self.requests.refuse(request_id, RequestError::DuplicateId);
         }
-        let order = RequestValidator(&self.cluster()).order(command);
+        let order = RequestValidator(&self.cluster()).order(command, self.is_serving());
         match self.begin_request(request_id, timeout, order) {
             Ok(reply) => drop(self.requests.reply(request_id, reply)),
             Err(wait) => {
@@ -36,6 +36,10 @@ impl Node {
                 self.check_requests([request_id]);
             }
         }
+    }
+
+    fn is_serving(&self) -> bool {
+        self.departure.is_serving(&self.cluster(), &self.leasing)
     }
 
     /// Returns `Ok` if the reply is ready, or `Err` with the condition to wait for.
@@ -214,10 +218,11 @@ impl Node {
         }
         for request_id in self.requests.of_child(key) {
             let Some(Wait::Found { spec, .. }) = self.requests.wait(request_id) else { continue };
-            let wait = if self.announcement.presence() == MemberPhase::Active {
-                self.create(key.0, spec.as_ref().clone())
-            } else {
+            // Peers store nothing that a node writes after it has left.
+            let wait = if self.announcement.presence() == MemberPhase::Left {
                 Err(RequestError::Interrupted.into())
+            } else {
+                self.create(key.0, spec.as_ref().clone())
             };
             match wait {
                 Ok(wait) => return self.requests.wait_for(request_id, wait),

@@ -2,13 +2,13 @@
 
 use alloc::vec::Vec;
 
-use crate::api::StartChildError;
+use crate::api::{RequestError, StartChildError};
 use crate::node::cluster::Cluster;
 use crate::node::modes::mode_of_new_child;
 use crate::spec::ChildSpec;
 use crate::supervisor::Creation;
 use crate::types::{ChildId, ChildKey, Generation, HybridClock, MemberId, Scope};
-use crate::wire::entry::{EndedEntry, Key, SpecEntry};
+use crate::wire::entry::{EndedEntry, Key, MemberPhase, SpecEntry};
 
 /// Gives each child that is created on this node a unique id.
 #[derive(Debug, Default)]
@@ -44,6 +44,11 @@ impl Creator {
         cluster.check_own_capacity()?;
         let candidates = cluster.candidates;
         if candidates.cluster_health().is_informed && !candidates.has_code_for(&spec.kind) {
+            // The last node that has the code is leaving. The kind is not to blame.
+            if cluster.presence == MemberPhase::Leaving && cluster.config.kinds.contains(&spec.kind)
+            {
+                return Err(RequestError::NotReady.into());
+            }
             return Err(StartChildError::UnknownKind { kind: spec.kind });
         }
         let me = cluster.me.expect("only a node that has joined accepts children");

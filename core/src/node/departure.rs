@@ -30,10 +30,32 @@ impl Departure {
         self.is_held = is_held;
     }
 
-    /// Returns `true` when the node has handed over all children, and must announce that it has
-    /// left.
-    pub(super) fn finish_handover(&mut self, cluster: &Cluster<'_>, leasing: &Leasing) -> bool {
-        let is_done = self.has_handed_over(cluster, leasing) && !self.is_held;
+    /// Returns whether the node accepts requests that write. A leaving node does until it has
+    /// handed over, so that a method cannot tell that its node is leaving. No such write is lost:
+    /// it precedes the entry that says `Left`, which the peers must acknowledge.
+    pub(super) fn is_serving(&self, cluster: &Cluster<'_>, leasing: &Leasing) -> bool {
+        match cluster.presence {
+            MemberPhase::Active => true,
+            MemberPhase::Leaving => !self.has_handed_over(cluster, leasing),
+            MemberPhase::Bootstrapping | MemberPhase::Left => false,
+        }
+    }
+
+    /// Returns `true` when the node has handed over all children and answered the requests that it
+    /// has accepted, and must announce that it has left.
+    pub(super) fn finish_handover(
+        &mut self,
+        cluster: &Cluster<'_>,
+        leasing: &Leasing,
+        requests: &Requests,
+    ) -> bool {
+        // An exit would leave the outcome of these requests unknown. But one that cannot complete,
+        // for example without a quorum, must not make the leave time out.
+        let has_answered = || {
+            requests.ids(Wait::delays_leave).is_empty()
+                || cluster.supervisor.runs().leave_timer().is_stalled(cluster.now)
+        };
+        let is_done = self.has_handed_over(cluster, leasing) && !self.is_held && has_answered();
         if is_done {
             self.has_ended_leases = leasing.is_needed_as_voter(cluster, &self.unaware(cluster));
         }
@@ -184,7 +206,9 @@ mod tests {
             }
             departure.hold(is_held);
             let cluster = Cluster { presence: MemberPhase::Leaving, ..node.cluster() };
-            assert_eq!(departure.finish_handover(&cluster, &node.leasing), !has_child && !is_held);
+            assert_eq!(departure.is_serving(&cluster, &node.leasing), has_child);
+            let is_done = departure.finish_handover(&cluster, &node.leasing, &node.requests);
+            assert_eq!(is_done, !has_child && !is_held);
             let held_until = departure.held_until(&cluster, &node.leasing, &node.requests);
             assert_eq!(held_until.is_some(), is_held);
         }

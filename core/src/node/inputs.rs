@@ -121,6 +121,7 @@ impl Node {
             self.last_maintenance = self.now;
             self.run_maintenance();
         }
+        self.placement_view.handle_heartbeat(self.now);
         self.leasing.handle_heartbeat(&cluster!(self));
         let can_lease = self.leasing.can_lease(&cluster!(self), self.announcement.can_lease());
         self.supervisor.set_journal_full(self.cluster().reserve_bytes() == 0);

@@ -411,7 +411,12 @@ impl Node {
             }
             SharedKey::GivenUp(scope, child, node) => self.update_given_up((scope, child), node),
             SharedKey::Cordon(node) => {
-                self.placement_view.set_cordon(node, decode(value.as_ref()));
+                self.placement_view.set_cordon(
+                    self.now,
+                    &self.config,
+                    node,
+                    decode(value.as_ref()),
+                );
                 if !self.cluster().is_emptying() && self.me.is_some() {
                     let key = Key::LostStates.encode();
                     self.replication.delete(&key, DeletionReason::Ended.byte());

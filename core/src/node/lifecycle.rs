@@ -209,7 +209,7 @@ impl Node {
     }
 
     pub(super) fn check_leave(&mut self) {
-        if self.departure.finish_handover(&cluster!(self), &self.leasing) {
+        if self.departure.finish_handover(&cluster!(self), &self.leasing, &self.requests) {
             self.write_member(MemberPhase::Left);
         }
         if let Some(reason) = self.departure.exit_reason(&cluster!(self), &self.adoption) {

@@ -43,8 +43,22 @@ impl PlacementView {
         self.has_changed = true;
     }
 
-    pub(super) fn set_cordon(&mut self, node: NodeId, cordon: Option<Cordon>) {
-        self.candidates.restrictions.cordons.set(node, cordon);
+    pub(super) fn set_cordon(
+        &mut self,
+        now: Time,
+        config: &Config,
+        node: NodeId,
+        cordon: Option<Cordon>,
+    ) {
+        let restrictions = &mut self.candidates.restrictions;
+        if restrictions.cordons.contains_key(&node) != cordon.is_some() {
+            restrictions.unsettled.insert(node.clone(), now + config.heartbeat_interval);
+        }
+        restrictions.cordons.set(node, cordon);
+    }
+
+    pub(super) fn handle_heartbeat(&mut self, now: Time) {
+        self.candidates.restrictions.unsettled.retain(|_, until| now < *until);
     }
 
     pub(super) fn set_rollout(&mut self, kind: &Name, percent: Option<u8>) {

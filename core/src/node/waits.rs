@@ -76,6 +76,12 @@ impl Wait {
         Some(*key)
     }
 
+    /// Returns whether a leaving node stays for this request, because it has changed something, or
+    /// is about to.
+    pub(super) fn delays_leave(&self) -> bool {
+        self.child().is_some() || matches!(self, Self::Forwarded { .. } | Self::Written { .. })
+    }
+
     /// Returns the journal and the version that the request waits for.
     pub(super) fn entry(&self) -> Option<(&MemberId, Version)> {
         let (Self::Start { entry: Some((journal, version)), .. }

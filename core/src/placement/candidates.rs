@@ -32,6 +32,9 @@ pub(crate) struct CandidateSet {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Restrictions {
     pub(crate) cordons: Map<NodeId, Cordon>,
+    /// The nodes whose cordon has just changed, each with the time until which other members may
+    /// not know that.
+    pub(crate) unsettled: Map<NodeId, Time>,
     /// The rollouts of new code, by kind of child. Each value is the percentage of that kind's
     /// children that must run the new version of the code.
     pub(crate) rollouts: Map<Blob, u8>,
@@ -174,6 +177,17 @@ impl CandidateSet {
         }
     }
 
+    /// Returns whether another member may still see itself as the owner of a child that belongs on
+    /// `owner`, because of a cordon that has just changed. `key` is the child's place on the ring.
+    pub(crate) fn is_owner_unsettled(&self, now: Time, key: &[u8], owner: &NodeId) -> bool {
+        let unsettled = &self.restrictions.unsettled;
+        if unsettled.values().all(|until| *until <= now) {
+            return false;
+        }
+        let mut rivals = self.ring.candidates(key).take_while(|node| *node != owner).chain([owner]);
+        rivals.any(|node| unsettled.get(node).is_some_and(|until| now < *until))
+    }
+
     /// Returns whether children may have to move off `node`, because it is drained or unfit, or
     /// because a rollout is in progress.
     pub(crate) fn may_end_runs_on(&self, node: &NodeId) -> bool {
@@ -198,8 +212,8 @@ impl CandidateSet {
     ) -> Option<Exclusion> {
         let exclusion = match self.members.get(node)?.fitness_for(kind) {
             Fitness::Fit => return None,
-            Fitness::Doubtful => Exclusion::Doubtful,
-            Fitness::Unfit | Fitness::Blocked | Fitness::Stopping => Exclusion::Unfit,
+            Fitness::Doubtful | Fitness::Blocked => Exclusion::Doubtful,
+            Fitness::Unfit | Fitness::Stopping | Fitness::Hung => Exclusion::Unfit,
         };
         let is_alternative = |(other, member): (&NodeId, &MemberEntry)| {
             member.fitness_for(kind) == Fitness::Fit && is_able(other)

@@ -11,7 +11,7 @@ use crate::types::{LawViolation, NodeId};
 ///
 /// * `exclusive`: at most one side has a quorum.
 /// * `available`: under [`Quorum::Uniform`], one side has a quorum if the rule counts any members,
-///   and all of them were up before the partition.
+///   all of them were up before the partition, and none was joining.
 ///
 /// # Errors
 ///
@@ -30,7 +30,9 @@ pub fn check_split(
         format_args!("{side:?} has {inside:?}, and the rest has {outside:?}"),
     )?;
     let whole = quorum.tally(members, voters);
-    let must_continue = quorum == Quorum::Uniform && 0 < whole.of && whole.up == whole.of;
+    let is_settled = members.iter().all(|(_, member)| !member.is_joining());
+    let must_continue =
+        quorum == Quorum::Uniform && is_settled && 0 < whole.of && whole.up == whole.of;
     LawViolation::unless(
         !must_continue || inside.is_met || outside.is_met,
         "available",

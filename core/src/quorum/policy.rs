@@ -7,8 +7,8 @@ use crate::types::{Map, NodeId};
 
 /// The rule by which a node decides whether it has a quorum.
 ///
-/// A member is up if it sends heartbeats, has finished joining and is not leaving. Silent and
-/// joining members are not up, but count towards the total number of members. The total excludes
+/// A member is up if it sends heartbeats, has finished joining and is not leaving. Silent members
+/// are not up, but count towards the total number of members. The total excludes
 /// members that have left, were evicted, or were forgotten by this node
 /// ([`Config::forget_after`](crate::Config::forget_after)). The total also excludes
 /// [clients](crate::Role::Client). If an operator has set a list of allowed members, the total
@@ -31,7 +31,12 @@ pub enum Quorum {
     /// number of remaining members is even, the rule also ignores the one with the lowest node id,
     /// to prevent a tie.
     ///
-    /// After a network partition into two sides, exactly one side has a quorum. In a cluster of two
+    /// The rule ignores a joining member for as long as that is heard, so adding nodes never costs
+    /// a quorum. One that is silent counts, because it may finish joining on the other side of a
+    /// partition.
+    ///
+    /// After a network partition into two sides, at most one side has a quorum, and exactly one
+    /// once no member is joining. In a cluster of two
     /// members, the member with the higher node id has a quorum on its own. If this member fails,
     /// no children run. `Uniform` corresponds to Horde's `UniformQuorumDistribution`.
     Uniform,
@@ -73,8 +78,8 @@ impl Observation {
         Self { is_reachable: false, is_suspect: false, ..self }
     }
 
-    /// Marks a member that is still copying the state of the cluster. [`Quorum::Uniform`] counts it
-    /// in the total, but not as up.
+    /// Marks a member that is still copying the state of the cluster. [`Quorum::Uniform`] ignores
+    /// it, unless it is down.
     pub const fn joining(self) -> Self {
         Self { is_ready: false, ..self }
     }
@@ -88,6 +93,10 @@ impl Observation {
     /// ignores it.
     pub const fn uncounted(self) -> Self {
         Self { counts: false, ..self }
+    }
+
+    pub(super) const fn is_joining(self) -> bool {
+        !self.is_ready
     }
 
     /// Returns whether the member is [suspect](Self::SUSPECT).
@@ -120,30 +129,36 @@ impl Quorum {
     /// Only [`Quorum::Voters`] reads `voters`, and is never met without them. A voter that is
     /// missing from `members` is down. Takes O(n log n) time for n members.
     pub fn tally(self, members: &[(NodeId, Observation)], voters: Option<&Voters>) -> Tally {
-        let members: Map<NodeId, Observation> = members.iter().cloned().collect();
+        let mut members: Map<NodeId, Observation> = members.iter().cloned().collect();
+        let (up, of) = self.count(&members, voters);
+        for member in members.values_mut().filter(|member| member.is_suspect) {
+            *member = member.down();
+        }
+        let (alive, all) = self.count(&members, voters);
+        Tally { is_met: of < 2 * up, is_met_without_suspects: all < 2 * alive, up, of }
+    }
+
+    /// Returns how many of the members that the rule counts are up, and how many it counts.
+    fn count(self, members: &Map<NodeId, Observation>, voters: Option<&Voters>) -> (usize, usize) {
         match self {
             Self::Voters => {
                 let nodes = voters.into_iter().flat_map(|voters| &voters.nodes);
-                majority(nodes.map(|node| members.get(node).copied().unwrap_or(Observation::DOWN)))
+                let is_up = |node: &&NodeId| members.get(*node).is_some_and(|it| it.is_reachable);
+                (nodes.clone().filter(is_up).count(), nodes.count())
             }
             Self::Uniform => {
-                let staying = members.values().filter(|member| member.counts && !member.is_leaving);
+                // Each side of a partition leaves out only its own joining members, and counts
+                // those of the other side against itself. So both cannot have a majority.
+                let staying = members.values().filter(|member| {
+                    let is_arriving = member.is_reachable && !member.is_ready;
+                    member.counts && !member.is_leaving && !is_arriving
+                });
                 let is_even = staying.clone().count().is_multiple_of(2);
                 let counted = staying.skip(usize::from(is_even));
-                majority(
-                    counted.map(|member| if member.is_ready { *member } else { member.down() }),
-                )
+                (counted.clone().filter(|member| member.is_reachable).count(), counted.count())
             }
         }
     }
-}
-
-/// Counts whether more than half of `members` are up.
-fn majority(members: impl Iterator<Item = Observation> + Clone) -> Tally {
-    let total = members.clone().count();
-    let up = members.clone().filter(|member| member.is_reachable).count();
-    let alive = members.filter(|member| member.is_reachable && !member.is_suspect).count();
-    Tally { is_met: total < 2 * up, is_met_without_suspects: total < 2 * alive, up, of: total }
 }
 
 #[cfg(test)]
@@ -158,13 +173,14 @@ mod tests {
     use Quorum::Uniform;
 
     /// Applies `quorum` to members, of which the first five are voters. Each letter is a member:
-    /// `u`p, `s`uspect, `d`own, `j`oining, `l`eaving, `g`one silent while leaving, or a `c`lient.
+    /// `u`p, `s`uspect, `d`own, `j`oining, `m`issing while joining, `l`eaving, `g`one silent while
+    /// leaving, or a `c`lient.
     fn tally(quorum: Quorum, members: &str) -> Tally {
         let nodes = Vec::from_iter(('a'..='z').take(members.len()).flat_map(NodeId::new));
         let seen = members.chars().map(|is| Observation {
-            is_reachable: !matches!(is, 'd' | 'g'),
+            is_reachable: !matches!(is, 'd' | 'g' | 'm'),
             is_suspect: is == 's',
-            is_ready: is != 'j',
+            is_ready: !matches!(is, 'j' | 'm'),
             is_leaving: matches!(is, 'l' | 'g'),
             counts: is != 'c',
         });
@@ -184,7 +200,9 @@ mod tests {
             (Uniform, "dd", (false, 0, 1)),
             (Uniform, "uudd", (false, 1, 3)),
             (Uniform, "dduu", (true, 2, 3)),
-            (Uniform, "ujj", (false, 1, 3)),
+            (Uniform, "uuujjjj", (true, 3, 3)),
+            (Uniform, "uuummmm", (false, 3, 7)),
+            (Uniform, "uddjj", (false, 1, 3)),
             (Uniform, "ull", (true, 1, 1)),
             (Uniform, "cud", (false, 0, 1)),
             (Quorum::Voters, "cud", (true, 2, 3)),
@@ -226,6 +244,20 @@ mod tests {
             let all_leave = members.iter().all(|(_, leaves)| *leaves);
             prop_assert_eq!(met(Uniform), usize::from(!all_leave));
             prop_assert!(met(Quorum::Voters) <= 1);
+        }
+
+        /// The other side may not know yet that a member has finished joining.
+        #[test]
+        fn joining_members_never_give_both_sides_a_quorum(
+            members in vec((any::<bool>(), 0..3_usize), 2..12),
+        ) {
+            let has_quorum = |side| {
+                let seen = members.iter().map(|&(at, progress)| {
+                    if at == side { ['j', 'u', 'u'][progress] } else { ['m', 'm', 'd'][progress] }
+                });
+                tally(Uniform, &String::from_iter(seen)).is_met
+            };
+            prop_assert!(!(has_quorum(true) && has_quorum(false)));
         }
 
         /// If a quorum is met without the suspect members, it is still met after any of them go

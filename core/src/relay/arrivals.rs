@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 use core::mem;
+use core::time::Duration;
 
 use crate::api::transport::TransportEvent;
 use crate::relay::packet::{Body, Packet};
@@ -14,11 +15,12 @@ impl Relay {
     pub fn handle_event(&mut self, now: Time, event: TransportEvent) {
         match &event {
             TransportEvent::Connected { peer } => {
-                self.remove_tunnels(now, |tunnel| tunnel.peer == *peer);
-                let contact = self.contact_mut(peer);
-                contact.is_neighbour = true;
-                contact.hear(now);
+                if !self.accept_session(now, peer) {
+                    return;
+                }
             }
+            TransportEvent::Disconnected { peer } if self.refused.remove(peer) => return,
+            TransportEvent::Frame { peer, .. } if self.refused.contains(peer) => return,
             TransportEvent::Disconnected { peer } => return self.handle_disconnected(now, peer),
             TransportEvent::Frame { peer, frame } if Packet::is_in(frame) => {
                 return self.handle_packet(now, peer, frame);
@@ -34,10 +36,34 @@ impl Relay {
         self.report(event);
     }
 
+    /// Lets a direct session replace the tunnels to `peer`, or else closes it and returns `false`.
+    fn accept_session(&mut self, now: Time, peer: &NodeId) -> bool {
+        let has_tunnel = self.tunnels.values().any(|tunnel| tunnel.peer == *peer);
+        let contact = self.contacts.get_or_default(peer.clone());
+        if has_tunnel && contact.hold.is_active(now) {
+            contact.is_dialled = false;
+            contact.owes_dial = true;
+            self.refused.insert(peer.clone());
+            self.commands.push_back(RelayCommand::Disconnect(peer.clone()));
+            return false;
+        }
+        if has_tunnel {
+            contact.hold.handle_return(now, self.failure_timeout);
+        }
+        self.remove_tunnels(now, |tunnel| tunnel.peer == *peer);
+        let contact = self.contact_mut(peer);
+        contact.is_neighbour = true;
+        contact.owes_dial = false;
+        contact.is_dialled = false;
+        contact.hear(now);
+        true
+    }
+
     pub(super) fn handle_tunnel_event(&mut self, now: Time, event: TransportEvent) {
         self.report(event.clone());
         if let TransportEvent::Connected { peer } = event {
             assert!(!self.is_neighbour(&peer), "a peer has one session at a time");
+            self.contact_mut(&peer).owes_dial = false;
             self.events.push_back(RelayEvent::Relayed { peer });
         } else if let TransportEvent::Disconnected { peer } = event {
             let contact = self.contacts.get_or_default(peer.clone());
@@ -88,7 +114,7 @@ impl Relay {
             }
             return;
         }
-        if let Body::Open(_) = body {
+        if let Body::Open(..) = body {
             self.contact_mut(target).carried.insert(origin.clone());
             self.contact_mut(origin).carried.insert(target.clone());
         }
@@ -109,20 +135,24 @@ impl Relay {
                 self.send_packet(carrier, peer, Body::Echo(sent))
             }
             Body::Echo(sent) if sent <= now => self.handle_echo(now, carrier, peer, sent),
-            Body::Open(id) if peer != carrier && self.accepts_tunnel(now, peer, id) => {
+            Body::Open(id, hold) if peer != carrier && self.accepts_tunnel(now, peer, id, hold) => {
+                // If both ends open a tunnel at once, both take the longer hold.
+                let is_opening = self.tunnels.values().any(|it| it.peer == *peer && it.is_dialer);
+                let own =
+                    if is_opening { self.contacts[peer].hold.length() } else { Duration::ZERO };
                 let tunnel = Tunnel {
                     peer: peer.clone(),
                     carrier: carrier.clone(),
                     is_dialer: false,
                     early: Vec::new(),
                 };
-                self.open(now, id, tunnel);
+                self.open(now, id, tunnel, hold.max(own));
             }
             Body::Data(id, bytes) if is_known(id) => self.handle_data(now, peer, id, &bytes),
             Body::Data(id, _) => self.send_packet(carrier, peer, Body::Close(id)),
             Body::Close(id) if is_known(id) => self.remove_tunnel(now, id),
             Body::Unreachable => self.remove_tunnels(now, is_on_route),
-            Body::Probe(_) | Body::Echo(_) | Body::Open(_) | Body::Close(_) => (),
+            Body::Probe(_) | Body::Echo(_) | Body::Open(..) | Body::Close(_) => (),
         }
     }
 
@@ -151,17 +181,15 @@ impl Relay {
         self.remove_tunnels(now, |tunnel| tunnel.peer == *peer);
         let id = self.random.draw();
         if !self.tunnels.contains_key(&id) {
-            self.send_packet(carrier, peer, Body::Open(id));
-            self.open(
-                now,
-                id,
-                Tunnel {
-                    peer: peer.clone(),
-                    carrier: carrier.clone(),
-                    is_dialer: true,
-                    early: Vec::new(),
-                },
-            );
+            let hold = self.contacts[peer].hold.next_length(now, self.failure_timeout);
+            self.send_packet(carrier, peer, Body::Open(id, hold));
+            let tunnel = Tunnel {
+                peer: peer.clone(),
+                carrier: carrier.clone(),
+                is_dialer: true,
+                early: Vec::new(),
+            };
+            self.open(now, id, tunnel, hold);
         }
     }
 
@@ -181,11 +209,12 @@ impl Relay {
     }
 
     /// Returns whether `peer` may open the tunnel `id`. The peer must be a member that is up, and a
-    /// tunnel never replaces a working session.
-    fn accepts_tunnel(&self, now: Time, peer: &NodeId, id: u64) -> bool {
+    /// tunnel never replaces a working session. With a `hold`, the peer refuses any direct one.
+    fn accepts_tunnel(&self, now: Time, peer: &NodeId, id: u64, hold: Duration) -> bool {
         self.is_up(peer)
             && !self.tunnels.contains_key(&id)
             && (!self.has_session(peer)
+                || !hold.is_zero() && self.is_neighbour(peer)
                 || self.contacts[peer].is_missed(now, self.heartbeat_interval))
     }
 

@@ -13,9 +13,11 @@
 //! 3. **Carry.** A tunnel is an ordinary [connection](crate::connection), with the same handshake,
 //!    records and flow control. Nothing is retransmitted: after a lost packet, the next record
 //!    fails its checksum, which ends the session. Encryption is per hop, not end to end.
-//! 4. **Replace.** Both ends keep dialling each other, and a new direct session ends the tunnel.
+//! 4. **Replace.** Both ends keep dialling each other, and a new direct session ends the tunnel,
+//!    unless the link [keeps stalling](hold).
 
 mod arrivals;
+mod hold;
 mod packet;
 
 use alloc::collections::VecDeque;
@@ -29,6 +31,7 @@ use crate::connection::connections::{ConnectionOutput, Connections, Origin};
 use crate::connection::crypto::entropy::EntropySource;
 use crate::connection::crypto::keyring::Keyring;
 use crate::connection::queue::SendQueue;
+use crate::relay::hold::Hold;
 use crate::relay::packet::{Body, LANE, Packet};
 use crate::types::{Address, Blob, Map, NodeId, Random, Set, Sort as _, Time};
 use crate::wire::Greeting;
@@ -96,6 +99,9 @@ pub struct Relay {
     /// The peers whose tunnel has ended, although the node may not know that yet. Sends to them
     /// fail, so that frames meant for the old session cannot leak into the next one.
     ending: Set<NodeId>,
+    /// The peers whose direct session is being closed because of a [`Hold`]. The node never learns
+    /// of these sessions.
+    refused: Set<NodeId>,
     /// The outgoing packets for each neighbour. They are queued here because other traffic can fill
     /// the transport's send queue.
     backlog: Map<NodeId, SendQueue>,
@@ -117,6 +123,9 @@ struct Contact {
     is_neighbour: bool,
     /// Whether the relay has dialled `address` since the tunnel opened.
     is_dialled: bool,
+    /// Whether a refused session has ended the node's dial, and no other session has begun since.
+    owes_dial: bool,
+    hold: Hold,
     /// The last sign of life: a new direct session, a control frame, or data from a tunnel. Also
     /// reset when the member comes up or goes down.
     heard: Time,
@@ -185,6 +194,7 @@ impl Relay {
             tunnels: Map::new(),
             connections,
             ending: Set::new(),
+            refused: Set::new(),
             backlog: Map::new(),
             echoed: Time::ZERO,
             next_round: Time::ZERO,
@@ -196,7 +206,7 @@ impl Relay {
 
     /// Returns whether this node is an end of a tunnel. If not, its frames can bypass the relay.
     pub fn has_tunnels(&self) -> bool {
-        !self.tunnels.is_empty() || !self.ending.is_empty()
+        !self.tunnels.is_empty() || !self.ending.is_empty() || !self.refused.is_empty()
     }
 
     /// Returns whether any frames are queued, waiting for the transport or for a tunnel's
@@ -340,10 +350,16 @@ impl Relay {
         self.settle(now);
         self.contacts.retain(|node, contact| {
             let is_relayed = self.connections.session_of(node).is_some();
-            if is_relayed && !mem::replace(&mut contact.is_dialled, true) {
+            let wants_session = if is_relayed {
+                contact.hold.dial_at(self.failure_timeout) <= now
+            } else {
+                contact.owes_dial && self.tunnels.values().all(|tunnel| tunnel.peer != *node)
+            };
+            if wants_session && !mem::replace(&mut contact.is_dialled, true) {
                 self.commands.extend(contact.address.clone().map(RelayCommand::Dial));
             }
-            contact.status.is_some() || contact.is_neighbour || is_relayed
+            let is_owed = contact.owes_dial && !contact.is_dialled;
+            contact.status.is_some() || contact.is_neighbour || is_relayed || is_owed
         });
         self.search(now);
     }
@@ -392,10 +408,12 @@ impl Relay {
     }
 
     /// Ends a silent direct session with the peer, and begins the handshake in a new tunnel.
-    fn open(&mut self, now: Time, id: u64, tunnel: Tunnel) {
+    fn open(&mut self, now: Time, id: u64, tunnel: Tunnel, hold: Duration) {
         if self.is_neighbour(&tunnel.peer) {
             self.commands.push_back(RelayCommand::Disconnect(tunnel.peer.clone()));
         }
+        let failure_timeout = self.failure_timeout;
+        self.contact_mut(&tunnel.peer).hold.begin(now, hold, failure_timeout);
         // Each end opens one tunnel at a time.
         self.remove_tunnels(now, |other| {
             other.peer == tunnel.peer && other.is_dialer == tunnel.is_dialer

@@ -2,6 +2,8 @@
 
 use alloc::vec::Vec;
 
+use core::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode, encode_onto};
@@ -32,7 +34,8 @@ pub(super) enum Body {
     Probe(Time),
     /// Answers a probe. Contains the probe's send time.
     Echo(Time),
-    Open(u64),
+    /// Opens a tunnel with this id, which no direct session may replace for this long.
+    Open(u64, Duration),
     /// The next bytes of the connection.
     Data(u64, Blob),
     Close(u64),

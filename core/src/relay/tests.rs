@@ -23,6 +23,8 @@ struct Host {
     now: Time,
     /// Whether the bulk lanes of the transport are full.
     is_full: bool,
+    /// The peer whose direct sessions open, but deliver nothing, as with a wrong MTU.
+    stalled: Option<NodeId>,
     actions: Vec<Action<Self>>,
 }
 
@@ -107,6 +109,7 @@ impl Machine for Host {
         let event = match signal {
             Signal::Connected(peer) => TransportEvent::Connected { peer },
             Signal::Disconnected(peer) => TransportEvent::Disconnected { peer },
+            Signal::Frame(peer, _) if self.stalled.as_ref() == Some(&peer) => return,
             Signal::Frame(peer, (_, frame)) => TransportEvent::Frame { peer, frame },
             Signal::Refused(_) | Signal::Tick => return,
         };
@@ -160,6 +163,7 @@ fn cluster(seed: u64, size: usize, period: Duration) -> Network<Host> {
             next_frames: Time::from_millis(net.random.below(100)),
             now: Time::ZERO,
             is_full: false,
+            stalled: None,
             actions: Vec::new(),
         };
         net.add(number, id(number), host);
@@ -214,6 +218,72 @@ fn direct_session_replaces_the_tunnel_once_after_a_repair() {
         assert_all_arrives(&mut net, 1, 0);
         assert_idle(&mut net);
         assert_eq!(net.log.len(), 2, "each end reports the end of the tunnel");
+    }
+}
+
+#[test]
+fn link_that_keeps_stalling_does_not_replace_the_tunnel_until_it_is_repaired() {
+    for seed in 0..16 {
+        let mut net = cluster(seed, 3, SECOND / 2);
+        net[0].stalled = Some(id(1));
+        net[1].stalled = Some(id(0));
+        net.run_for(180 * SECOND);
+        let seconds = Set::from_iter(net.log.iter().map(|(at, ..)| at.since(Time::ZERO).as_secs()));
+        assert!(seconds.len() <= 12, "sessions have ended in the seconds {seconds:?}");
+        net.log.clear();
+        net.run_for(240 * SECOND);
+        assert_all_arrives(&mut net, 0, 1);
+        assert_eq!(net.log, []);
+
+        net[0].stalled = None;
+        net[1].stalled = None;
+        net.run_for(240 * SECOND);
+        assert_idle(&mut net);
+        assert_eq!(net.log.len(), 2, "each end reports the end of the tunnel");
+    }
+}
+
+#[test]
+fn link_that_is_cut_again_and_again_returns_at_once_each_time() {
+    let mut net = cluster(0, 3, SECOND / 2);
+    for _ in 0..4 {
+        net.cut_link(0, 1);
+        net.run_for(5 * SECOND);
+        net.heal();
+        net.run_for(3 * SECOND);
+        assert_idle(&mut net);
+    }
+}
+
+/// Only the host 0 remembers the stalls, as if the host 1 had restarted.
+#[test]
+fn ends_with_different_holds_return_to_a_repaired_link() {
+    for seed in 0..16 {
+        let mut net = cluster(seed, 3, SECOND / 2);
+        net[0].stalled = Some(id(1));
+        net[1].stalled = Some(id(0));
+        net.run_for(60 * SECOND);
+        net[0].stalled = None;
+        net[1].stalled = None;
+        net[1].relay.contact_mut(&id(0)).hold = Hold::default();
+        net.run_for(120 * SECOND);
+        assert_idle(&mut net);
+    }
+}
+
+#[test]
+fn held_link_takes_over_if_the_carrier_dies() {
+    for seed in 0..16 {
+        let mut net = cluster(seed, 3, SECOND / 2);
+        net[0].stalled = Some(id(1));
+        net[1].stalled = Some(id(0));
+        net.run_for(60 * SECOND);
+        net[0].stalled = None;
+        net[1].stalled = None;
+        net.kill(2);
+        net.run_for(SECOND);
+        assert!(net.has_session(0, 1));
+        assert_all_arrives(&mut net, 0, 1);
     }
 }
 
@@ -324,7 +394,7 @@ fn session_passes_through_one_member_only() {
 #[test]
 fn forger_displaces_no_working_session_and_admits_no_stranger() {
     let mut net = cluster(0, 3, SECOND / 2);
-    for body in [Body::Open(1), Body::Echo(net.now)] {
+    for body in [Body::Open(1, Duration::ZERO), Body::Echo(net.now)] {
         forge(&mut net, 1, 0, body.clone());
         forge(&mut net, 9, 0, body);
     }
@@ -348,7 +418,7 @@ fn forged_tunnel_ends_when_the_link_works() {
     net.freeze(2);
     net.disconnect(0, 1);
     for tunnel in 0..1_500 {
-        forge(&mut net, 1, 0, Body::Open(tunnel));
+        forge(&mut net, 1, 0, Body::Open(tunnel, Duration::ZERO));
         assert!(0 < tunnel || net[0].relay.has_tunnels());
         net.run_for(MS);
     }
@@ -403,7 +473,13 @@ fn sessions_keep_their_contract_under_random_faults() {
             net.run_for(10 * MS);
         }
         (0..4).for_each(|number| net[number].is_full = false);
+        // A link that has failed again and again can still be held.
+        let deadline = net.now + 800 * SECOND;
         net.run_for(5 * SECOND);
+        while net.now < deadline && net.machines().any(|(_, host)| host.relay.has_tunnels()) {
+            net.run_for(5 * SECOND);
+        }
+        net.run_for(2 * SECOND);
         assert_idle(&mut net);
         for (low, high) in pairs(4) {
             assert_all_arrives(&mut net, low, high);

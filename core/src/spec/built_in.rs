@@ -9,12 +9,16 @@
 //!    `sim/world/src/fuzz/spec.rs`.
 //! 4. Update the listing of the API with `ORDU_BLESS=1 .ci/long api`.
 
+use alloc::vec::Vec;
 use core::iter::repeat_with;
 use core::mem;
 
 use crate::spec::placement::Placement;
 use crate::spec::strategy::{BUILT_IN_NAMES, Candidate, Choice, PlacementStrategy};
 use crate::types::{Map, Random, hash64, hash64_seeded};
+
+/// The largest set that [`Placement::Even`] spreads exactly. Higher numbers wrap around.
+const EVEN_MAX: u32 = 1_024;
 
 impl PlacementStrategy for Placement {
     fn name(&self) -> &str {
@@ -40,10 +44,13 @@ impl PlacementStrategy for Placement {
                 choice.able().find(|candidate| has_capacity(candidate))
             }
             Self::Spread { label } => choose_apart(choice, label.as_deref()),
-            Self::Even { number, count } if choice.affinities.len() == *count as usize => {
+            Self::Even { number, count: Some(count) }
+                if choice.affinities.len() == *count as usize =>
+            {
                 choose_by_affinity(choice, *number)
             }
-            Self::Even { number, count } => choose_in_turns(choice, *number, *count),
+            Self::Even { number, count: Some(count) } => choose_in_turns(choice, *number, *count),
+            Self::Even { number, count: None } => choose_in_order(choice, *number),
             Self::User(_) => None,
         }
     }
@@ -64,8 +71,8 @@ impl PlacementStrategy for Placement {
 
 /// Lets the members take turns to draw a free place of the set, until one draws `number`.
 fn choose_in_turns<'a>(choice: &Choice<'a>, number: u32, count: u32) -> Option<&'a Candidate<'a>> {
-    let mut is_free = [true; 1_024];
-    let count = u64::from(count).clamp(1, 1_024);
+    let mut is_free = [true; EVEN_MAX as usize];
+    let count = u64::from(count.clamp(1, EVEN_MAX));
     let wanted = u64::from(number).checked_rem(count)?;
     let kind = hash64(choice.spec.kind.as_bytes());
     let seed = |candidate: &Candidate<'_>| hash64_seeded(candidate.node.as_str().as_bytes(), kind);
@@ -83,6 +90,24 @@ fn choose_in_turns<'a>(choice: &Choice<'a>, number: u32, count: u32) -> Option<&
         }
         turns.insert((turn.saturating_add(pace(member)), seed), (member, random));
     }
+}
+
+/// Deals out the numbers from 0 to `wanted`, each to a member that is furthest below its share. So
+/// the result does not depend on the size of the set. Rendezvous hashing (Thaler and Ravishankar,
+/// 1998) breaks ties. Takes O(`wanted` × members) time.
+fn choose_in_order<'a>(choice: &Choice<'a>, wanted: u32) -> Option<&'a Candidate<'a>> {
+    let kind = hash64(choice.spec.kind.as_bytes());
+    let seed = |member: &Candidate<'_>| hash64_seeded(member.node.as_str().as_bytes(), kind);
+    let mut turns = Vec::from_iter(choice.able().map(|it| (pace(it), seed(it), it)));
+    let mut chosen = None;
+    for number in 0..=wanted % EVEN_MAX {
+        let score = |seed: u64| hash64_seeded(&number.to_be_bytes(), seed);
+        let (turn, _, member) =
+            turns.iter_mut().min_by_key(|(turn, seed, _)| (*turn, score(*seed)))?;
+        *turn = turn.saturating_add(pace(member));
+        chosen = Some(*member);
+    }
+    chosen
 }
 
 /// Like [`choose_in_turns`], but a member keeps drawing from one group until that is empty, and
@@ -164,7 +189,6 @@ fn points(candidate: &Candidate<'_>) -> u64 {
 #[cfg(test)]
 mod tests {
     use alloc::format;
-    use alloc::vec::Vec;
 
     use proptest::prelude::*;
 
@@ -218,7 +242,8 @@ mod tests {
             affinities,
             ..Choice::new(ChildId::from_bytes([1; 16]), &spec, &members, &nodes[0])
         };
-        let owner = |number| Placement::Even { number, count: 256 }.choose(&choice).unwrap().node;
+        let owner =
+            |number| Placement::Even { number, count: Some(256) }.choose(&choice).unwrap().node;
         let owners = Vec::from_iter((0..256).map(owner));
         for node in &nodes {
             assert_eq!(owners.iter().filter(|owner| **owner == node).count(), 16);
@@ -232,6 +257,7 @@ mod tests {
             Just(Placement::Ring),
             Just(Placement::Random),
             (0..300_u16).prop_map(Placement::bounded),
+            (0..2_000_u32).prop_map(Placement::even),
             Just(Placement::spread()),
             Just(Placement::spread_over("zone")),
         ]
@@ -263,6 +289,18 @@ mod tests {
             let total = able.iter().map(|&number| rows[number].1).sum::<usize>() + 1;
             let bound = (total * usize::from(percent)).div_ceil(able.len().max(1) * 100);
             prop_assert!(chosen.is_none_or(|chosen| rows[chosen].1 < bound));
+        }
+
+        #[test]
+        fn pool_of_any_size_is_even(size in 1..40_u32, rows in rows()) {
+            let (_, able) = choose(&Placement::Ring, &rows, 0);
+            let mut counts = Map::from_iter(able.into_iter().map(|member| (member, 0)));
+            let owner = |number| choose(&Placement::even(number), &rows, 0).0;
+            for owner in (0..size).filter_map(owner) {
+                *counts.get_mut(&owner).unwrap() += 1;
+            }
+            let most = counts.values().max().unwrap_or(&0);
+            prop_assert!(counts.values().all(|count| most - count <= 1), "{counts:?}");
         }
 
         #[test]

@@ -50,14 +50,15 @@ pub enum Placement {
     /// The user-defined strategy with this name. The child runs only on members that have
     /// registered a strategy with this name.
     User(String),
-    /// For the child `number` of a fixed set of up to 1,024, such as shards. Each member gets its
-    /// exact share of the set, by its weight. A change of the members moves somewhat more children
-    /// than with `Ring`. The table is that of Maglev (Eisenbud et al., 2016).
+    /// For the child `number` of a set of up to 1,024, such as a pool of workers. Each member gets
+    /// its exact share of the set, by its weight. A change of the members moves more children than
+    /// with `Ring`.
     Even {
         /// The position of the child in the set, from 0.
         number: u32,
-        /// The size of the set.
-        count: u32,
+        /// The size of the set, if it never changes, as with shards. Fewer children then move when
+        /// the members change. The table is that of Maglev (Eisenbud et al., 2016).
+        count: Option<u32>,
     },
 }
 
@@ -65,6 +66,12 @@ impl Placement {
     /// Returns [`Bounded`](Self::Bounded) with the given `percent`. 125 is a usual value.
     pub const fn bounded(percent: u16) -> Self {
         Self::Bounded { percent }
+    }
+
+    /// Returns [`Even`](Self::Even) for a set that can grow and shrink. For any `n`, the children
+    /// of one kind with the numbers below `n` are spread evenly, so a change of `n` moves none.
+    pub const fn even(number: u32) -> Self {
+        Self::Even { number, count: None }
     }
 
     /// Returns [`Spread`](Self::Spread) without a label.

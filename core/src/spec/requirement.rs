@@ -99,17 +99,25 @@ pub enum Fitness {
     Doubtful,
     /// Its children move away, as in a drain.
     Unfit,
-    /// Like `Unfit`, because no task runs on the member's runtime. Such a member cannot answer
+    /// Like `Doubtful`, because no task runs on the member's runtime. Such a member cannot answer
     /// questions about its health, so its peers report that for it.
     Blocked,
     /// Like `Unfit`, because the member is finishing its work, and will then leave.
     Stopping,
+    /// Like `Unfit`, because the member has been `Blocked` for longer than a method of the kind may
+    /// take.
+    Hung,
 }
 
 impl Fitness {
     /// Returns whether the member's children move away.
     pub const fn is_unfit(self) -> bool {
-        matches!(self, Self::Unfit | Self::Blocked | Self::Stopping)
+        matches!(self, Self::Unfit | Self::Stopping | Self::Hung)
+    }
+
+    /// Returns whether no task runs on the member's runtime.
+    pub const fn is_blocked(self) -> bool {
+        matches!(self, Self::Blocked | Self::Hung)
     }
 
     pub(crate) fn find(by_kind: &[(String, Self)], kind: &str) -> Self {

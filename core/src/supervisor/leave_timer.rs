@@ -30,7 +30,7 @@ impl LeaveTimer {
     }
 
     /// Returns whether the leave has made no progress for half of its timeout.
-    pub(super) fn is_stalled(&self, now: Time) -> bool {
+    pub(crate) fn is_stalled(&self, now: Time) -> bool {
         self.timeout() / 2 <= now.since(self.progress_at)
     }
 

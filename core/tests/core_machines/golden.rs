@@ -179,7 +179,7 @@ fn data_frames() -> [Blob; 8] {
 
     let (_, call) = a.call(&process, &info, AnswerWhen::Handled, b"xyz", "call");
     let send = a.send(&process, b"xyz");
-    let publish = a.publish(me, &group, b"xyz");
+    let publish = a.publish((me, 7), &group, b"xyz");
     let (key, monitor) = a.monitor(&process, "monitor");
     let (_, forget) = a.cancel(key).unwrap();
 

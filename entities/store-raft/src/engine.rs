@@ -15,7 +15,8 @@ pub(crate) trait Volume: Send + Sync {
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
 
-    /// Writes a whole file, atomically and durably. Earlier directory entries become durable too.
+    /// Writes a whole file, atomically and durably. Earlier directory entries become durable
+    /// first, so the content can refer to them.
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
     /// Creates the file if it is missing.

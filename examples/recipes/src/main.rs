@@ -11,6 +11,7 @@ mod daily_job;
 mod existing_code;
 mod fan_out;
 mod index_entity;
+mod pool;
 mod provider_limit;
 mod room;
 mod saga;
@@ -24,10 +25,11 @@ use std::process::ExitCode;
 
 type Main = fn() -> Result<(), Box<dyn Error>>;
 
-const RECIPES: [(&str, Main); 13] = [
+const RECIPES: [(&str, Main); 14] = [
     ("existing-code", existing_code::main),
     ("singleton", singleton::main),
     ("worker-per-device", worker_per_device::main),
+    ("pool", pool::main),
     ("transfer", transfer::main),
     ("saga", saga::main),
     ("approval", approval::main),

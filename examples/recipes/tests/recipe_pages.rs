@@ -36,6 +36,7 @@ fn programs_that_end_print_what_their_pages_show() {
         "existing-code",
         "singleton",
         "worker-per-device",
+        "pool",
         "transfer",
         "saga",
         "approval",

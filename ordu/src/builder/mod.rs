@@ -249,7 +249,8 @@ impl NodeBuilder {
     /// Adds addresses of members, through which the node joins the cluster.
     ///
     /// The node starts a new cluster if it has no seeds, or if no seed answers within the failure
-    /// timeout.
+    /// timeout. It keeps dialling the seeds that it does not reach, with a backoff of up to 2 s.
+    /// The list may include the node itself, even as its only entry.
     pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         for seed in seeds.into_iter().map(Into::into) {
             let address = self.valid(format!("seed address {seed:?}"), Address::new(seed.as_str()));

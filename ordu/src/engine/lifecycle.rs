@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use ordu_core::{BootstrapProgress, ExitReason, LeaveError, Time};
@@ -33,8 +34,8 @@ pub(crate) struct Lifecycle {
     phase: Mutex<Phase>,
     /// Whether the phase is [`Phase::Ready`], for callers that need nothing else.
     is_ready: AtomicBool,
-    /// Whether no task has run on the runtime of the processes for the failure timeout.
-    is_blocked: AtomicBool,
+    /// How long no task has run on the runtime of the processes, once that is the failure timeout.
+    blocked_for: Mutex<Option<Duration>>,
     changed: Notify,
     progress: Mutex<Option<BootstrapProgress>>,
     leave_loss: Mutex<Option<LeaveError>>,
@@ -47,7 +48,7 @@ impl Lifecycle {
             scheduler,
             phase: Mutex::default(),
             is_ready: AtomicBool::default(),
-            is_blocked: AtomicBool::default(),
+            blocked_for: Mutex::default(),
             changed: Notify::default(),
             progress: Mutex::default(),
             leave_loss: Mutex::default(),
@@ -64,12 +65,15 @@ impl Lifecycle {
     }
 
     pub(crate) fn is_blocked(&self) -> bool {
-        self.is_blocked.load(Ordering::Acquire)
+        self.blocked_for().is_some()
     }
 
-    /// Returns the previous value.
-    pub(crate) fn set_blocked(&self, is_blocked: bool) -> bool {
-        self.is_blocked.swap(is_blocked, Ordering::AcqRel)
+    pub(crate) fn blocked_for(&self) -> Option<Duration> {
+        *lock(&self.blocked_for)
+    }
+
+    pub(crate) fn set_blocked_for(&self, duration: Option<Duration>) {
+        *lock(&self.blocked_for) = duration;
     }
 
     /// Changes the phase, and wakes all waiting tasks if the phase is different. The phase of a

@@ -26,7 +26,7 @@ pub(crate) enum Mail {
         answer: oneshot::Sender<Reply>,
     },
     Inspect(InspectFn),
-    /// The runtime of the processes has become [blocked](crate::driver::runtime_watch).
+    /// The runtime of the processes is still [blocked](crate::driver::runtime_watch).
     RuntimeBlocked,
     /// Stop the node at once, as in a crash.
     Abort,

@@ -173,7 +173,8 @@ fn lack_of_owners(node: &Node) -> Option<Problem> {
     let mut has_owners = false;
     for member in node.view().read().members.values() {
         for kind in member.kinds.iter().filter(|kind| ShardKind::decode(kind).is_some()) {
-            let is_unfit = member.fitness_for(kind).is_some_and(Fitness::is_unfit);
+            let is_unfit =
+                member.fitness_for(kind).is_some_and(|it| it.is_unfit() || it.is_blocked());
             // Members that do not hear this node fall silent only after their own timeout.
             let is_silent = matches!(member.status, MemberStatus::Suspect | MemberStatus::Down);
             if !is_silent && !is_unfit {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu_core::CallFailure;
 
-use crate::encoding::message::Message;
+use crate::encoding::message::{GAP_METHOD, Message};
 use crate::util::panics::Contained;
 
 pub(crate) struct Kind {
@@ -43,7 +43,7 @@ impl Kind {
     }
 
     pub(crate) fn subscriber() -> Arc<Self> {
-        Self::new("subscriber", vec![""], Subscriber)
+        Self::new("subscriber", vec!["", GAP_METHOD], Subscriber)
     }
 
     pub(crate) fn of_layer(name: &str) -> Arc<Self> {

@@ -9,7 +9,6 @@ use std::task::{Context, Poll};
 use ordu_core::internal::HandoverPayload;
 use ordu_core::{Blob, CallFailure, ProcessEvent, Time};
 
-use crate::encoding::message::Message;
 use crate::instance::delivery::{Delivery, Rejected};
 use crate::instance::inspection::MailboxLoad;
 use crate::instance::{Departure, Incoming, Instance, InstanceState, ProcessPhase};
@@ -82,8 +81,7 @@ impl Instance {
                     CallFailure::Overloaded
                 } else {
                     if drops_oldest {
-                        state.overflow += 1;
-                        state.messages.pop_front();
+                        state.drop_oldest();
                     }
                     let scan_at = state.enqueue(delivery);
                     let is_filling = self.mailbox_capacity / 2 < state.messages.len();
@@ -148,13 +146,6 @@ impl Instance {
     pub(crate) fn drop_unmergeable(&self) -> bool {
         let mut state = lock(&self.state);
         !state.has_state && state.loser_states.pop_front().is_some()
-    }
-
-    /// Makes the gap hook run before the next message.
-    pub(crate) fn report_gap(&self) {
-        let mut state = lock(&self.state);
-        state.has_gap = true;
-        self.notify(state);
     }
 
     /// Waits for the next message or instruction. Only one task can wait at a time. Never completes
@@ -240,9 +231,7 @@ impl Instance {
             Incoming::Stop(reason)
         } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {
             Incoming::Question(question)
-        } else if std::mem::take(&mut state.has_gap)
-            && let Some(gap) = self.gap_message()
-        {
+        } else if let Some(gap) = self.take_gap(state) {
             Incoming::Message(gap)
         } else if let Some(delivery) = state.messages.pop_front() {
             state.senders.count_removal(0, self.low_mark());
@@ -254,13 +243,5 @@ impl Instance {
         };
         state.streak += 1;
         Some(Ok(incoming))
-    }
-
-    /// Returns the message that runs the gap hook, if the process has one.
-    #[cold]
-    fn gap_message(&self) -> Option<Delivery> {
-        let message = Message::gap();
-        let method = self.kind.accept(&message).ok()?;
-        Some(Delivery { method, ..Delivery::new(message, None) }.since(self.runtime().now()))
     }
 }

@@ -12,6 +12,7 @@
 pub(crate) mod current;
 pub(crate) mod delivery;
 pub(crate) mod ending;
+mod gaps;
 pub(crate) mod gate;
 pub(crate) mod inspection;
 pub(crate) mod kind;
@@ -127,6 +128,8 @@ struct InstanceState {
     overflow: u64,
     /// Whether the process may have missed publications, and its gap hook has yet to run.
     has_gap: bool,
+    /// `None` unless the process wants to know of gaps.
+    stamps: Option<Box<gaps::Stamps>>,
     /// The inspections that wait for the state; `None` if the process answers none.
     questions: Option<VecDeque<Delivery>>,
     senders: WaitingSenders,

@@ -171,7 +171,7 @@ impl Links {
     pub(crate) fn handle_member(&self, node: &NodeId, view: Option<&MemberView>) {
         self.sessions.handle_member(node, view);
         let link = self.get_or_add(node);
-        let is_interrupted = lock(&link.state).watch.handle_member(view);
+        let is_interrupted = lock(&link.state).watch.handle_member(self.runtime.now(), view);
         let is_peer = *node != self.me && view.is_some_and(|view| view.address.is_some());
         link.handle_member(view, self.awaits_sessions && is_peer);
         if is_interrupted {
@@ -429,8 +429,18 @@ impl Link {
         Ok((state.held_bytes < HELD_BYTES_MAX).then(|| state.hold(frame)))
     }
 
-    /// Sends a message to the members of a group that run on the incarnation `to` of the peer.
-    pub(crate) fn publish(&self, to: MemberKey, group: &(Scope, Name), message: &[u8]) -> Sent<()> {
+    pub(crate) fn watch(&self) -> LinkWatch {
+        lock(&self.state).watch
+    }
+
+    /// Sends a message to the members of a group that run on the peer. `to` has its incarnation,
+    /// and the highest number of these members.
+    pub(crate) fn publish(
+        &self,
+        to: (MemberKey, u64),
+        group: &(Scope, Name),
+        message: &[u8],
+    ) -> Sent<()> {
         let Some(mut state) = self.connected()? else { return Ok(None) };
         let Some(()) = self.send_bundle(&mut state)? else { return Ok(None) };
         let frame = state.peer.publish(to, group, message);

@@ -6,6 +6,7 @@
 
 pub(crate) mod decoder;
 pub(crate) mod dispatch;
+mod gaps;
 mod identity;
 mod labels;
 pub(crate) mod layer;
@@ -386,7 +387,7 @@ impl Node {
     /// shutting down. Use this for a readiness probe, and [`Node::health`] to find out why it is
     /// `false`.
     pub fn is_in_service(&self) -> bool {
-        self.is_ready() && !self.view().is_leaving(self.id()) && self.readiness_delay().is_none()
+        self.is_ready() && self.view().is_staying(self.id()) && self.readiness_delay().is_none()
     }
 
     pub(crate) async fn until_stopped(&self, work: impl Future) {

@@ -7,7 +7,8 @@ use ordu_core::{CausalToken, Command, Replicas, StartReason, WriteError};
 use crate::node::local::LocalProcess;
 use crate::node::operation::TIMEOUT;
 
-/// Reports the gap since the child's previous process, and then each broken link.
+/// Reports the gap since the child's previous process, and then each broken link. No later
+/// publication may come that would [reveal](crate::instance::Instance::detect_gaps) these.
 pub(super) fn report_gaps(local: &LocalProcess) {
     let mut interruptions = local.node().links().interruptions();
     let process = local.clone();

@@ -74,6 +74,10 @@ fn decode_args<P: Child>(cx: &Context<P>, args: &Blob) -> Result<P::Args, StartE
 async fn run_process<P: Child>(local: LocalProcess, args: Blob) -> ProcessEvent {
     let instance = local.instance();
     instance.set_code(UserCode::Start);
+    let has_gap_hook = P::METHODS.iter().any(|method| method.name == GAP_METHOD);
+    if has_gap_hook {
+        instance.detect_gaps(local.node().runtime().now());
+    }
     let span = spans::start(instance.id(), P::KIND, instance.start());
     // Box the rare futures, so that an idle process stays small.
     let start = || Box::pin(Runner::<P>::start(&local, args).instrument(span));
@@ -89,7 +93,7 @@ async fn run_process<P: Child>(local: LocalProcess, args: Blob) -> ProcessEvent 
     instance.accept_questions();
     instance.set_code(UserCode::Idle);
     local.report_started().await;
-    if P::METHODS.iter().any(|method| method.name == GAP_METHOD) {
+    if has_gap_hook {
         report_gaps(&local);
     }
     let failed = |error| ProcessEvent::Exited { failure: Some(format!("cannot encode {error}")) };

@@ -66,6 +66,32 @@ fn holder_that_only_receives_is_replaced() {
     isolate_holder(&mut cluster, |cluster, holder, other| cluster.network.cut(holder, other));
 }
 
+/// Handshakes and heartbeats pass, so each new direct session looks healthy at first.
+#[test]
+fn link_with_a_wrong_mtu_settles_on_the_relay() {
+    let Some(mut cluster) = Cluster::start() else { return };
+    let owner = cluster.statuses().iter().position(|status| status.carts_running == 1).unwrap();
+    let caller = others(owner)[0];
+    // Each reply lists all items, and then no longer fits into a packet.
+    for _ in 0..1_000 {
+        cluster.add(owner);
+    }
+    cluster.network.drop_large_between(owner, caller, 1_400);
+    let mut count_failures = |duration| {
+        let end = Instant::now() + duration;
+        let mut failures = 0;
+        while Instant::now() < end {
+            failures += usize::from(cluster.try_add(caller).is_err());
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        failures
+    };
+    assert_ne!(count_failures(Duration::from_secs(65)), 0, "the fault has no effect");
+    assert_eq!(count_failures(Duration::from_secs(45)), 0);
+    cluster.network.heal();
+    cluster.wait_recovered();
+}
+
 #[test]
 fn one_way_cut_of_one_link_restarts_nothing() {
     let Some(mut cluster) = Cluster::start_patient() else { return };

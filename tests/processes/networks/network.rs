@@ -116,6 +116,14 @@ impl Network {
         self.nft(host, &format!("add rule ip faults input {rule}"));
     }
 
+    /// Drops the packets above `bytes` between two hosts, in both directions.
+    pub(crate) fn drop_large_between(&self, one: usize, other: usize, bytes: usize) {
+        for (from, to) in [(one, other), (other, one)] {
+            let rule = format!("ip saddr {} meta length > {bytes} counter drop", self.ips[from]);
+            self.nft(to, &format!("add rule ip faults input {rule}"));
+        }
+    }
+
     /// Returns the number of packets that the current faults have dropped.
     pub(crate) fn dropped(&self) -> u64 {
         let of_host = |host| {

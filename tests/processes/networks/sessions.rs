@@ -95,11 +95,16 @@ enum Request {
 }
 
 /// Repeats a call until it has an answer. Returns `None` if the session does not exist.
-async fn persist<T>(call: impl AsyncFn() -> Result<T, CallError>) -> Option<T> {
+async fn persist<T>(
+    node: &Node,
+    name: &str,
+    call: impl AsyncFn() -> Result<T, CallError>,
+) -> Option<T> {
     loop {
         match call().await {
             Ok(reply) => return Some(reply),
-            Err(CallError::NotFound { .. }) => return None,
+            // A call also gets this error if it times out during a failover.
+            Err(CallError::NotFound) if node.supervisor().lookup(name).is_none() => return None,
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
@@ -126,14 +131,16 @@ async fn answer(node: &Node, request: Request) -> Vec<u32> {
         Request::Visit { sessions, first, page } => {
             let visit = async |name: &str| session(name).visit(first, page).await;
             failures(sessions, async |name| {
-                persist(async || visit(&name).await).await == Some(true)
+                persist(node, &name, async || visit(&name).await).await == Some(true)
             })
             .await
         }
         Request::Close(sessions) => {
             let close = async |name: &str| session(name).close().await;
-            failures(sessions, async |name| persist(async || close(&name).await).await.is_some())
-                .await
+            failures(sessions, async |name| {
+                persist(node, &name, async || close(&name).await).await.is_some()
+            })
+            .await
         }
         Request::RunErrands(errands) => {
             let run = |name: String| supervisor.ensure::<errand>(&*name, ());

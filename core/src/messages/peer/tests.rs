@@ -98,7 +98,7 @@ fn messages_for_other_incarnations_are_refused() {
     let sent = pair.a.send(&process(1), b"x");
     assert_eq!(pair.ask(other, &sent), Arrival::Misaddressed { number: NUMBER });
     let group = (Scope::named("rooms"), Name::new("lobby").unwrap());
-    let published = pair.a.publish(key(1), &group, b"x");
+    let published = pair.a.publish((key(1), NUMBER), &group, b"x");
     assert_eq!(pair.ask(other, &published), Arrival::Nothing);
     assert!(pair.b.served.is_empty() && pair.a.open.is_empty());
 }

@@ -26,6 +26,7 @@ mod contention;
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::mem;
 use core::ops::Bound;
 
 use crate::api::{Config, Event, shorten_failure};
@@ -60,6 +61,8 @@ pub(super) struct Placer {
     /// Unclaimed children that cannot start yet, because this node has too many pending lease
     /// requests.
     postponed: Set<ChildKey>,
+    /// Whether a new child waits until all members know of a change of a cordon.
+    awaits_cordon: bool,
     failover_pace: FailoverPace,
     contention: Contention,
 }
@@ -107,10 +110,11 @@ impl Placer {
     }
 
     /// Schedules a retry for the children for which the placement strategy chose no member, and for
-    /// those deferred by the failover rate limit.
+    /// those deferred by the failover rate limit or by a cordon.
     pub(super) fn handle_heartbeat(&mut self, context: &Context<'_>) {
         self.due.append(&mut self.declined);
-        if self.failover_pace.handle_heartbeat(context.membership.is_starved()) {
+        let has_deferred = self.failover_pace.handle_heartbeat(context.membership.is_starved());
+        if mem::take(&mut self.awaits_cordon) || has_deferred {
             self.check_all(context);
         }
     }
@@ -213,6 +217,14 @@ impl Placer {
         let turn = self.contention.turn(context, key);
         let spec = creation.settings();
         match turn {
+            // The members learn of a cordon at different times, so two of them could start a new
+            // child. A child that moves is safe, because its last node has acted on the change.
+            ClaimTurn::Owns
+                if child.last_claim().is_none() && is_unsettled(context, key, child) =>
+            {
+                self.awaits_cordon = true;
+                return None;
+            }
             ClaimTurn::Owns => (),
             // The preferred member for the child has not claimed it in time, so this node claims
             // it. A `Temporary` child is an exception: it never restarts after a node failure or an
@@ -334,6 +346,11 @@ impl Placer {
         let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance, affinities };
         Ok(strategy.try_choose(&choice)?.filter(|to| to.able).map(|to| to.node.clone()))
     }
+}
+
+fn is_unsettled(context: &Context<'_>, key: ChildKey, child: &Child) -> bool {
+    let place = child.placement_key(key.1);
+    context.candidate_set.is_owner_unsettled(context.now, &place, context.me.node())
 }
 
 /// Returns a `Candidate` for each member, as input to the placement strategy of `child`. The

@@ -246,6 +246,8 @@ impl Groups {
                 let deadline = this.node.runtime().now() + timeout;
                 this.node.lifecycle().ready_by(deadline).await.ok_or(RequestError::NotReady)?;
                 let Some(gate) = current_gate() else {
+                    // A leave delivers only what was sent before it has closed the calls.
+                    let _open = this.node.open_calls().open().ok_or(RequestError::NotReady)?;
                     return Ok(this.send_to_members(&group, author, message));
                 };
                 let author = gate.author();
@@ -289,7 +291,7 @@ impl Groups {
                     let delivery = Delivery::new(Message::Encoded(message.clone()), None);
                     self.deliver(*number, delivery.since(now));
                 }
-            } else if !self.send_to_peer(&member_id, group, &message) {
+            } else if !self.send_to_peer(&member_id, &numbers, group, &message) {
                 published.unreachable += numbers.len();
                 continue;
             }
@@ -310,14 +312,18 @@ impl Groups {
     }
 
     /// Returns `false` if the peer is out of reach or too slow. It then learns of the gap later.
-    fn send_to_peer(&self, peer: &MemberId, group: &(Scope, Name), message: &[u8]) -> bool {
+    fn send_to_peer(
+        &self,
+        peer: &MemberId,
+        numbers: &[u64],
+        group: &(Scope, Name),
+        message: &[u8],
+    ) -> bool {
         let Some(link) = self.node.links().get(peer.node()) else { return false };
-        let is_sent = matches!(link.publish(peer.key(), group, message), Ok(Some(())));
-        if !is_sent && link.record_gap(peer.key(), group) {
-            let node = self.node.clone();
-            self.node.runtime().spawn(Box::pin(async move {
-                drop(node.links().when_capacity(|| link.report_gap()).await);
-            }));
+        let newest = *numbers.last().expect("each listed node has a member");
+        let is_sent = matches!(link.publish((peer.key(), newest), group, message), Ok(Some(())));
+        if !is_sent {
+            self.node.report_gap_to(link, peer, group);
         }
         is_sent
     }
@@ -411,7 +417,13 @@ mod tests {
         let mut early = groups.subscribe::<u8>("ticks").await.unwrap();
         // This publication gets its number, and reaches no mailbox.
         let now = node.runtime().now();
-        lock(node.publications()).stamp(0, Author::default(), &group, now, |_| true);
+        lock(node.publications()).stamp(
+            node.identity().key().0,
+            Author::default(),
+            &group,
+            now,
+            |_| true,
+        );
         tokio::time::sleep(SECOND).await;
         let mut late = groups.subscribe::<u8>("ticks").await.unwrap();
         groups.publish_at_most_once("ticks", &2).await.unwrap();

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use futures_util::stream::{BoxStream, Stream, StreamExt, unfold};
-use ordu_core::internal::publications::GapDetector;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{CausalToken, Command, ProcessId, Replicas, Time, WriteError};
 use tokio::select;
 use tokio::sync::watch;
 
 use crate::encoding::Data;
+use crate::encoding::message::GAP_METHOD;
 use crate::instance::Incoming;
 use crate::instance::delivery::Delivery;
 use crate::node::decoder::take_on;
@@ -77,9 +77,6 @@ impl<T> fmt::Debug for Subscription<T> {
 pub(super) struct GroupReader {
     local: LocalProcess,
     interruptions: watch::Receiver<()>,
-    gaps: GapDetector,
-    /// The publication that has revealed the gap that was reported last.
-    held: Option<Delivery>,
     /// Waits for the nodes that had not heard of the subscription when it began.
     late_publishers: Option<BoxFuture<()>>,
 }
@@ -87,13 +84,7 @@ pub(super) struct GroupReader {
 impl GroupReader {
     pub(super) fn new(local: LocalProcess) -> Self {
         let interruptions = local.node().links().interruptions();
-        Self {
-            local,
-            interruptions,
-            gaps: GapDetector::default(),
-            held: None,
-            late_publishers: None,
-        }
+        Self { local, interruptions, late_publishers: None }
     }
 
     pub(super) fn id(&self) -> &ProcessId {
@@ -118,34 +109,28 @@ impl GroupReader {
         if node.scheduler().until(until, &mut all_know).await.is_none() {
             self.late_publishers = Some(all_know);
         }
-        self.gaps = GapDetector::new(node.runtime().now());
+        self.local.instance().detect_gaps(node.runtime().now());
     }
 
     pub(super) async fn next<T: Data>(&mut self) -> Option<Result<T, Gap>> {
-        if self.held.is_none() {
-            let next = select! {
-                biased;
-                // Only from now on can the subscriber read the current state and miss nothing.
-                Some(()) = OptionFuture::from(self.late_publishers.as_mut()) => {
-                    self.late_publishers = None;
-                    return Some(Err(Gap));
-                }
-                Ok(()) = self.interruptions.changed() => return Some(Err(Gap)),
-                next = self.local.instance().next() => next,
-                () = self.local.instance().ended() => return None,
-            };
-            let Ok(Incoming::Message(delivery)) = next else { return None };
-            let arrived = delivery.since.unwrap_or_default();
-            let follows = self.gaps.follows(delivery.message.bytes(), arrived);
-            self.held = Some(delivery);
-            let overflow = self.local.instance().take_overflow();
-            self.local.report_drop(Dropped::Message, &"the subscriber reads too slowly", overflow);
-            if 0 < overflow || !follows {
+        let next = select! {
+            biased;
+            // Only from now on can the subscriber read the current state and miss nothing.
+            Some(()) = OptionFuture::from(self.late_publishers.as_mut()) => {
+                self.late_publishers = None;
                 return Some(Err(Gap));
             }
+            Ok(()) = self.interruptions.changed() => return Some(Err(Gap)),
+            next = self.local.instance().next() => next,
+            () = self.local.instance().ended() => return None,
+        };
+        let Ok(Incoming::Message(Delivery { message, method, .. })) = next else { return None };
+        if message.method() == GAP_METHOD {
+            let overflow = self.local.instance().take_overflow();
+            self.local.report_drop(Dropped::Message, &"the subscriber reads too slowly", overflow);
+            return Some(Err(Gap));
         }
         let node = self.local.node();
-        let Delivery { message, method, .. } = self.held.take()?;
         Some(take_on(node, message.into_arguments(method.1)).map_err(|error| {
             node.record_undecodable(format!("a publication: {error}"));
             self.local.report_drop(Dropped::Message, &format!("cannot decode {error}"), 1);

@@ -20,6 +20,7 @@ use crate::driver::voter_store::RecordSaver;
 use crate::driver::watchdog::Watchdog;
 use crate::engine::lifecycle::Phase;
 use crate::engine::mail::Launch;
+use crate::engine::view::is_hung;
 use crate::instance::Instance;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
@@ -110,18 +111,24 @@ impl Effects {
         !is_abandoned
     }
 
-    /// Lets the shards that were told to move do so, without waiting for their blocked runtime.
+    /// Lets the shards that were told to move do so, if their runtime has been blocked for longer
+    /// than a turn may take.
     pub(crate) fn abandon_moving_shards(&mut self) {
         for number in Vec::from_iter(self.moves.keys().copied()) {
-            self.abandon_if_shard(number);
+            self.abandon_if_hung(number);
         }
     }
 
     /// Reports the end of a shard that cannot do that itself. This is safe although its turns may
     /// resume later, because the store fences them once the next owner has opened the shard.
-    fn abandon_if_shard(&mut self, number: u64) {
+    fn abandon_if_hung(&mut self, number: u64) {
+        let is_hung_shard = |instance: &Instance| {
+            let tables = self.node.view().read();
+            let own = tables.members.get(self.node.id());
+            own.is_some_and(|own| is_hung(own, instance.kind().name()))
+        };
         let instance = self.node.processes().get(number);
-        let Some(shard) = instance.filter(|instance| instance.kind().is_of_layer()) else { return };
+        let Some(shard) = instance.filter(|instance| is_hung_shard(instance)) else { return };
         shard.stop(StopReason::NodeDown, Some(Time::ZERO));
         let event = ProcessEvent::Stopped { state: None, is_state_lost: false };
         self.remove_if_ended(number, &event);
@@ -167,7 +174,7 @@ impl Effects {
                     instance.stop(reason, grace.map(|grace| now + grace));
                 }
                 if self.node.lifecycle().is_blocked() {
-                    self.abandon_if_shard(number);
+                    self.abandon_if_hung(number);
                 }
             }
             Output::Renew { until, except } => self.renew(until, except),
@@ -277,6 +284,13 @@ impl Effects {
             && ShardKind::decode(&child.kind).is_some()
         {
             start_retirement(&self.node);
+        }
+        if let ViewChange::Group { scope, group, process, metadata: Some(_) } = &change
+            && process.node() != self.node.id()
+        {
+            // Publications reach the process only from now on, so a gap must be reported later.
+            self.node.view().apply(change.clone());
+            return self.node.handle_group_member(&process.member_id, &(*scope, group.clone()));
         }
         let ViewChange::Member { node, view } = &change else {
             return self.node.view().apply(change);

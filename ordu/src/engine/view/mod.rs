@@ -130,7 +130,12 @@ impl StoredHolder {
 
 /// Returns whether `member` has announced that no task runs on its runtime.
 pub(crate) fn is_blocked(member: &MemberView) -> bool {
-    member.fitness.iter().any(|(_, fitness)| *fitness == Fitness::Blocked)
+    member.fitness.iter().any(|(_, fitness)| fitness.is_blocked())
+}
+
+/// Returns whether `member` has been blocked for so long that it gives up its children of `kind`.
+pub(crate) fn is_hung(member: &MemberView, kind: &str) -> bool {
+    member.fitness_for(kind) == Some(Fitness::Hung)
 }
 
 impl View {
@@ -252,8 +257,9 @@ impl View {
         self.changes.fetch_add(1, Ordering::Release);
     }
 
-    pub(crate) fn is_leaving(&self, node: &NodeId) -> bool {
-        self.read().members.get(node).is_some_and(|member| member.status == MemberStatus::Leaving)
+    /// Returns whether `node` is a member, and has not begun to leave.
+    pub(crate) fn is_staying(&self, node: &NodeId) -> bool {
+        self.read().members.get(node).is_some_and(|member| member.status != MemberStatus::Leaving)
     }
 
     pub(crate) fn supervisors(&self) -> Vec<Scope> {

@@ -98,9 +98,20 @@ pub(crate) async fn wait_for_stopping_members(node: &Node, deadline: Time) {
 
 /// Returns the members that are not down, as the machines of entities identify them.
 pub(crate) fn members_up(node: &Node) -> Vec<u64> {
+    keys_of_members(node, |member| member.status != MemberStatus::Down)
+}
+
+/// Like [`members_up`], but without the peers that hang. What ran on those counts as crashed.
+pub(crate) fn members_at_work(node: &Node) -> Vec<u64> {
+    keys_of_members(node, |member| {
+        let hangs = member.fitness.iter().any(|(_, fitness)| *fitness == Fitness::Hung);
+        member.status != MemberStatus::Down && (!hangs || member.node == *node.id())
+    })
+}
+
+fn keys_of_members(node: &Node, is_wanted: impl Fn(&&MemberView) -> bool) -> Vec<u64> {
     let key = |member: &MemberView| MemberId::new(member.node.clone(), member.incarnation).key().0;
-    let members = &node.view().read().members;
-    members.values().filter(|member| member.status != MemberStatus::Down).map(key).collect()
+    node.view().read().members.values().filter(is_wanted).map(key).collect()
 }
 
 /// Returns whether the cluster uses the store of this node, and records that. One shard tells.
@@ -139,7 +150,9 @@ pub(crate) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store
                 if supervisor.lookup(name.as_str()).is_none() {
                     let kind = ShardKind::of(kind).to_string();
                     let start = supervisor.start_kind(Some(&name), &kind, &(number, store_id));
-                    let start = start.placement(Placement::Even { number, count }).grace(GRACE);
+                    let start = start
+                        .placement(Placement::Even { number, count: Some(count) })
+                        .grace(GRACE);
                     starts.push(start.into_future());
                 }
             }

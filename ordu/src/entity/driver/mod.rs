@@ -31,8 +31,9 @@ use tokio::select;
 use tokio::sync::{Notify, SetOnce};
 
 use crate::engine::mail::Mail;
+use crate::engine::view::is_hung;
 use crate::entity::call::shard;
-use crate::entity::cluster::placement::members_up;
+use crate::entity::cluster::placement::members_at_work;
 use crate::entity::driver::combiner::{InputQueue, combine};
 use crate::entity::driver::job_task::{JobSignals, JobTask};
 use crate::entity::driver::store_workers::StoreWorkers;
@@ -230,8 +231,11 @@ impl ShardDriver {
         lock(&self.state).shards.insert(id, Arc::clone(&process));
         // The shard may come from a member that has just gone down.
         self.tell_members();
-        let is_planned_move =
+        let is_moved =
             local.instance().start().is_some_and(|start| start.reason == StartReason::Moved);
+        // A call that has made its node hang would do the same here, like one that has crashed it.
+        let is_hung = |member| is_hung(member, local.instance().kind().name());
+        let is_planned_move = is_moved && !self.node.members().iter().any(is_hung);
         self.handle(Input::Own { id, shard, store_id, is_planned_move });
         self.handle(Input::Seen(id, self.node.entity_store().shard_table().seen(&process.shard)));
         Ownership { driver: Arc::clone(self), id, process }
@@ -242,7 +246,7 @@ impl ShardDriver {
         if !self.node.is_ready() {
             return;
         }
-        self.handle(Input::Members { own, up: members_up(&self.node) });
+        self.handle(Input::Members { own, up: members_at_work(&self.node) });
     }
 
     /// Ends the epochs of all shards at once. Their children stay.
@@ -589,6 +593,10 @@ impl DriverState {
 impl LocalShards for ShardDriver {
     fn store(&self) -> Arc<dyn Store> {
         Arc::clone(&self.store)
+    }
+
+    fn turn_timeout(&self, kind: &str) -> Option<Duration> {
+        Some(self.kind(kind)?.turn_timeout())
     }
 
     fn report(&self) -> Report {

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ordu_shards::Input;
 use ordu_shards::store::{Attempt, Operation};
@@ -15,6 +16,11 @@ use tokio::select;
 use crate::entity::driver::ShardDriver;
 use crate::entity::store_calls;
 use crate::util::locks::lock;
+
+/// Tokio keeps a task that has yielded on its thread, where no other thread can steal it. If a
+/// method then blocks that thread, all commits of the node would wait. After this time, the node
+/// wakes it.
+const YIELD_MAX: Duration = Duration::from_millis(50);
 
 pub(super) struct StoreWorkers<A> {
     /// The attempts that no worker has taken yet. One flush can return several.
@@ -126,7 +132,8 @@ async fn work(driver: Arc<ShardDriver>) {
             workers.is_batching && workers.attempts.is_empty()
         };
         if must_yield {
-            tokio::task::yield_now().await;
+            let deadline = driver.node.runtime().now() + YIELD_MAX;
+            driver.node.scheduler().limit(deadline, pin!(tokio::task::yield_now())).await;
         }
         if lock(&driver.store_workers).begin_flush() {
             driver.handle_request(Input::Flush);

@@ -38,6 +38,9 @@ pub(crate) trait LocalShards: Any + Send + Sync {
 
     fn report(&self) -> Report;
 
+    /// Returns `None` if the node has no entities of `kind`.
+    fn turn_timeout(&self, kind: &str) -> Option<Duration>;
+
     fn kind_stats(&self) -> Vec<(String, KindStats)>;
 
     fn queues(&self, now: Time) -> Queues;

@@ -58,9 +58,11 @@ pub(crate) fn announce_fitness(node: &Node) {
     let mut fitness = Vec::new();
     for kind in own.unwrap_or_default() {
         let Some(shards) = ShardKind::decode(&kind) else { continue };
-        let own = match node.lifecycle().is_blocked() {
-            true => Fitness::Blocked,
-            false => service_status.fitness(shards.entity_kind()),
+        let turn_timeout = || store.local_shards()?.turn_timeout(shards.entity_kind());
+        let own = match node.lifecycle().blocked_for() {
+            Some(blocked) if turn_timeout().is_none_or(|limit| limit <= blocked) => Fitness::Hung,
+            Some(_) => Fitness::Blocked,
+            None => service_status.fitness(shards.entity_kind()),
         };
         fitness.extend((own != Fitness::Fit).then_some((kind, own)));
     }

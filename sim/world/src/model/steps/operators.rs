@@ -217,7 +217,10 @@ impl<S: Subject> Trial<'_, S> {
 
     async fn set_cordon(&mut self, node: Host, cordon: Option<Cordon>) -> CheckResult {
         let host = self.any_host();
-        self.write_everywhere(host, Command::SetCordon { node: node.id(), cordon }).await
+        self.write_everywhere(host, Command::SetCordon { node: node.id(), cordon }).await?;
+        // A new child waits for one heartbeat interval after this, and then for the next heartbeat.
+        self.subject.pass(2 * self.layout.settings().heartbeat_interval + PROMPT).await;
+        Ok(())
     }
 
     async fn check_cordon(&mut self, node: Host, cordon: Cordon) -> CheckResult {

@@ -43,6 +43,25 @@ fn cordoned_node_keeps_its_children_and_receives_no_others() {
     }
 }
 
+/// The cordoned node hears of the change later than the node that takes its place, and then sooner.
+#[test]
+fn child_that_starts_while_a_cordon_changes_starts_once() {
+    for mut world in clusters(4, 3) {
+        for (host, cordon) in [(N1, Some(Cordon::Closed)), (N2, None)] {
+            let start = || Command::Start { scope: scope(), spec: spec("ok") };
+            let _ = world.request(host, Command::SetCordon { node: N2.id(), cordon });
+            let hosts = [N1, N2, N3].repeat(10);
+            let starts = Vec::from_iter(hosts.into_iter().map(|at| world.request(at, start())));
+            for request_id in starts {
+                assert!(matches!(world.answer(request_id), Reply::Start(Ok(_))));
+            }
+            world.run_for(LONG);
+        }
+        let is_conflict = |event: &Event| matches!(event, Event::Conflict(_));
+        assert!(!world.events().iter().any(|(.., event)| is_conflict(event)));
+    }
+}
+
 #[test]
 fn drain_moves_all_children_that_another_member_can_run() {
     for seed in seeds(4) {
