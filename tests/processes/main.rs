@@ -6,6 +6,8 @@
 #![allow(clippy::disallowed_methods, reason = "real processes and sockets take real time")]
 
 mod common;
+#[cfg(target_os = "linux")]
+mod deploys;
 mod embedding;
 #[cfg(target_os = "linux")]
 mod entities;

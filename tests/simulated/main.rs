@@ -9,6 +9,7 @@
 mod children;
 mod conflicts;
 mod counter;
+mod deploys;
 mod disks;
 mod entities;
 mod harness;
