@@ -37,8 +37,8 @@ impl Answers<'_> {
     ) -> Option<Reply> {
         // Another node may have made the write. Reply only once the user can read it on this node.
         // The names of a member that was down are only about to reappear.
-        let table = self.0.membership.table();
-        let is_returning = table.is_heard(journal) && !table.is_visible(journal);
+        let is_returning =
+            self.0.membership.table().is_heard(journal) && !self.0.view.visible().contains(journal);
         let is_here = version <= self.0.shown_head(journal) && !is_returning;
         let is_done = is_here
             && self.0.is_held_by(replicas, journal, version)

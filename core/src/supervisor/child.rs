@@ -66,6 +66,7 @@ impl ChildClaim {
             released,
             has_rival: released == DeletionReason::LostConflict,
             state_lost_at: None,
+            runner_up: None,
         }
     }
 }
@@ -123,6 +124,9 @@ pub(crate) struct DeletedClaim {
     /// The child's `epoch` when a member stopped with a state that no process had received. Its
     /// offer vanishes with that member's entries, so the loss is remembered here.
     state_lost_at: Option<u64>,
+    /// The last deleted claim of another generation. It takes the place of this one if this
+    /// generation ends, because the deletion of a claim can arrive before the record of its end.
+    runner_up: Option<Box<Self>>,
 }
 
 /// The link from a nested child to one generation of its parent.
@@ -585,7 +589,11 @@ impl Child {
         self.generations.forget_creations(|generation| {
             claims.iter().any(|claim| claim.visible && claim.entry.generation() == generation)
         });
-        self.deleted_claim.take_if(|last| self.generations.end_of(last.generation).is_some());
+        let has_ended =
+            |last: &mut Box<DeletedClaim>| self.generations.end_of(last.generation).is_some();
+        while let Some(ended) = self.deleted_claim.take_if(has_ended) {
+            self.deleted_claim = ended.runner_up;
+        }
         if self.generations.have_ended() {
             self.history = ThinList::default();
         }
@@ -666,14 +674,23 @@ impl Child {
                 || last.has_rival && matches!(why, DeletionReason::Moved | DeletionReason::Left)
                 || last.generation != deleted.generation && !is_active(last)
         });
-        if !is_latest || self.generations.end_of(deleted.generation).is_some() {
+        if self.generations.end_of(deleted.generation).is_some() {
             return;
         }
-        let last = self.deleted_claim.take().filter(|it| it.generation == deleted.generation);
+        if let Some(last) = self.deleted_claim.as_mut().filter(|_| !is_latest) {
+            if last.generation != deleted.generation {
+                last.runner_up = Some(Box::new(deleted));
+            }
+            return;
+        }
+        let mut last = self.deleted_claim.take();
+        let earlier = last.as_mut().and_then(|last| last.runner_up.take());
+        let runner_up = last.take_if(|last| last.generation != deleted.generation).or(earlier);
         // Keep the loss, because the target of the move can withdraw its claim after it.
         let state_lost_at = last.as_ref().and_then(|last| last.state_lost_at);
         let epoch = last.map_or(0, |last| last.epoch).max(deleted.epoch);
-        self.deleted_claim = Some(Box::new(DeletedClaim { epoch, state_lost_at, ..deleted }));
+        self.deleted_claim =
+            Some(Box::new(DeletedClaim { epoch, state_lost_at, runner_up, ..deleted }));
     }
 
     /// Records that the member `by` has assigned the child to the member named in `entry`. `entry`
@@ -724,6 +741,7 @@ impl Child {
             released: DeletionReason::Moved,
             has_rival: false,
             state_lost_at: None,
+            runner_up: None,
         };
         self.deleted_claim.take_if(|last| !self.generations.is_active(last.generation));
         self.deleted_claim.get_or_insert_with(|| Box::new(unseen)).state_lost_at = Some(epoch);

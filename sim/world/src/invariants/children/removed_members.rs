@@ -7,6 +7,15 @@ use ordu_sim::Host;
 
 use crate::invariants::{HostIncarnation, NodeContext};
 
+/// Returns whether a node runs of which this one has not heard since its restart. The cleanup
+/// cannot wait for such a node.
+pub(super) fn has_stranger(context: &NodeContext<'_>) -> bool {
+    context.world.up().iter().any(|host| {
+        !context.view.members.contains_key(&host.id())
+            && context.world.node(*host).is_some_and(|node| node.member_id().is_some())
+    })
+}
+
 /// Notices when a node accepts a removed member whose process has kept running.
 #[derive(Default)]
 pub(super) struct RemovedMembers {

@@ -8,7 +8,7 @@ use ordu_core::{
 
 use crate::base::coverage::Precondition;
 use crate::base::shorthands::scope;
-use crate::invariants::children::removed_members::RemovedMembers;
+use crate::invariants::children::removed_members::{RemovedMembers, has_stranger};
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// Records the restart policy of each generation of a child, and how its processes ended.
@@ -56,6 +56,7 @@ impl Invariant for RestartsFollowThePolicy {
         let has_exited = matches!(event, ProcessEvent::Exited { .. });
         context.count_if(is_final && has_exited, Precondition::FinalExit);
         match event {
+            _ if has_stranger(context) => {}
             ProcessEvent::Exited { failure: None } => node.succeeded.extend(generation),
             ProcessEvent::Exited { .. } | ProcessEvent::StartFailed { .. } => {
                 node.failed.extend(generation);

@@ -11,11 +11,13 @@ use ordu_core::{
 
 use crate::base::coverage::Precondition;
 use crate::base::shorthands::scope;
+use crate::invariants::children::removed_members::RemovedMembers;
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
 
 /// Records the generations that each node has known, and the final states of their processes.
 #[derive(Default)]
 pub(crate) struct GenerationsStayApart {
+    members: RemovedMembers,
     known: BTreeMap<(HostIncarnation, ChildId), BTreeSet<Generation>>,
     /// For each generation, the generations that had ended on the node that created it.
     earlier: BTreeMap<Generation, BTreeSet<Generation>>,
@@ -43,6 +45,7 @@ impl GenerationsStayApart {
     fn is_before(&self, generation: Generation, later: Generation) -> bool {
         self.earlier.get(&later).is_some_and(|earlier| earlier.contains(&generation))
             && !self.continued.contains(&generation)
+            && !self.members.has_returned
     }
 
     fn record_generations(&mut self, context: &NodeContext<'_>, scope: Scope, child: ChildId) {
@@ -112,6 +115,7 @@ impl Invariant for GenerationsStayApart {
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
+        self.members.handle_output(context, output);
         if let Output::View(ViewChange::Child { scope, child, .. }) = output {
             self.record_generations(context, *scope, *child);
         } else if let Output::Event(Event::ChildContinued { child, .. }) = output {

@@ -19,10 +19,9 @@ use ordu_core::{
     Blob, ChildId, ChildOutcome, Command, Event, Generation, Input, Name, Output, Reply, Scope,
     ViewChange,
 };
-use ordu_sim::Host;
 
 use crate::base::coverage::Precondition;
-use crate::invariants::children::removed_members::RemovedMembers;
+use crate::invariants::children::removed_members::{RemovedMembers, has_stranger};
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 #[derive(Default)]
@@ -73,12 +72,7 @@ impl Invariant for EndedChildrenNeverReturn {
             }
             known.insert(generation);
         }
-        // The cleanup cannot ask a node of which no member has heard since its restart.
-        let is_stranger = |host: &Host| {
-            !context.view.members.contains_key(&host.id())
-                && context.world.node(*host).is_some_and(|node| node.member_id().is_some())
-        };
-        if context.world.up().iter().any(is_stranger) {
+        if has_stranger(context) {
             return Ok(());
         }
         for &generation in known.iter().filter(|it| context.node.has_ended(scope, child, **it)) {
