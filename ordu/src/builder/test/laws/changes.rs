@@ -1,28 +1,37 @@
 //! Checks a merge against the changes that two sides of a partition have made.
 
 use std::fmt::Debug;
+use std::ptr;
 
 use ordu_core::{Incarnation, MemberId, NodeId, ProcessId};
 use proptest::collection::vec;
-use proptest::strategy::Strategy;
+use proptest::strategy::{Strategy, Union};
 
-use crate::builder::test::laws::{BrokenLaw, Merger, expect, search};
+use crate::builder::test::laws::{BrokenLaw, Merger, expect, search_cases};
 use crate::encoding::Data;
 use crate::process::Child;
+
+/// The most changes before the split.
+const PAST_MAX: usize = 64;
+/// About one case in fifty splits just below a given limit, so these miss it once in a billion
+/// runs.
+const CASES: u32 = 1_024;
 
 /// A change, and the process that makes it.
 type Step<'a, C> = (&'a ProcessId, &'a C);
 
 /// Checks that the merge hook of `P` keeps the changes of both sides, and each of them once.
 ///
-/// Two processes share the state that some generated changes have produced, and then each makes up
-/// to three more. `apply` makes a change, and is told which process does so. `value` returns what
-/// callers see of a state, without bookkeeping such as version vectors.
+/// Two processes share the state that up to 64 generated changes have produced, so a limit of that
+/// size is within reach. Then each makes up to three more. `apply` makes a change, and is told
+/// which process does so. `value` returns what callers see of a state, without bookkeeping such as
+/// version vectors. That value must not depend on which side wins the merge, nor change if a state
+/// arrives twice.
 ///
 /// If the order of the two sides' changes makes no difference, the merge must have exactly that
-/// value. Otherwise the changes conflict, as when one side adds an item that the other removes, and
-/// any order of them is accepted. So the check leaves it to you whether the addition wins. The
-/// value must not depend on which side wins the merge, nor change if a state arrives twice.
+/// value. Otherwise the changes conflict, and it is up to you whether one wins or both stay, as in
+/// a multi-value register. But the merge must not drop both, and must not keep two changes of which
+/// one process would have refused one, such as two sales of the last seat.
 ///
 /// The maximum of two counters passes [`check_merge`](super::check_merge), but not this check. A
 /// counter with an entry for each process passes both. This is the *principle of permutation
@@ -45,7 +54,8 @@ pub fn check_merge_of_changes<P: Child + Data + Default, C: Debug, V: Debug + Pa
         merger.copy(&state)
     };
     let few = || vec(&changes, 0..4);
-    search("merge", (few(), few(), few()), |(shared, ours, theirs)| {
+    let past = Union::new_weighted(vec![(1, few()), (3, vec(&changes, 0..=PAST_MAX))]);
+    search_cases("merge", CASES, (past, few(), few()), |(shared, ours, theirs)| {
         let history = format!(
             "changes before the split = {shared:?}\n\
              changes of a = {ours:?}\nchanges of b = {theirs:?}"
@@ -73,13 +83,38 @@ pub fn check_merge_of_changes<P: Child + Data + Default, C: Debug, V: Debug + Pa
         if values.contains(&result) {
             return Ok(());
         }
-        // A set in which additions win can have a value that no interleaving has: each side adds
-        // one item and then removes the other's, and both items stay.
         if values.iter().any(|other| *other != values[0]) {
+            // A set in which additions win can have a value that no interleaving has: each side
+            // adds one item and then removes the other's, and both items stay.
             for steps in permutations(&orders[0]) {
                 if value_after(&steps)? == result {
                     return Ok(());
                 }
+            }
+            let drops_all = result == value(&base) || result == value(&P::default());
+            let merged_without = |left_out: &Step<'_, C>| {
+                let [a, b] = [&ours, &theirs].map(|side| {
+                    let others = side.iter().copied().filter(|step| !ptr::eq(step.1, left_out.1));
+                    changed(&base, &Vec::from_iter(others))
+                });
+                merger.merge(&a?, &b?).map(|merged| value(&merged))
+            };
+            // An overwritten value and a refused sale both vanish in each order. But only the sale
+            // leaves the state as it was.
+            let refuses_a_kept_change = |order: &Vec<Step<'_, C>>| {
+                let mut state = merger.copy(&base)?;
+                for step in order {
+                    let before = merger.digest(&state)?;
+                    apply(&mut state, step.0, step.1);
+                    if merger.digest(&state)? == before && merged_without(step)? != result {
+                        return Ok(true);
+                    }
+                }
+                Ok::<_, String>(false)
+            };
+            let refusals = orders.iter().map(refuses_a_kept_change);
+            if !drops_all && refusals.collect::<Result<Vec<_>, _>>()?.contains(&false) {
+                return Ok(());
             }
         }
         let law = "inexact: it must keep each change of both sides once";
@@ -187,6 +222,51 @@ mod tests {
     fn set_with_removals_passes_but_a_union_brings_removed_items_back() {
         assert_eq!(check_set(true), Ok(()));
         assert!(check_set(false).unwrap_err().to_string().contains("inexact"));
+    }
+
+    /// A multi-value register. A write replaces the values that it has seen; concurrent ones stay.
+    #[derive(Default, Serialize, Deserialize)]
+    struct Siblings {
+        written: BTreeSet<Tagged>,
+        replaced: BTreeSet<Tagged>,
+    }
+
+    #[ordu::child]
+    impl Siblings {
+        #[ordu(merge)]
+        fn merge(&mut self, other: Self) {
+            self.written.extend(other.written);
+            self.replaced.extend(other.replaced);
+        }
+    }
+
+    #[test]
+    fn multi_value_register_passes_unless_a_conflict_hides_both_values() {
+        let write = |of: &mut Siblings, by: &ProcessId, value: &u8| {
+            of.replaced = of.written.clone();
+            of.written.insert((*value, by.to_string(), of.written.len()));
+        };
+        let values =
+            |of: &Siblings| BTreeSet::from_iter(of.written.difference(&of.replaced).map(|it| it.0));
+        assert_eq!(check_merge_of_changes(0..9_u8, write, values), Ok(()));
+        let only_value = |of: &Siblings| Some(values(of)).filter(|values| values.len() == 1);
+        assert!(check_merge_of_changes(0..9_u8, write, only_value).is_err());
+    }
+
+    #[test]
+    fn both_sides_selling_the_last_seat_fails() {
+        let sold = |of: &Counter| of.0.values().sum::<u32>();
+        for seats in [4, 10, 20, 60] {
+            let sell = |of: &mut Counter, by: &ProcessId, _: &bool| {
+                if sold(of) < seats {
+                    *of.0.entry(by.to_string()).or_default() += 1;
+                }
+            };
+            assert!(check_merge_of_changes(any::<bool>(), sell, sold).is_err(), "{seats} seats");
+            // If callers see who has bought, the sales conflict like two writes of a register.
+            let buyers = |of: &Counter| of.0.clone();
+            assert!(check_merge_of_changes(any::<bool>(), sell, buyers).is_err(), "{seats} seats");
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use proptest::test_runner::{Config, TestCaseError, TestError, TestRunner};
 
 use crate::builder::sandbox::idle_node;
 use crate::builder::test::laws::similar::{Related, Small};
+use crate::encoding::parts::digest;
 use crate::encoding::{Data, encode};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
@@ -120,7 +121,19 @@ fn search<S: Strategy>(
     cases: S,
     check: impl Fn(S::Value) -> Result<(), String>,
 ) -> Result<(), BrokenLaw> {
-    let mut runner = TestRunner::new(Config { failure_persistence: None, ..Config::default() });
+    search_cases(subject, 0, cases, check)
+}
+
+/// Like `search`, with at least `count_min` cases.
+fn search_cases<S: Strategy>(
+    subject: &str,
+    count_min: u32,
+    cases: S,
+    check: impl Fn(S::Value) -> Result<(), String>,
+) -> Result<(), BrokenLaw> {
+    let usual = Config::default();
+    let count = usual.cases.max(count_min);
+    let mut runner = TestRunner::new(Config { cases: count, failure_persistence: None, ..usual });
     let found = runner.run(&cases, |case| check(case).map_err(TestCaseError::fail));
     found.map_err(|error| match error {
         TestError::Fail(law, _) if law.message().contains('\n') => {
@@ -163,6 +176,12 @@ impl<P: Child + Data> Merger<P> {
     fn copy(&self, state: &P) -> Result<P, String> {
         let copy = encode(state).and_then(|bytes| decode_on(&self.node, &bytes));
         copy.map_err(|error| format!("a state cannot travel: {error}"))
+    }
+
+    /// Returns a hash of the state, for types that cannot be compared.
+    fn digest(&self, state: &P) -> Result<u64, String> {
+        let bytes = encode(state).map_err(|error| format!("a state cannot travel: {error}"))?;
+        Ok(digest(&bytes))
     }
 
     fn merge(&self, winner: &P, loser: &P) -> Result<P, String> {
