@@ -1,8 +1,9 @@
 //! Tests your Ordu processes in a simulated cluster, in an ordinary `#[test]`.
 //!
-//! A [`Simulation`](kit::Simulation) runs the code that you ship on complete nodes, while it kills
-//! and freezes them, and partitions their network. Time is virtual, so nothing waits for a real
-//! timeout. Each run follows from a seed, so a failure repeats exactly.
+//! A [`Simulation`] runs the code that you ship on complete nodes, while it kills and freezes them,
+//! and partitions their network. You script the faults, or let it draw them at random. Time is
+//! virtual, so nothing waits for a real timeout. Each run follows from a seed, so a failure repeats
+//! exactly.
 //!
 //! # Set up
 //!
@@ -14,46 +15,95 @@
 //! rustflags = ["--cfg", "madsim"]
 //! ```
 //!
-//! # A first simulation
+//! # A scripted partition
 //!
-//! This one has three nodes. About twice a second, a client calls a counter through one of them.
+//! A lobby runs on both sides of a partition, and its two copies merge afterwards:
 //!
 //! ```
+//! use std::collections::BTreeSet;
 //! use std::time::Duration;
 //!
-//! use ordu_sim::kit::Simulation;
+//! use ordu_sim::Simulation;
 //!
 //! #[derive(Default, serde::Serialize, serde::Deserialize)]
-//! struct Counter(u64);
+//! struct Lobby(BTreeSet<String>);
 //!
-//! #[ordu::entity(kind = "counter")]
-//! impl Counter {
-//!     fn add(&mut self, more: u64) -> u64 {
-//!         self.0 += more;
-//!         self.0
+//! #[ordu::child(kind = "lobby")]
+//! impl Lobby {
+//!     fn enter(&mut self, player: String) -> usize {
+//!         self.0.insert(player);
+//!         self.0.len()
+//!     }
+//!
+//!     #[ordu(merge)]
+//!     fn merge(&mut self, other: Self) {
+//!         self.0.extend(other.0);
 //!     }
 //! }
 //!
 //! Simulation::new(3)
-//!     .entity::<Counter>(|_| ())
+//!     .child::<Lobby>(|_| ())
+//!     .script(async |cluster| {
+//!         let [a, b, c] = cluster.nodes();
+//!         let lobby = a.supervisor().ensure::<Lobby>("eu", ()).await?;
+//!
+//!         cluster.partition(&[&a], &[&b, &c]);
+//!         cluster.sleep(Duration::from_secs(10)).await;
+//!         lobby.enter("ann".into()).await?;
+//!         b.supervisor().get::<Lobby>("eu").enter("bob".into()).await?;
+//!         assert_eq!(cluster.running("eu").len(), 2);
+//!
+//!         cluster.heal();
+//!         cluster.wait_converged().await;
+//!         assert_eq!(lobby.enter("cy".into()).await?, 3);
+//!         Ok(())
+//!     })
+//!     .seeds(3)
+//!     .run();
+//!
+//! // The same builder draws random faults, while clients call the lobby from random machines.
+//! Simulation::new(3)
+//!     .child::<Lobby>(|_| ())
 //!     .client(Duration::from_millis(500), async |client| {
-//!         client.node().entity::<Counter>("7").add(client.below(10)).await?;
+//!         client.node().supervisor().ensure::<Lobby>("eu", ()).await?.enter(client.id()).await?;
 //!         Ok(())
 //!     })
 //!     .seeds(3)
 //!     .run();
 //! ```
 //!
-//! The simulation checks that no call is lost, runs twice or sees stale data. If a check fails, it
-//! shrinks the run to the few faults that matter, and prints their story with a command that
-//! replays it. `ORDU_SEED` selects a single seed, and `ORDU_SEED_FACTOR` multiplies their number.
+//! If a run fails, the simulation shrinks it to the few faults that matter. It prints their story
+//! with a command that replays it, and draws a [timeline](Simulation::timeline). `ORDU_SEED`
+//! selects a single seed, and `ORDU_SEED_FACTOR` multiplies their number.
 //!
-//! # Modules
+//! # What every simulation checks
 //!
-//! * [`kit`] has the simulation, its expectations, and fakes for outside services. Start there.
-//! * [`plan`] has the faults that you can schedule yourself.
-//! * [`shell`] runs a cluster that your test controls step by step.
-//! * `embedding`, with the feature of that name, tests a shell of your own around `ordu-core`.
+//! You don't need to write a model of your code. Unless you run it [without](Simulation::without)
+//! one of them, a simulation has these expectations:
+//!
+//! * For children: [`effects_once`], [`lossless_merges`], [`at_most_one_per_side`] and
+//!   [`children_recover`].
+//! * For entities: [`effects_once`], [`linearizable`], [`exactly_once`], [`messages_arrive`] and
+//!   [`jobs_end`].
+//! * For all code: [`calls_recover`], [`retries_back_off`] and [`deterministic`].
+//!
+//! It also fails if code panics, if a node cannot decode a value, if a call reuses an id or names a
+//! method that no longer exists, or if a turn or a job makes a write that Ordu rejects as unsafe.
+//! To check your application's own rules, add [`always`] or [`eventually`].
+//!
+//! # What is simulated
+//!
+//! Simulated code can use tokio's timers and tasks, the system clocks, and random numbers. Sockets
+//! and threads do not work, so replace each external service with a [`Fake`]. The nodes talk over
+//! the real TCP transport or the in-memory one; see [`Medium`].
+//!
+//! Madsim does not simulate half-open connections, black holes, resets or back-pressure. On TCP, a
+//! cut link delays the data of its connections for up to ten seconds after the heal, and peers
+//! notice a killed machine at once, even across a cut. All clocks run at one rate, and all links
+//! have the same latency and loss.
+//!
+//! The module [`plan`] lists all faults. `embedding`, with the feature of that name, tests a shell
+//! of your own around `ordu-core`.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
@@ -78,19 +128,31 @@ mod base;
 #[cfg(all(feature = "embedding", madsim, unix))]
 pub mod embedding;
 #[cfg(all(feature = "kit", madsim, unix))]
-pub mod kit;
+mod kit;
 pub mod plan;
 #[cfg(all(feature = "kit", madsim, unix))]
-pub mod shell;
+mod shell;
 
 pub use crate::base::host::{Host, N1, N2, N3, N4, N5};
 pub use crate::base::network::topology::Topology;
 pub use crate::base::network::{Network, Preset};
 pub use crate::base::seeds::{SEED_BASE_VARIABLE, SEED_FACTOR_VARIABLE, SEED_VARIABLE, seeds};
 pub use crate::base::verdict::{Class, Violation};
+#[cfg(all(feature = "kit", madsim, unix))]
+pub use crate::kit::{
+    Client, Cluster, Counterexample, Expectation, Fake, FakeError, Moment, RandomFault, Service,
+    Simulation, Summary, Testbed, always, at_most_one, at_most_one_per_side, calls_recover,
+    children_recover, consistent_views, deterministic, effects_once, equal, eventually,
+    exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive, retries_back_off,
+};
+pub use crate::plan::{Fault, ServiceCondition, StoreCondition};
+#[cfg(all(feature = "kit", madsim, unix))]
+pub use crate::shell::Medium;
+#[cfg(all(feature = "entities", madsim, unix))]
+pub use crate::shell::{MemoryStorage, Storage};
 
-/// What the kit shares with `ordu-world`, the simulator of Ordu's own state machine. Any release
-/// can change these items.
+/// What this crate shares with Ordu's own tests, and with `ordu-world`, the simulator of Ordu's
+/// state machine. Any release can change these items.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::base::host::pairs;
@@ -109,4 +171,8 @@ pub mod internal {
     pub use crate::plan::setup::{Ending, Fate, ZONE, ZONES, zone_label};
     pub use crate::plan::shrink::{FailedRun, Shrinkable, Simplification, shrink_with};
     pub use crate::plan::tuning::Tuning;
+    #[cfg(all(feature = "kit", madsim, unix))]
+    pub use crate::shell::{
+        BareCluster, Lab, Log, Machine, MadsimRuntime, replay, simulate, spawn,
+    };
 }

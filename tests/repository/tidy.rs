@@ -157,9 +157,12 @@ fn pages_quote_the_tested_code() {
     let files = ["tests/simulated", "examples", "ordu/macros/tests", "console/tests"]
         .map(|folder| sources(folder, &["rs"]));
     let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
-    let pages = sources("docs/src", &["md"]);
+    let mut pages = sources("docs/src", &["md"]);
+    pages.insert("README.md".into(), include_str!("../../README.md").to_owned());
     for page in [
+        "README.md",
         "production.md",
+        "simulation.md",
         "six-bugs.md",
         "bad-deploy.md",
         "embedding.md",

@@ -4,11 +4,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use ordu::{CallError, ChildId, Context, ProcessId};
-use ordu_sim::Host;
-use ordu_sim::shell::{Cluster, Log, Medium};
+use ordu_sim::{Cluster, Host, Simulation};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{CONVERGENCE_TIMEOUT, converged};
+use crate::harness::nodes;
 
 /// The number of children, which is large enough for each of three nodes to run some.
 pub(crate) const CHILD_COUNT: usize = 24;
@@ -63,8 +62,8 @@ pub(crate) fn running(child: ChildId) -> Vec<Host> {
     })
 }
 
-pub(crate) async fn boot_three_nodes(log: &Log, medium: Medium) -> Cluster {
-    converged(log, medium, 3, |node| node.child::<Counter>(())).await
+pub(crate) fn three_nodes() -> Simulation {
+    nodes(3, |node| node.child::<Counter>(()))
 }
 
 /// Starts the children `counter/0` and so on from `host`, and waits until the cluster converges.
@@ -74,10 +73,9 @@ pub(crate) async fn start_children(cluster: &Cluster, host: Host) -> Vec<ChildId
     for number in 0..CHILD_COUNT {
         let child =
             supervisor.ensure::<Counter>(counter_name(number), ()).await.expect("it starts");
-        cluster.note(format_args!("{host} started {child:?}"));
         children.push(child.as_handle().child_id().expect("a counter is always a child"));
     }
-    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+    cluster.wait_converged().await;
     for &child in &children {
         assert_eq!(running(child).len(), 1, "{child} runs once");
     }
@@ -96,16 +94,14 @@ pub(crate) async fn add(
     more: u64,
 ) -> Result<u64, CallError> {
     let supervisor = cluster.node(host).supervisor();
-    let total = supervisor.get::<Counter>(counter_name(number)).add(more).await;
-    cluster.note(format_args!("{host} adds {more} to {}: {total:?}", counter_name(number)));
-    total
+    supervisor.get::<Counter>(counter_name(number)).add(more).await
 }
 
 pub(crate) async fn wait_until_all_answer(cluster: &Cluster, host: Host) {
     for number in 0..CHILD_COUNT {
         let what = format!("{} to answer {host}", counter_name(number));
         let answers = async || add(cluster, host, number, 0).await.is_ok();
-        cluster.until(&what, CONVERGENCE_TIMEOUT, answers).await;
+        cluster.until(&what, answers).await;
     }
 }
 

@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use ordu_sim::Host;
+use ordu_sim::Storage;
 use ordu_sim::plan::StoreCondition;
-use ordu_sim::shell::Storage;
 use ordu_store_raft::{Raft, SimulatedDisk};
 
 use crate::harness::up_to;

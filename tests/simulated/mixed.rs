@@ -1,24 +1,23 @@
 //! Two ordinary nodes in one cluster with the shell of `examples/embedding`.
 
 use std::sync::mpsc::TryRecvError;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use embedding::Network;
 use embedding::greeter::{self, Greeter, Greeters};
 use embedding::shell::Shell;
 use futures_util::future::join_all;
-use ordu::store::MemoryStore;
-use ordu::{CallError, Name, NodeBuilder, Secret};
+use ordu::{CallError, Event, Name, Secret};
 use ordu_core::driver::{Access, Request, Response};
 use ordu_core::messages::MethodCall;
 use ordu_core::{Address, CallFailure, Command, Replicas, Reply, Scope, Target};
 use ordu_sim::embedding::{EmbeddedNode, Machine};
-use ordu_sim::shell::{Cluster, Log, Medium, replay};
-use ordu_sim::{Host, N1, N2, N3, seeds};
+use ordu_sim::{Cluster, Fault, Host, Medium, N1, N2, N3, Simulation};
 use ordu_tests::mixed::{self, Answer, Ask, EMBEDDED, MixedCluster};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{CONVERGENCE_TIMEOUT, converged, on_seeds};
+use crate::harness::{nodes, script};
 
 const HOSTS: [Host; 3] = [N1, N2, N3];
 const MS: Duration = Duration::from_millis(1);
@@ -69,35 +68,29 @@ struct Mix {
     embedded: EmbeddedNode,
 }
 
+/// Returns a simulation of the two ordinary nodes.
+fn ordinary() -> Simulation {
+    nodes(2, |node| mixed::describe_ordinary(node).child::<Slow>(())).medium(Medium::Tcp)
+}
+
+fn ordinary_with_entities() -> Simulation {
+    let simulation = nodes(2, |node| mixed::describe_ordinary(node).shards(4));
+    simulation.entity::<Tally>(|_| ()).medium(Medium::Tcp)
+}
+
+/// The events of the embedded node.
+type Events = Mutex<Vec<Event>>;
+
 impl Mix {
-    /// The embedded node uses `other_access` if there is one.
-    async fn boot(log: &Log, other_access: Option<Access>) -> Self {
-        Self::boot_with(log, other_access, |node| node.child::<Slow>(())).await
-    }
-
-    async fn with_entities(log: &Log) -> Self {
-        let store = MemoryStore::new();
-        Self::boot_with(log, None, move |node| {
-            node.entity::<Tally>(()).store(store.clone()).shards(4)
-        })
-        .await
-    }
-
-    async fn boot_with(
-        log: &Log,
-        other_access: Option<Access>,
-        describe: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
-    ) -> Self {
-        let mut cluster =
-            converged(log, Medium::Tcp, 2, move |node| describe(mixed::describe_ordinary(node)))
-                .await;
-        let log = log.clone();
-        let embedded = EmbeddedNode::boot(&mut cluster, N3, move |mut config, access, machine| {
+    /// Adds the embedded node, which uses `other_access` if there is one.
+    async fn boot(cluster: Cluster, other_access: Option<Access>) -> Self {
+        let events = cluster.shared::<Events>();
+        let embedded = EmbeddedNode::boot(&cluster, N3, move |mut config, access, machine| {
             mixed::describe_embedded(&mut config);
-            let log = log.clone();
+            let events = Arc::clone(&events);
             let log = move |event| {
-                assert!(!matches!(event, ordu::Event::DutyMissed { .. }), "{event:?}");
-                log.note(format_args!("n3 {event:?}"));
+                assert!(!matches!(event, Event::DutyMissed { .. }), "{event:?}");
+                events.lock().unwrap().push(event);
             };
             let app = Greeters { node: N3.to_string(), log };
             let access = other_access.clone().unwrap_or(access);
@@ -110,15 +103,22 @@ impl Mix {
                 }
             }
         });
-        cluster.pass(2 * SECOND).await;
+        cluster.sleep(2 * SECOND).await;
         Self { cluster, embedded }
+    }
+
+    /// Returns the events of all three nodes so far, each as a line that begins with its node.
+    fn take_events(&self) -> Vec<String> {
+        let own = std::mem::take(&mut *self.cluster.shared::<Events>().lock().unwrap());
+        let all = self.cluster.take_events().into_iter().chain(own.into_iter().map(|it| (N3, it)));
+        all.map(|(host, event)| format!("{host} {event:?}")).collect()
     }
 
     async fn request(&self, request: Request) -> Response {
         let response = self.embedded.request(request);
         loop {
             match response.try_recv() {
-                Err(TryRecvError::Empty) => self.cluster.pass(MS).await,
+                Err(TryRecvError::Empty) => self.cluster.sleep(MS).await,
                 result => return result.unwrap(),
             }
         }
@@ -133,7 +133,7 @@ impl Mix {
     /// Lets the embedded node start a greeter, which runs on `host`.
     async fn start_on(&self, host: usize, child: &str) -> ordu::ProcessId {
         self.ask(0, &Ask::RunOn(vec![host])).await.unwrap();
-        self.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        self.cluster.wait_converged().await;
         let reply =
             self.command(Command::Start { scope: scope(), spec: greeter::spec(name(child)) }).await;
         let Reply::Start(Ok(started)) = reply else { panic!("{reply:?}") };
@@ -145,7 +145,7 @@ impl Mix {
 impl MixedCluster for Mix {
     async fn ask(&self, node: usize, ask: &Ask) -> Answer {
         // A restarted machine needs a moment to have a node.
-        self.cluster.pass(10 * MS).await;
+        self.cluster.sleep(10 * MS).await;
         let answer = match node {
             EMBEDDED => ask.on_embedded(async |request| self.request(request).await).await,
             _ => ask.on_ordinary(&self.cluster.node(HOSTS[node])).await,
@@ -155,7 +155,7 @@ impl MixedCluster for Mix {
     }
 
     async fn sleep(&self, duration: Duration) {
-        self.cluster.pass(duration).await;
+        self.cluster.sleep(duration).await;
     }
 
     fn kill(&mut self, node: usize) {
@@ -163,7 +163,8 @@ impl MixedCluster for Mix {
     }
 
     fn restart(&mut self, node: usize) {
-        self.cluster.restart(HOSTS[node]);
+        self.cluster.kill(HOSTS[node]);
+        self.cluster.inject(Fault::Boot(HOSTS[node]));
     }
 
     fn cut(&mut self, one: usize, other: usize) {
@@ -185,15 +186,13 @@ fn name(text: &str) -> Name {
 
 #[test]
 fn mixed_cluster_survives_faults_and_replays_from_its_seed() {
-    for seed in seeds(16) {
-        replay(seed, async |log| mixed::run(Mix::boot(&log, None).await).await);
-    }
+    script(ordinary(), 16, async |cluster| mixed::run(Mix::boot(cluster, None).await).await);
 }
 
 #[test]
 fn names_groups_and_monitors_are_shared() {
-    on_seeds(8, async |log| {
-        let mix = Mix::boot(&log, None).await;
+    script(ordinary(), 8, async |cluster| {
+        let mix = Mix::boot(cluster, None).await;
         let node = mix.cluster.node(N1);
         let process = mix.start_on(EMBEDDED, "ada").await;
         node.registry().register("host", process.clone()).await.unwrap();
@@ -206,7 +205,7 @@ fn names_groups_and_monitors_are_shared() {
         };
         mix.command(join).await;
         let mut guests = node.groups().subscribe::<String>("guests").await.unwrap();
-        mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        mix.cluster.wait_converged().await;
 
         for guest in ["x", "y"] {
             let payload = greeter::encode(&guest);
@@ -240,10 +239,10 @@ const MOVES: [(usize, usize); 3] = [(0, 1), (0, EMBEDDED), (EMBEDDED, 0)];
 #[test]
 fn no_caller_on_either_sort_of_node_notices_a_planned_move() {
     for (from, to) in MOVES {
-        on_seeds(4, move |log| async move {
-            let mix = Mix::boot(&log, None).await;
+        script(ordinary(), 4, async move |cluster| {
+            let mix = Mix::boot(cluster, None).await;
             mix.start_on(from, "ada").await;
-            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            mix.cluster.wait_converged().await;
             let call_until_moved = async |caller: usize| {
                 for number in 0.. {
                     let ask = Ask::Greet { supervisor: 0, guest: format!("{caller}/{number}") };
@@ -256,7 +255,7 @@ fn no_caller_on_either_sort_of_node_notices_a_planned_move() {
                     if greeter.node == mixed::NODES[to] {
                         break;
                     }
-                    mix.cluster.pass(MS).await;
+                    mix.cluster.sleep(MS).await;
                 }
             };
             let drain = async { mix.ask(0, &Ask::RunOn(vec![to])).await.unwrap() };
@@ -269,10 +268,10 @@ fn no_caller_on_either_sort_of_node_notices_a_planned_move() {
 fn unread_messages_move_with_a_child_between_both_sorts_of_node() {
     const GUESTS: usize = 300;
     for (from, to) in MOVES {
-        on_seeds(4, move |log| async move {
-            let mix = Mix::boot(&log, None).await;
+        script(ordinary(), 4, async move |cluster| {
+            let mix = Mix::boot(cluster, None).await;
             mix.start_on(from, "ada").await;
-            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            mix.cluster.wait_converged().await;
             let node = mix.cluster.node(N1);
             let ada = node.supervisor().get::<Greeter>("ada");
             node.admin().uncordon(&HOSTS[to].id()).await.unwrap();
@@ -281,7 +280,7 @@ fn unread_messages_move_with_a_child_between_both_sorts_of_node() {
                     ada.greet(guest.to_string()).send_at_most_once().await.unwrap();
                     // Bursts leave messages in the mailbox, and pauses let the move proceed.
                     if guest % 20 == 19 {
-                        mix.cluster.pass(MS).await;
+                        mix.cluster.sleep(MS).await;
                     }
                 }
             };
@@ -298,30 +297,30 @@ fn unread_messages_move_with_a_child_between_both_sorts_of_node() {
 #[test]
 fn subscriber_on_either_sort_of_node_hears_of_a_gap_only_after_a_fault_or_a_move() {
     for (from, to) in MOVES {
-        on_seeds(4, move |log| async move {
-            let mut mix = Mix::boot(&log, None).await;
+        script(ordinary(), 4, async move |cluster| {
+            let mut mix = Mix::boot(cluster, None).await;
             let process = mix.start_on(from, "ada").await;
             let node = mix.cluster.node(N1);
             let ada = node.supervisor().get::<Greeter>("ada");
             let gaps = async || ada.greet("x".to_owned()).await.unwrap().gaps;
-            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            mix.cluster.wait_converged().await;
             node.groups().join("guests", process).await.unwrap();
-            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            mix.cluster.wait_converged().await;
             let groups = mix.cluster.node(N2).groups();
             for guest in 0..50 {
                 groups.publish_at_most_once("guests", &guest.to_string()).await.unwrap();
             }
-            mix.cluster.pass(SECOND).await;
+            mix.cluster.sleep(SECOND).await;
             assert_eq!(gaps().await, 0);
 
             mix.kill(1);
             mix.restart(1);
-            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            mix.cluster.wait_converged().await;
             let after_crash = gaps().await;
             assert!(0 < after_crash, "the publisher has crashed");
 
             mix.ask(0, &Ask::RunOn(vec![to])).await.unwrap();
-            mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+            mix.cluster.wait_converged().await;
             assert!(after_crash < gaps().await, "the subscriber has moved");
         });
     }
@@ -329,23 +328,23 @@ fn subscriber_on_either_sort_of_node_hears_of_a_gap_only_after_a_fault_or_a_move
 
 #[test]
 fn embedded_process_gets_more_than_the_credits_and_the_window() {
-    on_seeds(8, async |log| {
-        let mix = Mix::boot(&log, None).await;
+    script(ordinary(), 8, async |cluster| {
+        let mix = Mix::boot(cluster, None).await;
         mix.start_on(EMBEDDED, "ada").await;
-        mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        mix.cluster.wait_converged().await;
         let ada = mix.cluster.node(N1).supervisor().get::<Greeter>("ada");
         for number in 0..2_000 {
             ada.greet(format!("{}", number / 200)).send_at_most_once().await.unwrap();
         }
         assert_eq!(ada.greet("x".repeat(900_000)).await.unwrap().guests.len(), 11);
-        assert!(!log.written().iter().any(|line| line.contains("MessageDropped")));
+        assert!(!mix.take_events().iter().any(|line| line.contains("MessageDropped")));
     });
 }
 
 #[test]
 fn slow_ordinary_process_gets_each_message_that_the_embedded_node_has_accepted() {
-    on_seeds(8, async |log| {
-        let mix = Mix::boot(&log, None).await;
+    script(ordinary(), 8, async |cluster| {
+        let mix = Mix::boot(cluster, None).await;
         let slow = mix.cluster.node(N1).supervisor().ensure::<Slow>("slow", ()).await.unwrap();
         let to = Target::Process(slow.as_handle().process_id().unwrap());
         let payload = MethodCall { kind: "slow", method: "count", arguments: b"\x80" }.encode();
@@ -355,9 +354,9 @@ fn slow_ordinary_process_gets_each_message_that_the_embedded_node_has_accepted()
             let responses = join_all((0..700).map(|_| mix.request(send.clone()))).await;
             accepted +=
                 responses.iter().filter(|sent| matches!(sent, Response::Sent(Ok(_)))).count();
-            mix.cluster.pass(100 * MS).await;
+            mix.cluster.sleep(100 * MS).await;
         }
-        mix.cluster.pass(10 * SECOND).await;
+        mix.cluster.sleep(10 * SECOND).await;
         assert!(1_000 < accepted, "the credits return: {accepted}");
         assert_eq!(slow.count().await, Ok(accepted as u64 + 1));
     });
@@ -365,13 +364,13 @@ fn slow_ordinary_process_gets_each_message_that_the_embedded_node_has_accepted()
 
 #[test]
 fn no_call_to_an_entity_fails_while_the_embedded_node_carries_their_link() {
-    on_seeds(8, async |log| {
-        let mut mix = Mix::with_entities(&log).await;
+    script(ordinary_with_entities(), 8, async |cluster| {
+        let mut mix = Mix::boot(cluster, None).await;
         for round in 1..=400 {
             match round {
                 10 => mix.cut(0, 1),
                 100 => mix.heal(),
-                _ => mix.cluster.pass(20 * MS).await,
+                _ => mix.cluster.sleep(20 * MS).await,
             }
             for (key, host) in [N1, N2].repeat(4).into_iter().enumerate() {
                 let tally = mix.cluster.node(host).entity::<Tally>(key.to_string());
@@ -384,16 +383,16 @@ fn no_call_to_an_entity_fails_while_the_embedded_node_carries_their_link() {
 
 #[test]
 fn embedded_node_counts_in_surveys_and_in_the_comparison_of_clocks() {
-    on_seeds(8, async |log| {
-        let mix = Mix::with_entities(&log).await;
+    script(ordinary_with_entities(), 8, async |cluster| {
+        let mix = Mix::boot(cluster, None).await;
         let node = mix.cluster.node(N1);
         let reports = node.admin().survey().await;
         assert!(reports[&N3.id()].as_ref().is_some_and(|report| report.is_ready), "{reports:?}");
 
         // The two other clocks now outvote that of the embedded node.
-        mix.cluster.set_wall_offset_ms(N1, 60_000);
-        mix.cluster.set_wall_offset_ms(N2, 60_000);
-        mix.cluster.pass(5 * SECOND).await;
+        mix.cluster.inject(Fault::WallOffset(N1, 60_000));
+        mix.cluster.inject(Fault::WallOffset(N2, 60_000));
+        mix.cluster.sleep(5 * SECOND).await;
         let findings = node.health().await.findings();
         let names_n3 = |text: &str| text.contains("n3") && text.contains("clock");
         assert!(findings.iter().any(|finding| names_n3(&finding.text)), "{findings:?}");
@@ -402,11 +401,11 @@ fn embedded_node_counts_in_surveys_and_in_the_comparison_of_clocks() {
 
 #[test]
 fn both_sorts_of_nodes_say_why_they_cannot_talk() {
-    for (cluster, words) in [("simulated", "another secret"), ("other", "another cluster")] {
-        on_seeds(8, move |log| async move {
+    for (name, words) in [("simulated", "another secret"), ("other", "another cluster")] {
+        script(ordinary(), 8, async move |cluster| {
             let secret = Secret::from_bytes(Vec::from_iter(0..32)).unwrap();
-            let mix = Mix::boot(&log, Some(Access::new(cluster, secret))).await;
-            let lines = log.written();
+            let mix = Mix::boot(cluster, Some(Access::new(name, secret))).await;
+            let lines = mix.take_events();
             assert!(
                 lines
                     .iter()

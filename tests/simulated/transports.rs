@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use ordu::{Context, Node, NodeBuilder, NodeId, ProcessId};
-use ordu_sim::shell::{Cluster, Medium, simulate};
-use ordu_sim::{Host, seeds};
+use ordu_sim::Cluster;
+
+use crate::harness::{nodes, script_on_transports};
 
 /// The limit of every wait. It includes the reconnect delay after a partition on simulated
 /// machines.
@@ -38,15 +39,15 @@ impl Clerk {
 /// Lets a behaviour wait, on real sockets or on simulated machines.
 pub(crate) enum Harness {
     Sockets(Vec<Node>),
-    Machines(Box<Cluster>),
+    Machines(Cluster),
 }
 
 /// Runs `behaviour` on the connected nodes `n1`, `n2` and so on: on real sockets, and on simulated
 /// machines over TCP and in memory.
 pub(crate) fn on_all_transports<const N: usize, F: Future<Output = ()>>(
-    behaviour: impl Fn(Harness, [Node; N]) -> F + Copy + Send + 'static,
+    behaviour: impl Fn(Harness, [Node; N]) -> F + Copy + Send + Sync + 'static,
 ) {
-    on_machines(move |cluster, nodes| behaviour(Harness::Machines(Box::new(cluster)), nodes));
+    on_machines(move |cluster, nodes| behaviour(Harness::Machines(cluster), nodes));
     eprintln!("on real sockets");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.unwrap().block_on(async {
@@ -68,19 +69,14 @@ pub(crate) fn on_all_transports<const N: usize, F: Future<Output = ()>>(
 
 /// Runs `behaviour` on simulated machines only, where links can be cut.
 pub(crate) fn on_machines<const N: usize, F: Future<Output = ()>>(
-    behaviour: impl Fn(Cluster, [Node; N]) -> F + Copy + Send + 'static,
+    behaviour: impl Fn(Cluster, [Node; N]) -> F + Copy + Send + Sync + 'static,
 ) {
-    for medium in Medium::ALL {
-        for seed in seeds(2) {
-            simulate(seed, move |log| async move {
-                let describe = |host: Host, builder| describe(builder, &host.to_string());
-                let cluster = Cluster::boot(&log, medium, N as u16, describe);
-                cluster.wait_converged(TIMEOUT).await;
-                let nodes = std::array::from_fn(|index| cluster.node(cluster.up()[index]));
-                behaviour(cluster, nodes).await;
-            });
-        }
-    }
+    let simulation =
+        nodes(N as u16, |node| node).configure_each(|host, node| describe(node, &host.to_string()));
+    script_on_transports(simulation, 2, async move |cluster| {
+        let nodes = cluster.nodes();
+        behaviour(cluster, nodes).await;
+    });
 }
 
 /// Configures the node `name`. Each node proposes different metadata for the registry `rules`.
@@ -97,13 +93,13 @@ impl Harness {
                     node.wait_converged().timeout(TIMEOUT).await.unwrap();
                 }
             }
-            Self::Machines(cluster) => cluster.wait_converged(TIMEOUT).await,
+            Self::Machines(cluster) => cluster.wait_converged().await,
         }
     }
 
     pub(crate) async fn until(&self, what: &str, mut is_so: impl AsyncFnMut() -> bool) {
         if let Self::Machines(cluster) = self {
-            return cluster.until(what, TIMEOUT, is_so).await;
+            return cluster.until(what, is_so).await;
         }
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         while !is_so().await {
@@ -115,7 +111,7 @@ impl Harness {
     pub(crate) async fn pass(&self, duration: Duration) {
         match self {
             Self::Sockets(_) => tokio::time::sleep(duration).await,
-            Self::Machines(cluster) => cluster.pass(duration).await,
+            Self::Machines(cluster) => cluster.sleep(duration).await,
         }
     }
 }

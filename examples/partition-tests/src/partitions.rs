@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ordu::test::{BrokenLaw, SampleError, Samples, check_merge};
-use ordu_sim::kit::Simulation;
+use ordu_sim::Simulation;
 use proptest::collection::btree_set;
 use proptest::strategy::Strategy;
 
@@ -21,6 +21,28 @@ fn cart_survives_all_faults() {
             while cart.add(item).idempotency_key(client.id()).await.is_err() {
                 client.sleep(SECOND).await;
             }
+            Ok(())
+        })
+        .run();
+}
+
+#[test]
+fn viewers_of_both_sides_of_a_partition_are_merged() {
+    Simulation::new(3)
+        .child::<Viewers>(|_| ())
+        .script(async |cluster| {
+            let [a, b, c] = cluster.nodes();
+            let page = a.supervisor().ensure::<Viewers>("page/7", ()).await?;
+
+            cluster.partition(&[&a], &[&b, &c]);
+            cluster.sleep(10 * SECOND).await;
+            page.add(1).await?;
+            b.supervisor().get::<Viewers>("page/7").add(2).await?;
+            assert_eq!(cluster.running("page/7").len(), 2);
+
+            cluster.heal();
+            cluster.wait_converged().await;
+            assert_eq!(page.add(3).await?, 3);
             Ok(())
         })
         .run();

@@ -150,7 +150,7 @@ impl Model for Parrot {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use ordu_sim::kit::{Client, Fake, Simulation, equal, eventually};
+    use ordu_sim::{Client, Fake, Simulation, equal, eventually};
 
     use super::*;
 
@@ -163,7 +163,7 @@ mod tests {
             let fake = self.clone();
             let chunks = Parrot.complete(prompt, written).await?.then(move |chunk| {
                 let fake = fake.clone();
-                async move { fake.call("next chunk", |_| chunk).await? }
+                async move { fake.call("next chunk", |_| ()).await.map(|()| chunk)? }
             });
             Ok(chunks.boxed())
         }

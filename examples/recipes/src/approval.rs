@@ -100,7 +100,7 @@ impl Mailer for Terminal {
 mod tests {
     use std::collections::BTreeMap;
 
-    use ordu_sim::kit::{Client, Fake, Moment, Simulation, equal, eventually};
+    use ordu_sim::{Client, Fake, Moment, Simulation, equal, eventually};
 
     use super::*;
 

@@ -83,7 +83,7 @@ impl Mailer for Terminal {
 mod tests {
     use std::collections::BTreeMap;
 
-    use ordu_sim::kit::{Fake, Moment, Simulation, equal, eventually};
+    use ordu_sim::{Fake, Moment, Simulation, equal, eventually};
 
     use super::*;
 

@@ -81,7 +81,7 @@ mod tests {
     use std::time::Duration;
 
     use futures_util::FutureExt;
-    use ordu_sim::kit::{Fake, Moment, Simulation, equal, eventually};
+    use ordu_sim::{Fake, Moment, Simulation, equal, eventually};
 
     use super::*;
 

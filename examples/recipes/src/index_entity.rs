@@ -102,7 +102,7 @@ mod tests {
     use futures_util::FutureExt;
     use std::time::Duration;
 
-    use ordu_sim::kit::{Client, Moment, Simulation, equal, eventually};
+    use ordu_sim::{Client, Moment, Simulation, equal, eventually};
 
     use super::*;
 

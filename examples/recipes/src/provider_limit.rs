@@ -126,7 +126,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::time::SystemTime;
 
-    use ordu_sim::kit::{Client, Fake, Moment, Simulation, always, equal, eventually};
+    use ordu_sim::{Client, Fake, Moment, Simulation, always, equal, eventually};
 
     use super::*;
 

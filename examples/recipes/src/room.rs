@@ -92,7 +92,7 @@ mod tests {
     use std::sync::Mutex;
     use std::time::Duration;
 
-    use ordu_sim::kit::{Client, Simulation};
+    use ordu_sim::{Client, Simulation};
     use tokio::time::{sleep, timeout};
 
     use super::*;
@@ -121,13 +121,13 @@ mod tests {
         Ok(())
     }
 
-    /// Reconnects the shared browser to this client's node, and reads until the room goes quiet.
-    async fn reconnect(client: &Client) -> Result<(), Box<dyn Error>> {
+    /// Reconnects the shared browser to this client's node, and reads until the room is `quiet`.
+    async fn reconnect(client: &Client, quiet: Duration) -> Result<(), Box<dyn Error>> {
         let browser = client.shared::<Mutex<Browser>>();
         browser.lock().unwrap().connections += 1;
         let connection = browser.lock().unwrap().connections;
         let mut messages = follow(client.node(), "lobby", &browser.lock().unwrap().headers);
-        while let Ok(Some(entry)) = timeout(10 * SECOND, messages.next()).await {
+        while let Ok(Some(entry)) = timeout(quiet, messages.next()).await {
             let mut browser = browser.lock().unwrap();
             if browser.connections != connection {
                 break;
@@ -149,9 +149,10 @@ mod tests {
         Simulation::new(3)
             .entity::<Room>(|_| ())
             .client(SECOND, write)
-            .client(5 * SECOND, async |client| reconnect(&client).await)
+            .client(5 * SECOND, async |client| reconnect(&client, 10 * SECOND).await)
             .finally(async |clients| {
-                reconnect(&clients[0]).await?;
+                // If a fault has dropped its request, a subscription asks again after 30 s.
+                reconnect(&clients[0], 35 * SECOND).await?;
                 let shown = clients[0].shared::<Mutex<Browser>>().lock().unwrap().shown.clone();
                 for text in clients[0].shared::<Posted>().lock().unwrap().iter() {
                     assert!(shown.contains(text), "the browser has missed {text}");

@@ -212,7 +212,7 @@ impl Hotel for Mutex<Rooms> {
 
 #[cfg(test)]
 mod tests {
-    use ordu_sim::kit::{Client, Fake, Moment, Simulation, equal, eventually};
+    use ordu_sim::{Client, Fake, Moment, Simulation, equal, eventually};
 
     use super::*;
 

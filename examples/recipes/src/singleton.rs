@@ -139,7 +139,7 @@ impl Database for Mutex<Tables> {
 
 #[cfg(test)]
 mod tests {
-    use ordu_sim::kit::{Fake, Simulation, always, at_most_one, equal};
+    use ordu_sim::{Fake, Simulation, always, at_most_one, equal};
 
     use super::*;
 

@@ -105,7 +105,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use ordu_sim::kit::{Client, Fake, Moment, Simulation, equal, eventually};
+    use ordu_sim::{Client, Fake, Moment, Simulation, equal, eventually};
 
     use super::*;
 

@@ -87,7 +87,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 mod tests {
     use std::time::Duration;
 
-    use ordu_sim::kit::{Client, Simulation, equal, eventually};
+    use ordu_sim::{Client, Simulation, equal, eventually};
     use tokio::time::sleep;
 
     use super::*;

@@ -105,7 +105,7 @@ impl Meters for DemoMeters {
 mod tests {
     use std::collections::BTreeMap;
 
-    use ordu_sim::kit::{Fake, Simulation, equal, eventually};
+    use ordu_sim::{Fake, Simulation, equal, eventually};
 
     use super::*;
 

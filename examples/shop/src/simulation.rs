@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use axum::BoxError;
 use futures_util::FutureExt;
 use ordu::JobId;
-use ordu_sim::kit::{Client, Fake, Moment, Simulation, equal, eventually};
+use ordu_sim::{Client, Fake, Moment, Simulation, equal, eventually};
 use tokio::time::{sleep, timeout};
 
 use crate::books::{Books, Charge};

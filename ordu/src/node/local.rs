@@ -14,6 +14,7 @@ use crate::instance::ending::Ending;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::telemetry::drops::Dropped;
+use crate::telemetry::observer::{Activity, Fact, Watch};
 
 /// A process with the node on which it runs. It enters the process into the node's table, and
 /// reports its start and its end to the state machine.
@@ -101,6 +102,7 @@ impl LocalProcess {
     /// fails the process.
     pub(crate) fn spawn(&self, task: BoxFuture<()>, unfinished: Dropped) {
         let local = self.clone();
+        let task = self.watch_task(false).around(task);
         self.node.runtime().spawn(Box::pin(async move {
             match local.instance.guarded(task).await {
                 Some(Ok(())) => (),
@@ -111,6 +113,11 @@ impl LocalProcess {
                 None => local.report_drop(unfinished, &"its process has ended", 1),
             }
         }));
+    }
+
+    /// Lets a simulation attribute the calls and requests of a task to this process.
+    pub(crate) fn watch_task(&self, runs_hooks: bool) -> Watch {
+        self.node.watch(|| Some(Activity::Task { process: self.instance.id().clone(), runs_hooks }))
     }
 
     /// Logs and counts `count` equal drops of this process.
@@ -159,6 +166,7 @@ impl LocalProcess {
     }
 
     async fn report(&self, event: ProcessEvent) {
+        self.node.note(|| Fact::Reported(self.instance.id().clone(), event.clone()));
         let input = Input::Process { number: self.number(), event };
         self.node.engine().send(Mail::Input(input)).await;
     }

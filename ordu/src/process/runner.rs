@@ -47,13 +47,16 @@ pub(crate) fn process_code<P: Child>() -> Arc<ProcessFn> {
 }
 
 pub(crate) fn run_child<P: Child>(local: LocalProcess, args: Blob) -> BoxFuture<ProcessEvent> {
-    let Some(body) = P::FUNCTION else { return Box::pin(run_process::<P>(local, args)) };
-    Box::pin(async move {
+    let watch = local.watch_task(P::FUNCTION.is_none());
+    let Some(body) = P::FUNCTION else {
+        return watch.around(Box::pin(run_process::<P>(local, args)));
+    };
+    watch.around(Box::pin(async move {
         match decode_args(&Context::<P>::new(local.clone()), &args) {
             Ok(args) => run_function(local, |cx| body(args, cx)).await,
             Err(error) => ProcessEvent::StartFailed { reason: error.to_string() },
         }
-    })
+    }))
 }
 
 fn undecodable<P: Child>(cx: &Context<P>, what: &str, error: &EncodingError) -> StartError {
@@ -354,6 +357,7 @@ fn watch_child(local: &LocalProcess, args: &Blob, state: Option<&Blob>) -> Watch
             name: instance.name().cloned(),
             args: args.clone(),
             state: state.cloned(),
+            reason: instance.start()?.reason,
         })
     })
 }

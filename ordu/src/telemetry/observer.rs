@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use ordu_core::{Blob, ChildId, Name, NodeId, ProcessId, Scope, Time, WallTime};
+use ordu_core::{
+    Blob, ChildId, Name, NodeId, ProcessEvent, ProcessId, Scope, StartReason, StopReason, Time,
+    WallTime,
+};
 
 /// Learns what the user code does on one node.
 ///
@@ -59,6 +62,15 @@ pub enum Activity {
         args: Blob,
         /// The encoded state of the previous process, if there is one.
         state: Option<Blob>,
+        /// Why the process starts.
+        reason: StartReason,
+    },
+    /// The code of a process outside its turns: its hooks, its function, or one of its tasks.
+    Task {
+        /// The process that owns the task.
+        process: ProcessId,
+        /// Whether this task runs the hooks.
+        runs_hooks: bool,
     },
     /// One run of a method or a hook. Only an entity has a `key`. Runs with the same `cause` repeat
     /// one request or one firing of a timer.
@@ -165,6 +177,10 @@ pub enum Fact {
     State(Option<Blob>),
     /// A process has received this state of a loser. Its next state is the result.
     Merged(Blob),
+    /// The node tells this process to stop.
+    Stopping(ProcessId, StopReason),
+    /// This process reports its start or its end to the node.
+    Reported(ProcessId, ProcessEvent),
     /// A turn has added `state` to a commit, which the store may still refuse.
     Staged {
         /// The encoded state; `None` if the entity has none after the turn.

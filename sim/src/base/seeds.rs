@@ -1,10 +1,12 @@
 //! The seeds of a test, and the command that replays one of them.
 
+use std::fmt::Display;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::str::FromStr;
 
-/// The environment variable that selects a single seed for every test.
+/// The environment variable that selects a single seed for every test. In the command that a
+/// report prints, a slash and the way to the shrunk schedule follow the seed.
 pub const SEED_VARIABLE: &str = "ORDU_SEED";
 
 /// The environment variable for the first seed of a test; 0 by default. Each soak run sets a
@@ -26,7 +28,7 @@ const SEED_COUNT_VARIABLE: &str = "ORDU_SEED_COUNT";
 ///
 /// Panics if a variable is not a number, or if no seed would run.
 pub fn seeds(count: u64) -> Range<u64> {
-    if let Some(seed) = number_in::<u64>(SEED_VARIABLE) {
+    if let Some((seed, _)) = selected_seed() {
         return seed..seed + 1;
     }
     let base = number_in(SEED_BASE_VARIABLE).unwrap_or(0);
@@ -36,13 +38,23 @@ pub fn seeds(count: u64) -> Range<u64> {
     base..base + given.map_or((count as f64 * factor).ceil() as u64, NonZeroU64::get)
 }
 
+/// Returns the seed that `ORDU_SEED` selects, and the text after its slash.
+pub(crate) fn selected_seed() -> Option<(u64, Option<String>)> {
+    let text = std::env::var(SEED_VARIABLE).ok()?;
+    let (seed, rest) = text.split_once('/').map_or((&*text, None), |(a, b)| (a, Some(b)));
+    Some((parse(SEED_VARIABLE, seed), rest.map(str::to_owned)))
+}
+
 fn number_in<T: FromStr>(variable: &str) -> Option<T> {
-    let number = std::env::var(variable).ok()?;
-    Some(number.parse().unwrap_or_else(|_| panic!("{variable} is {number:?}, not a valid number")))
+    Some(parse(variable, &std::env::var(variable).ok()?))
+}
+
+fn parse<T: FromStr>(variable: &str, number: &str) -> T {
+    number.parse().unwrap_or_else(|_| panic!("{variable} is {number:?}, not a valid number"))
 }
 
 /// Returns the command that repeats the current test with `seed` alone.
-pub fn replay_command(seed: u64) -> String {
+pub fn replay_command(seed: impl Display) -> String {
     let package = std::env::var("CARGO_PKG_NAME").map(|name| format!(" -p {name}"));
     let thread = std::thread::current();
     let test = thread.name().filter(|&name| name != "main").unwrap_or_default();

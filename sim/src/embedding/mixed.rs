@@ -11,9 +11,10 @@ use crate::base::host::Host;
 use crate::base::locks::locked;
 use crate::embedding::machine::{Arrival, Machine, post};
 use crate::embedding::machines::address;
-use crate::shell::{Cluster, Lab};
+use crate::kit::Cluster;
+use crate::shell::{BareCluster, Lab};
 
-/// Your shell as a member of a [`Cluster`].
+/// Your shell as a member of the [`Cluster`] of a script.
 ///
 /// The cluster can kill, restart, freeze and cut off its machine. It has no `ordu::Node` there, so
 /// [`Cluster::up`] leaves that machine out.
@@ -28,9 +29,19 @@ impl EmbeddedNode {
     /// # Panics
     ///
     /// Panics if `host` exists, or unless the cluster uses
-    /// [`Medium::Tcp`](crate::shell::Medium::Tcp).
+    /// [`Medium::Tcp`](crate::Medium::Tcp).
     pub fn boot<F: Future<Output = ()> + 'static>(
-        cluster: &mut Cluster,
+        cluster: &Cluster,
+        host: Host,
+        shell: impl Fn(Config, Access, Machine) -> F + Send + Sync + 'static,
+    ) -> Self {
+        cluster.change(|machines| Self::boot_bare(machines, host, shell))
+    }
+
+    /// Like [`boot`](Self::boot), for Ordu's own tests without a simulation.
+    #[doc(hidden)]
+    pub fn boot_bare<F: Future<Output = ()> + 'static>(
+        cluster: &mut BareCluster,
         host: Host,
         shell: impl Fn(Config, Access, Machine) -> F + Send + Sync + 'static,
     ) -> Self {
@@ -44,7 +55,7 @@ impl EmbeddedNode {
             *locked(&inbox) = Some(machine.inbox());
             let shell = Arc::clone(&shell);
             let config = config.clone();
-            let access = Access::new(Cluster::NAME, Cluster::secret());
+            let access = Access::new(BareCluster::NAME, BareCluster::secret());
             async move { shell(config, access, machine).await }
         });
         node

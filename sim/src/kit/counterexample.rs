@@ -4,14 +4,14 @@ use std::fmt;
 
 use crate::base::seeds::replay_command;
 use crate::base::verdict::Violation;
-use crate::kit::diagram::Diagram;
 use crate::kit::history::{History, after_ms, line};
-use crate::kit::story::{self, Event};
+use crate::kit::replay::Shortcut;
+use crate::kit::{story, timeline};
 use crate::plan::Plan;
 use crate::plan::shrink::FailedRun;
 
-/// A report shows this many events from the start of a run, and as many from the end.
-const EVENTS_SHOWN: usize = 30;
+/// A report shows this many steps of a schedule, and as many lines from each end of a shell's log.
+const LINES_SHOWN: usize = 30;
 
 /// The shortest run found that fails a simulation. `Display` and `Debug` print the whole report.
 #[derive(Clone)]
@@ -23,29 +23,42 @@ pub struct Counterexample {
     story: Vec<String>,
     replay: String,
     /// `None` for a shell, which has only a log.
-    events: Option<Vec<Event>>,
+    timeline: Option<String>,
 }
 
 impl Counterexample {
     /// `drawn` is the original plan, and `failure` is the run to report, which may have been
     /// shrunk.
     pub(crate) fn of_log(drawn: &Plan, failure: FailedRun<Vec<String>>) -> Self {
-        Self {
-            seed: drawn.seed,
-            steps_before: drawn.steps.len(),
-            violation: failure.violation,
-            plan: failure.plan,
-            story: failure.record,
-            replay: replay_command(drawn.seed),
-            events: None,
+        let FailedRun { plan, violation, record: mut story } = failure;
+        if let skipped @ 1.. = story.len().saturating_sub(2 * LINES_SHOWN) {
+            let note = format!("{:13}{skipped} more events", "");
+            story.splice(LINES_SHOWN..LINES_SHOWN + skipped, [note]);
         }
+        Self::new(drawn, plan, violation, story)
     }
 
-    pub(super) fn of_history(drawn: &Plan, failure: FailedRun<History>) -> Self {
-        let FailedRun { plan, violation, record } = failure;
-        let events = story::events(&record);
-        let record = events.iter().map(Event::to_string).collect();
-        Self { events: Some(events), ..Self::of_log(drawn, FailedRun { plan, violation, record }) }
+    /// Like [`of_log`](Self::of_log). `shortcut` leads from `drawn` to the plan of `failure`.
+    pub(super) fn of_history(
+        drawn: &Plan,
+        failure: FailedRun<History>,
+        shortcut: Option<&Shortcut>,
+    ) -> Self {
+        let FailedRun { plan, violation, record: history } = failure;
+        let title = format!("{} fails on seed {}", violation.promise, drawn.seed);
+        let timeline = Some(timeline::draw(&title, &plan, &history, Some(&violation)));
+        let story = story::tell(&history, &violation);
+        let mut report = Self { timeline, ..Self::new(drawn, plan, violation, story) };
+        if let Some(shortcut) = shortcut {
+            report.replay = replay_command(format_args!("{}/{shortcut}", drawn.seed));
+        }
+        report
+    }
+
+    fn new(drawn: &Plan, plan: Plan, violation: Violation, story: Vec<String>) -> Self {
+        let (seed, steps_before) = (drawn.seed, drawn.steps.len());
+        let replay = replay_command(seed);
+        Self { seed, steps_before, violation, plan, story, replay, timeline: None }
     }
 
     /// Returns the seed that has failed.
@@ -63,12 +76,10 @@ impl Counterexample {
         &self.plan
     }
 
-    /// Returns a self-contained HTML page with a sequence diagram of the shortest run, or `None`
-    /// for the simulation of a [shell](crate::embedding).
-    pub fn diagram(&self) -> Option<String> {
-        let title = format!("{} fails on seed {}", self.violation.promise, self.seed);
-        let explanation = format!("{}\n\nreplay with: {}", self.violation.reason, self.replay);
-        Some(Diagram::new(&title, &explanation, self.events.as_ref()?).to_string())
+    /// Returns the [timeline](crate::Simulation::timeline) of the shortest run as an SVG document,
+    /// or `None` for the simulation of a [shell](crate::embedding).
+    pub fn timeline(&self) -> Option<&str> {
+        self.timeline.as_deref()
     }
 }
 
@@ -78,28 +89,28 @@ impl fmt::Display for Counterexample {
         writeln!(f, "{} fails on seed {seed}: {}\n", violation.promise, violation.reason)?;
         let steps = plan.steps.len();
         let hosts = Vec::from_iter(plan.hosts().map(String::from)).join(", ");
-        if steps == *steps_before {
-            writeln!(f, "The schedule has {steps} steps, on {hosts}:")?;
-        } else {
+        if steps < *steps_before {
             writeln!(
                 f,
                 "The shortest schedule found has {steps} of {steps_before} steps, on {hosts}:"
             )?;
+        } else if 0 < steps {
+            writeln!(f, "The schedule has {steps} steps, on {hosts}:")?;
         }
-        let skipped = plan.steps.len().saturating_sub(EVENTS_SHOWN);
-        for step in &plan.steps[..steps - skipped] {
+        for step in plan.steps.iter().take(LINES_SHOWN) {
             writeln!(f, "{}", line(after_ms(step.at_ms), &step.action))?;
         }
-        if 0 < skipped {
-            writeln!(f, "{:13}and {skipped} more", "")?;
+        if LINES_SHOWN < steps {
+            writeln!(f, "{:13}and {} more", "", steps - LINES_SHOWN)?;
         }
-        writeln!(f, "\nThe events of that run:")?;
-        let (first, skipped, last) = story::ends(story, EVENTS_SHOWN);
-        first.iter().try_for_each(|event| writeln!(f, "{event}"))?;
-        if 0 < skipped {
-            writeln!(f, "{:13}{skipped} more events", "")?;
+        // A script without clients and random faults has no schedule.
+        if 0 < *steps_before {
+            writeln!(f)?;
         }
-        last.iter().try_for_each(|event| writeln!(f, "{event}"))?;
+        if !story.is_empty() {
+            writeln!(f, "The events that led to the failure:")?;
+        }
+        story.iter().try_for_each(|event| writeln!(f, "{event}"))?;
         write!(f, "\nreplay with: {replay}")
     }
 }

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::Actor;
+use ordu_core::Time;
 
-use crate::kit::history::seconds;
+use crate::kit::history::{History, seconds};
 use crate::kit::moment::Moment;
-use crate::kit::oracle::{self, Case, Finding};
-use crate::kit::views;
+use crate::kit::oracle::{self, Case, Exceptions, Finding};
+use crate::kit::rhythm::{self, Rhythm};
+use crate::kit::{recovery, views};
 
 const EVENTUALLY_WITHIN: Duration = Duration::from_secs(120);
 const ONE_PER_SIDE_WITHIN: Duration = Duration::from_secs(20);
@@ -26,8 +28,7 @@ type Condition = Arc<dyn Fn(&Moment<'_>) -> Result<(), String> + Send + Sync>;
 pub struct Expectation {
     label: String,
     sort: Sort,
-    /// The kinds that it does not check.
-    excepted: Vec<&'static str>,
+    exceptions: Exceptions,
 }
 
 #[derive(Clone)]
@@ -38,14 +39,18 @@ enum Sort {
     OnePerSide(Duration),
     MessagesArrive(Duration),
     JobsEnd(Duration),
+    ChildrenRecover(Duration),
+    /// The run checks it by running its clients again.
+    CallsRecover(Duration),
+    EffectsOnce,
     History(fn(Case<'_>) -> Result<(), Finding>),
     /// The simulation checks it by a second run.
     Deterministic,
 }
 
 impl Expectation {
-    /// Sets the time limit of [`eventually`], [`messages_arrive`], [`jobs_end`],
-    /// [`consistent_views`] or [`at_most_one_per_side`].
+    /// Sets the time limit of [`eventually`], [`children_recover`], [`calls_recover`],
+    /// [`messages_arrive`], [`jobs_end`], [`consistent_views`] or [`at_most_one_per_side`].
     ///
     /// # Panics
     ///
@@ -55,8 +60,14 @@ impl Expectation {
             Sort::Eventually(_, within)
             | Sort::OnePerSide(within)
             | Sort::MessagesArrive(within)
+            | Sort::ChildrenRecover(within)
+            | Sort::CallsRecover(within)
             | Sort::JobsEnd(within) => *within = limit,
-            Sort::Always(_) | Sort::AtMostOne | Sort::History(_) | Sort::Deterministic => {
+            Sort::Always(_)
+            | Sort::AtMostOne
+            | Sort::EffectsOnce
+            | Sort::History(_)
+            | Sort::Deterministic => {
                 panic!("{self} has no time limit")
             }
         }
@@ -68,18 +79,32 @@ impl Expectation {
     ///
     /// # Panics
     ///
-    /// Panics for [`always`], [`eventually`], [`consistent_views`] and [`deterministic`], which
-    /// know no kinds.
+    /// Panics for [`always`], [`eventually`], [`calls_recover`], [`consistent_views`] and
+    /// [`deterministic`], which know no kinds.
     pub fn except<P: Actor>(mut self) -> Self {
-        let is_general =
-            matches!(self.sort, Sort::Always(_) | Sort::Eventually(..) | Sort::Deterministic);
+        let is_general = matches!(
+            self.sort,
+            Sort::Always(_) | Sort::Eventually(..) | Sort::CallsRecover(_) | Sort::Deterministic
+        );
         assert!(!is_general, "{self} does not support `except`");
-        self.excepted.push(P::KIND);
+        self.exceptions.kinds.push(P::KIND);
+        self
+    }
+
+    /// Accepts that the effects whose descriptions begin with `what` can repeat, as in
+    /// `.expect(effects_once().allow("remind"))`. Chain it for several effects.
+    ///
+    /// # Panics
+    ///
+    /// Panics for any expectation but [`effects_once`].
+    pub fn allow(mut self, what: impl Into<String>) -> Self {
+        assert!(matches!(self.sort, Sort::EffectsOnce), "{self} does not support `allow`");
+        self.exceptions.effects.push(what.into());
         self
     }
 
     fn new(label: &str, sort: Sort) -> Self {
-        Self { label: label.to_owned(), sort, excepted: Vec::new() }
+        Self { label: label.to_owned(), sort, exceptions: Exceptions::default() }
     }
 
     pub(super) fn label(&self) -> &str {
@@ -90,11 +115,14 @@ impl Expectation {
     pub(super) fn invariant(&self) -> Option<MomentCheck> {
         match self.sort.clone() {
             Sort::Always(holds) => Some(Box::new(move |moment| holds(moment))),
-            Sort::OnePerSide(limit) => Some(one_per_side(limit, self.excepted.clone())),
-            Sort::AtMostOne => Some(no_duplicate(self.excepted.clone())),
+            Sort::OnePerSide(limit) => Some(one_per_side(limit, self.exceptions.kinds.clone())),
+            Sort::AtMostOne => Some(no_duplicate(self.exceptions.kinds.clone())),
             Sort::Eventually(..)
             | Sort::MessagesArrive(_)
             | Sort::JobsEnd(_)
+            | Sort::ChildrenRecover(_)
+            | Sort::CallsRecover(_)
+            | Sort::EffectsOnce
             | Sort::History(_)
             | Sort::Deterministic => None,
         }
@@ -104,15 +132,22 @@ impl Expectation {
     pub(super) fn goal(&self) -> Option<(MomentCheck, Duration)> {
         match self.sort.clone() {
             Sort::Eventually(holds, limit) => Some((Box::new(move |moment| holds(moment)), limit)),
+            Sort::ChildrenRecover(limit) => {
+                Some((recovery::children(self.exceptions.kinds.clone()), limit))
+            }
             #[cfg(feature = "entities")]
-            Sort::MessagesArrive(limit) => Some((no_failed_message(self.excepted.clone()), limit)),
+            Sort::MessagesArrive(limit) => {
+                Some((no_failed_message(self.exceptions.kinds.clone()), limit))
+            }
             #[cfg(feature = "entities")]
-            Sort::JobsEnd(limit) => Some((no_old_job(limit, self.excepted.clone()), limit)),
+            Sort::JobsEnd(limit) => Some((no_old_job(limit, self.exceptions.kinds.clone()), limit)),
             #[cfg(not(feature = "entities"))]
             Sort::MessagesArrive(_) | Sort::JobsEnd(_) => None,
             Sort::Always(_)
             | Sort::AtMostOne
             | Sort::OnePerSide(_)
+            | Sort::CallsRecover(_)
+            | Sort::EffectsOnce
             | Sort::History(_)
             | Sort::Deterministic => None,
         }
@@ -122,9 +157,31 @@ impl Expectation {
         matches!(self.sort, Sort::Deterministic)
     }
 
+    /// Returns how long a client may keep failing, if this is [`calls_recover`].
+    pub(super) fn client_limit(&self) -> Option<Duration> {
+        if let Sort::CallsRecover(limit) = self.sort { Some(limit) } else { None }
+    }
+
+    /// Returns the periodic work that has stopped, if this is [`children_recover`].
+    pub(super) fn stopped_rhythms(&self, history: &History, now: Time) -> Vec<(Rhythm, String)> {
+        let applies = matches!(self.sort, Sort::ChildrenRecover(_));
+        if applies { rhythm::stopped(history, &self.exceptions.kinds, now) } else { Vec::new() }
+    }
+
+    /// Returns whether the run must go on before [`judge`](Self::judge) can be trusted.
+    pub(super) fn is_undecided(&self, history: &History) -> bool {
+        matches!(self.sort, Sort::EffectsOnce)
+            && oracle::effects::is_undecided(history, &self.exceptions)
+    }
+
+    #[allow(clippy::wildcard_enum_match_arm, reason = "the run itself checks the others")]
     pub(super) fn judge(&self, case: Case<'_>) -> Result<(), Finding> {
-        let Sort::History(check) = self.sort else { return Ok(()) };
-        check(Case { excepted: &self.excepted, ..case })
+        let case = Case { exceptions: &self.exceptions, ..case };
+        match self.sort {
+            Sort::History(check) => check(case),
+            Sort::EffectsOnce => oracle::effects::check(case),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -147,9 +204,9 @@ impl fmt::Debug for Expectation {
 /// entity therefore fails if its replies depend on anything else, such as its environment or a
 /// field that is not serialized.
 ///
-/// A turn cannot be replayed if it depends on a [fake](crate::kit::Fake), a tokio task or timer, a
+/// A turn cannot be replayed if it depends on a [fake](crate::Fake), a tokio task or timer, a
 /// random number or the system clock. Checking of that entity stops there, and the
-/// [summary](crate::kit::Summary::unjudged_entities) counts it.
+/// [summary](crate::Summary::unjudged_entities) counts it.
 pub fn linearizable() -> Expectation {
     Expectation::new("linearizable()", Sort::History(oracle::linearizable::check))
 }
@@ -220,14 +277,60 @@ fn no_old_job(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
     })
 }
 
-/// Expects that no job, turn or client changes a [fake](crate::kit::Fake) twice by retrying a
-/// request.
+/// Expects that no piece of work changes a [fake](crate::Fake) twice. Two requests have the same
+/// effect if they have the same description.
 ///
-/// A request counts as a retry if an earlier request with the same description either failed, or
-/// was made by an earlier attempt of the same job, call, message or timer. Requests from spawned
-/// tasks are not checked.
+/// * A **child** must not repeat an effect: not in a retry, not after a failover, and not from a
+///   second process on the other side of a partition. This covers its methods, its timers, and the
+///   tasks of [`Context::spawn`](ordu::Context::spawn).
+/// * A **client** must not repeat an effect by retrying a request or a call that has failed.
+///   Otherwise two calls are two pieces of work, and may have the same effect.
+/// * A **job**, a message or a timer of an entity must not repeat an effect in a later attempt.
+///
+/// A request that changes nothing, such as a poll, is no effect. One that only overwrites the
+/// earlier one, such as raising a fencing token, is no repetition.
+///
+/// An effect is periodic, and may
+/// repeat, if a process repeats it after it has seen it succeed. To find that out, a run goes on
+/// for up to three minutes. For a longer period, put the round into the description.
+///
+/// The start and stop hooks of a child run once in each process by design, so their requests are
+/// not checked. Nor are those from `tokio::spawn`. Use [`allow`](Expectation::allow) for an effect
+/// that you accept twice.
 pub fn effects_once() -> Expectation {
-    Expectation::new("effects_once()", Sort::History(oracle::effects::check))
+    Expectation::new("effects_once()", Sort::EffectsOnce)
+}
+
+/// Expects that within two minutes after all faults are repaired, each child runs again and has
+/// finished the method that it was in.
+///
+/// A method may run forever if nothing waits for it, as with a loop that one message starts. It is
+/// stuck if a caller has awaited its reply, if other messages wait behind it, or if it is the tick
+/// of a timer. A child that is an `async fn` only has to run.
+///
+/// No request of a child to a [fake](crate::Fake) may still hang. And periodic work must go on
+/// after a failure: if a timer or a loop stops for three minutes after a failed request or call, a
+/// second run without faults shows whether it was meant to.
+pub fn children_recover() -> Expectation {
+    Expectation::new("children_recover()", Sort::ChildrenRecover(EVENTUALLY_WITHIN))
+}
+
+/// Expects that no child, job or client retries a failing request to a [fake](crate::Fake) 30 times
+/// within 10 s, without a pause. Such a retry storm keeps an overloaded service from recovering.
+pub fn retries_back_off() -> Expectation {
+    Expectation::new("retries_back_off()", Sort::History(oracle::backoff::check))
+}
+
+/// Expects that no [client](crate::Simulation::client) keeps failing in a healthy cluster.
+///
+/// If a client's last run on a machine has failed, the simulation runs it there again after the
+/// repair, every five seconds, until it succeeds or two minutes have passed. A run fails if it
+/// returns an error, or if its last call fails.
+///
+/// An error of your own, such as "sold out", can be the right answer forever. It counts only if the
+/// same clients end without errors in a second run that has no faults.
+pub fn calls_recover() -> Expectation {
+    Expectation::new("calls_recover()", Sort::CallsRecover(EVENTUALLY_WITHIN))
 }
 
 /// Expects that merging two copies of a child keeps the effect of each message exactly once.
@@ -240,7 +343,7 @@ pub fn effects_once() -> Expectation {
 /// lost in a crash does not fail this check, because no merge is involved.
 ///
 /// A turn of a child may depend on its own I/O or tasks, and then cannot be replayed. The
-/// [summary](crate::kit::Summary::unjudged_merges) counts the merges with such a turn.
+/// [summary](crate::Summary::unjudged_merges) counts the merges with such a turn.
 pub fn lossless_merges() -> Expectation {
     Expectation::new("lossless_merges()", Sort::History(oracle::merges::check))
 }

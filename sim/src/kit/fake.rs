@@ -11,6 +11,8 @@ use madsim::time::sleep;
 use ordu_core::internal::Random;
 
 use crate::base::locks::locked;
+use crate::base::silent_panics;
+use crate::kit::history::Change;
 use crate::kit::witness::Witness;
 use crate::plan::ServiceCondition;
 use crate::plan::dice::log_uniform;
@@ -23,6 +25,13 @@ const STALL_MS: (u64, u64) = (1_000, 30_000);
 
 /// How long a request hangs before it fails. That exceeds the default timeout of a turn.
 const HANG: Duration = Duration::from_secs(65);
+/// A child has no such timeout, so its request hangs for as long as Linux retransmits to a dead
+/// peer.
+const HANG_OF_CHILD: Duration = Duration::from_secs(15 * 60);
+
+/// A service remembers the effects of this many descriptions, with two full copies of its state for
+/// each. Half of them are the earliest ones, because a child repeats its setup in each process.
+const EFFECTS_MAX: usize = 256;
 
 /// The state of an external service, such as a payment provider's ledger.
 ///
@@ -32,12 +41,13 @@ pub trait Service: Clone + Default + PartialEq + Send + 'static {}
 
 impl<T: Clone + Default + PartialEq + Send + 'static> Service for T {}
 
-/// A handle to a run's fake service `T`, returned by [`Testbed::fake`](crate::kit::Testbed::fake).
+/// A handle to a run's fake service `T`, returned by [`Testbed::fake`](crate::Testbed::fake).
 ///
 /// A request and its answer each take up to 250 ms. Under
-/// [faults](crate::kit::RandomFault::ServiceFaults), requests also take much longer, overtake each
-/// other, and fail before or after their effect. Some hang for over a minute before they fail, as
-/// on a dead connection. The service survives all faults.
+/// [faults](crate::RandomFault::ServiceFaults), requests also take much longer, overtake each
+/// other, and fail before or after their effect. Some hang before they fail, as on a dead
+/// connection: for a minute, or for 15 if a child makes them. So give each request a timeout, as
+/// you would in the real client. The service survives all faults.
 #[derive(Clone)]
 pub struct Fake<T> {
     state: Arc<ServiceState<T>>,
@@ -52,7 +62,17 @@ pub struct FakeError {
 }
 
 #[derive(Default)]
-pub(super) struct ServiceState<T>(Mutex<T>);
+pub(super) struct ServiceState<T> {
+    value: Mutex<T>,
+    /// The last effect with each description, in the order of their first ones.
+    effects: Mutex<Vec<Effect<T>>>,
+}
+
+struct Effect<T> {
+    what: String,
+    before: T,
+    after: T,
+}
 
 /// What all fakes of a run share.
 #[derive(Default)]
@@ -80,8 +100,9 @@ impl<T: Service> Fake<T> {
     /// the caller is cancelled or crashes.
     ///
     /// `what` names the effect, such as `charge 900 cents for order 7`. Reports show it, and
-    /// [`effects_once`](crate::kit::effects_once) compares it. Leave idempotency keys out of it, so
-    /// that the check sees a retry with a wrong key.
+    /// [`effects_once`](crate::effects_once) compares it. Leave idempotency keys out of it, so
+    /// that the check sees a retry with a wrong key. That check also runs clones of `handle` on
+    /// earlier states, so `handle` must change nothing but its argument.
     ///
     /// # Errors
     ///
@@ -93,12 +114,14 @@ impl<T: Service> Fake<T> {
     pub async fn call<R: fmt::Debug + Send + 'static>(
         &self,
         what: impl Into<String>,
-        handle: impl FnOnce(&mut T) -> R + Send + 'static,
+        handle: impl FnOnce(&mut T) -> R + Clone + Send + 'static,
     ) -> Result<R, FakeError> {
         let Some(witness) = self.gateway.witness.get() else { return std::future::pending().await };
         let service = short_name(type_name::<T>());
-        let request = witness.begin_request(service.clone(), what.into());
-        let journey = Journey::draw(*locked(&self.gateway.condition));
+        let what = what.into();
+        let request = witness.begin_request(service.clone(), what.clone());
+        let hang = if request.is_of_child() { HANG_OF_CHILD } else { HANG };
+        let journey = Journey::draw(*locked(&self.gateway.condition), hang);
         let reply = journey.arrival.map(|delay| {
             let Self { state, gateway } = self.clone();
             let witness = witness.clone();
@@ -106,10 +129,8 @@ impl<T: Service> Fake<T> {
             gateway.travelling.fetch_add(1, Relaxed);
             spawn(async move {
                 sleep(delay).await;
-                let mut state = locked(&state.0);
-                let before = state.clone();
-                let reply = handle(&mut state);
-                witness.note_arrival(number, *state != before);
+                let (reply, change) = state.handle(what, handle);
+                witness.note_arrival(number, change);
                 gateway.travelling.fetch_sub(1, Relaxed);
                 reply
             })
@@ -129,7 +150,45 @@ impl<T: Service> Fake<T> {
         if let Some(witness) = self.gateway.witness.get() {
             witness.note_peek();
         }
-        locked(&self.state.0).clone()
+        locked(&self.state.value).clone()
+    }
+}
+
+impl<T: Service> ServiceState<T> {
+    fn handle<R>(&self, what: String, handle: impl FnOnce(&mut T) -> R + Clone) -> (R, Change) {
+        let mut value = locked(&self.value);
+        let before = value.clone();
+        let reply = handle.clone()(&mut value);
+        if *value == before {
+            return (reply, Change::None);
+        }
+        let effect = Effect { what, before, after: value.clone() };
+        let mut effects = locked(&self.effects);
+        if let Some(earlier) = effects.iter_mut().find(|earlier| earlier.what == effect.what) {
+            let is_replaced = std::mem::replace(earlier, effect).is_overwritten_by(handle);
+            return (reply, if is_replaced { Change::Replaces } else { Change::Adds });
+        }
+        if effects.len() == EFFECTS_MAX {
+            effects.remove(EFFECTS_MAX / 2);
+        }
+        effects.push(effect);
+        (reply, Change::Adds)
+    }
+}
+
+impl<T: Service> Effect<T> {
+    /// Returns whether `request` leaves nothing of this effect, as when both set one field. Two
+    /// emails remain two.
+    fn is_overwritten_by<R>(self, request: impl FnOnce(&mut T) -> R + Clone) -> bool {
+        let Self { mut before, after, .. } = self;
+        let experiment = || {
+            let mut both = after.clone();
+            request.clone()(&mut both);
+            request(&mut before);
+            both != after && both == before
+        };
+        // The request may expect something that the service did not have yet.
+        silent_panics::catch(experiment).unwrap_or(false)
     }
 }
 
@@ -155,7 +214,7 @@ impl Gateway {
 }
 
 impl Journey {
-    fn draw(condition: ServiceCondition) -> Self {
+    fn draw(condition: ServiceCondition, hang: Duration) -> Self {
         let random = &mut Random::new(madsim::rand::random());
         let mut way = || {
             let extra_ms = if let ServiceCondition::Slow(ms) = condition { ms / 2 } else { 0 };
@@ -172,7 +231,7 @@ impl Journey {
             ServiceCondition::Mute => mute,
             ServiceCondition::Flaky => match random.below(8) {
                 0 => lost,
-                1 if random.below(4) == 0 => Self { end: HANG, ..mute },
+                1 if random.below(4) == 0 => Self { end: hang, ..mute },
                 1 => mute,
                 2 => Self { arrival: Some(stall), ..mute },
                 3 => Self { arrival: Some(stall), end: stall + sound.end, ..sound },

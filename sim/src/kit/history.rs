@@ -6,11 +6,14 @@ use std::time::Duration;
 use ordu::internal::{
     Cause, FailedCall, Reading, StagedCommit, TurnSeed, Work, digest, fields_of, parts_of,
 };
-use ordu_core::{Blob, ChildId, Name, ProcessId, Scope, Time};
+use ordu_core::{
+    Blob, ChildId, Name, ProcessEvent, ProcessId, Scope, StartReason, StopReason, Time,
+};
 use rmpv::Value;
 use rmpv::decode::read_value;
 
 use crate::base::host::Host;
+use crate::kit::outage::Outage;
 
 /// Reports truncate values to this many characters.
 const VALUE_CHARS_MAX: usize = 160;
@@ -38,8 +41,11 @@ pub(super) struct History {
     pub(super) requests: Vec<RequestRecord>,
     /// The simulator's clock time when the plan starts.
     pub(super) zero: Time,
-    /// Faults, and errors of clients.
+    /// Faults, and what a script notes.
     pub(super) notes: Vec<(Tick, String)>,
+    /// The errors that clients have returned.
+    pub(super) client_errors: Vec<(Tick, String)>,
+    pub(super) outages: Vec<Outage>,
 }
 
 /// One run of a method or a hook.
@@ -71,6 +77,35 @@ pub(super) struct TurnRecord {
     pub(super) staged: Option<(Option<Blob>, StagedCommit)>,
     /// Not set until the run has ended.
     pub(super) has_committed: bool,
+    /// `None` for a turn of an entity, or of an unsupervised process.
+    pub(super) of_child: Option<ChildTurn>,
+}
+
+/// What only the turn of a child has.
+pub(super) struct ChildTurn {
+    pub(super) process: usize,
+    /// The call or send that has brought the message. The tick of a timer has none.
+    pub(super) call: Option<usize>,
+    pub(super) has_returned: bool,
+    pub(super) change: StateChange,
+}
+
+/// How a turn has changed the state of its child.
+pub(super) enum StateChange {
+    None,
+    /// The states before and after the turn.
+    Small(Blob, Blob),
+    /// The states are too large to keep one for each turn.
+    Large,
+}
+
+/// The code of a child that has made a call or a request.
+#[derive(Clone, Copy)]
+pub(super) struct Source {
+    pub(super) process: usize,
+    /// The turn that the code belongs to, or that has spawned its task.
+    pub(super) turn: Option<usize>,
+    pub(super) is_hook: bool,
 }
 
 /// One attempt of a job.
@@ -88,17 +123,27 @@ pub(super) struct AttemptRecord {
 /// A request to a fake.
 pub(super) struct RequestRecord {
     pub(super) began: Tick,
-    /// `None` if the caller is a task.
+    /// `None` if the caller runs on no machine of the cluster, as a script does.
     pub(super) host: Option<Host>,
     pub(super) caller: Caller,
+    pub(super) source: Option<Source>,
     pub(super) service: String,
     pub(super) what: String,
     pub(super) arrived: Option<Tick>,
-    pub(super) has_effect: bool,
+    pub(super) change: Change,
     /// The reply as the caller has received it.
     pub(super) reply: Option<String>,
     /// When the caller has stopped waiting.
     pub(super) ended: Option<Tick>,
+}
+
+/// What a request has done to its service.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Change {
+    None,
+    /// It has only overwritten the last effect with its description, so that does not count twice.
+    Replaces,
+    Adds,
 }
 
 /// What has made a call or a request.
@@ -115,6 +160,7 @@ pub(super) struct CallRecord {
     pub(super) began: Tick,
     pub(super) host: Host,
     pub(super) caller: Caller,
+    pub(super) source: Option<Source>,
     pub(super) to: String,
     pub(super) entity: Option<EntityId>,
     pub(super) message: Blob,
@@ -125,6 +171,8 @@ pub(super) struct CallRecord {
     /// The reply of an entity, as it has arrived.
     pub(super) reply: Option<(Tick, Blob)>,
     pub(super) outcome: Option<(Tick, Result<Blob, FailedCall>)>,
+    /// Whether its caller still waits. A call that was dropped has no outcome either.
+    pub(super) is_open: bool,
 }
 
 /// A process of a child.
@@ -143,13 +191,29 @@ pub(super) struct ChildRecord {
     pub(super) lineage: Vec<usize>,
     /// The hash of each state so far, with the length that the lineage had then.
     pub(super) versions: Vec<(u64, usize)>,
-    pub(super) has_ended: bool,
+    /// Counts the processes of the child, from 1.
+    pub(super) number: usize,
+    pub(super) reason: StartReason,
+    /// `None` if it has started without a state, and else the process that had that state, if the
+    /// history knows it.
+    pub(super) inherits_from: Option<Option<usize>>,
+    /// Whether its start has succeeded.
+    pub(super) has_started: bool,
+    /// Why its node has told it to stop.
+    pub(super) stop_reason: Option<StopReason>,
+    /// The end that it has reported to its node.
+    pub(super) last_event: Option<ProcessEvent>,
+    /// Whether it has ended because its machine died.
+    pub(super) has_crashed: bool,
+    pub(super) ended: Option<Tick>,
 }
 
 /// The winner of a conflict receives the state of the loser.
 pub(super) struct MergeRecord {
     pub(super) at: Tick,
     pub(super) winner: usize,
+    /// `None` if no process is known to have had the merged state.
+    pub(super) loser: Option<usize>,
     /// The state and the lineage of the winner, and those of the loser.
     pub(super) sides: [(Blob, Vec<usize>); 2],
     pub(super) result: Option<Blob>,
@@ -205,9 +269,13 @@ impl CallRecord {
 }
 
 impl RequestRecord {
+    pub(super) fn has_effect(&self) -> bool {
+        self.change != Change::None
+    }
+
     /// Returns when the request has changed its service.
     pub(super) fn effect(&self) -> Option<Tick> {
-        self.arrived.filter(|_| self.has_effect)
+        self.arrived.filter(|_| self.has_effect())
     }
 
     pub(super) fn has_failed_by(&self, now: Tick) -> bool {
@@ -226,14 +294,116 @@ impl RequestRecord {
 }
 
 impl ChildRecord {
+    /// Returns the child, in the words with which a call describes its recipient.
     pub(super) fn describe(&self) -> String {
-        self.name
-            .as_ref()
-            .map_or_else(|| format!("a {}", self.kind), |name| format!("child {name}"))
+        match &self.name {
+            Some(name) => format!("child {name}"),
+            None => format!("child {}", self.child.1),
+        }
+    }
+
+    /// Returns this process, so that a reader can tell it from the child's other processes.
+    pub(super) fn describe_process(&self) -> String {
+        format!("{} #{} on {}", self.describe(), self.number, self.host)
+    }
+
+    /// Returns a clause that says why the process has started.
+    pub(super) fn start_text(&self) -> String {
+        let state = if self.inherits_from.is_some() { "with" } else { "without" };
+        match self.reason {
+            StartReason::Fresh if self.name.is_none() => format!("starts, as a {}", self.kind),
+            StartReason::Fresh => "starts".to_owned(),
+            StartReason::Restarted => format!("starts again, {state} the earlier state"),
+            StartReason::FailedOver => {
+                format!("starts in place of a process that seems lost, {state} its state")
+            }
+            StartReason::Moved => format!("starts after a move, {state} the earlier state"),
+            StartReason::Resumed => "resumes, because its rival has gone".to_owned(),
+            other => format!("starts: {other:?}"),
+        }
+    }
+
+    /// Returns a clause that says why the process has ended.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "the stop reason explains the other events")]
+    pub(super) fn end_text(&self) -> String {
+        let why = match (&self.last_event, &self.stop_reason) {
+            _ if self.has_crashed => return "dies with its machine".to_owned(),
+            (Some(ProcessEvent::StartFailed { reason }), _) => {
+                return format!("fails to start: {reason}");
+            }
+            (Some(ProcessEvent::Ignored), _) => return "declines to start".to_owned(),
+            (Some(ProcessEvent::Exited { failure: Some(why) }), _) => {
+                return format!("fails: {why}");
+            }
+            (Some(ProcessEvent::Exited { .. }), None) => return "finishes".to_owned(),
+            (_, Some(StopReason::Conflict(conflict))) => {
+                &format!("it has lost a conflict with the process on {}", conflict.winner.node())
+            }
+            (_, Some(StopReason::Terminated)) => "the child was terminated",
+            (_, Some(StopReason::Leaving)) => "its node leaves",
+            (_, Some(StopReason::Restarting)) => "a restart was requested",
+            (_, Some(StopReason::Moving)) => "the child moves",
+            (_, Some(StopReason::Escalated)) => "one of its own children has failed too often",
+            (_, Some(StopReason::LeaseExpired)) => "its lease has expired",
+            (_, Some(StopReason::NoQuorum)) => "its node has no quorum",
+            (_, Some(_)) => "its node stops",
+            (_, None) => "its lease has expired, or its node stops",
+        };
+        format!("stops, because {why}")
+    }
+
+    /// Returns whether the process has ended with an error, during its start or later.
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(
+            self.last_event,
+            Some(ProcessEvent::StartFailed { .. } | ProcessEvent::Exited { failure: Some(_) })
+        )
     }
 }
 
+/// A time in which two processes of one child ran.
+pub(super) struct Duplicate {
+    /// The older and the newer process.
+    pub(super) processes: [usize; 2],
+    pub(super) from: Tick,
+    /// `None` if both still ran at the end.
+    pub(super) to: Option<Tick>,
+}
+
 impl History {
+    /// Returns the time in which both processes ran, if there is one.
+    pub(super) fn overlap(&self, a: usize, b: usize) -> Option<Duplicate> {
+        let processes = [a.min(b), a.max(b)];
+        let [older, newer] = processes.map(|process| &self.processes[process]);
+        let overlaps = a != b && older.ended.is_none_or(|ended| newer.began < ended);
+        let to = older.ended.into_iter().chain(newer.ended).min();
+        overlaps.then_some(Duplicate { processes, from: newer.began, to })
+    }
+
+    pub(super) fn duplicates(&self) -> Vec<Duplicate> {
+        let mut running = BTreeMap::<_, Vec<usize>>::new();
+        let mut duplicates = Vec::new();
+        for (newer, process) in self.processes.iter().enumerate() {
+            let others = running.entry(process.child).or_default();
+            others.retain(|older| self.overlap(*older, newer).is_some());
+            duplicates.extend(others.iter().filter_map(|older| self.overlap(*older, newer)));
+            others.push(newer);
+        }
+        duplicates
+    }
+
+    /// Returns the child that a call to `to` addresses, by its name, its id or its process.
+    pub(super) fn recipient(&self, to: &str) -> String {
+        let Some((sort, key)) = to.split_once(' ') else { return to.to_owned() };
+        let is_meant = |process: &&ChildRecord| match sort {
+            "child" => process.child.1.to_string() == key,
+            "name" => process.name.as_ref().is_some_and(|name| name.to_string() == key),
+            "process" => process.id.to_string() == key,
+            _ => false,
+        };
+        self.processes.iter().find(is_meant).map_or_else(|| to.to_owned(), ChildRecord::describe)
+    }
+
     pub(super) fn entities(&self) -> BTreeMap<&EntityId, Vec<&TurnRecord>> {
         let mut entities = BTreeMap::<_, Vec<_>>::new();
         for turn in &self.turns {
@@ -259,35 +429,51 @@ impl History {
         restarts
     }
 
-    /// Returns the kind of the process or the entity for which `caller` works.
-    pub(super) fn kind_of(&self, caller: Caller) -> Option<&str> {
-        match caller {
-            Caller::Turn(turn) => Some(self.turns[turn].kind),
-            Caller::Attempt(attempt) => Some(&self.attempts[attempt].entity.0),
-            Caller::Client(_) | Caller::Task => None,
+    /// Returns the kind of the process or the entity that has made `request`.
+    pub(super) fn kind_of_request(&self, request: &RequestRecord) -> Option<&str> {
+        match (request.source, request.caller) {
+            (Some(source), _) => Some(&self.processes[source.process].kind),
+            (None, Caller::Turn(turn)) => Some(self.turns[turn].kind),
+            (None, Caller::Attempt(attempt)) => Some(&self.attempts[attempt].entity.0),
+            (None, Caller::Client(_) | Caller::Task) => None,
         }
     }
 
-    /// Returns the lifeline of `caller` in a diagram.
-    pub(super) fn party_of(&self, caller: Caller, host: Option<Host>) -> String {
-        match caller {
-            Caller::Turn(turn) => {
-                let TurnRecord { entity, process, kind, .. } = &self.turns[turn];
-                entity.as_ref().map(show_entity).unwrap_or_else(|| {
-                    let child = self.processes.iter().rfind(|child| child.id == *process);
-                    child.map_or_else(|| format!("a {kind}"), ChildRecord::describe)
-                })
+    /// Returns the child or the entity for which some code works.
+    pub(super) fn subject_of(&self, caller: Caller, source: Option<Source>) -> Option<String> {
+        match (source, caller) {
+            (Some(source), _) => Some(self.processes[source.process].describe()),
+            (None, Caller::Turn(turn)) => self.turns[turn].entity.as_ref().map(show_entity),
+            (None, Caller::Attempt(attempt)) => Some(show_entity(&self.attempts[attempt].entity)),
+            (None, Caller::Client(_) | Caller::Task) => None,
+        }
+    }
+
+    /// Returns the code that makes a call or a request, as the subject of a sentence.
+    pub(super) fn name_of(
+        &self,
+        caller: Caller,
+        source: Option<Source>,
+        host: Option<Host>,
+    ) -> String {
+        if let Some(source) = source {
+            return self.processes[source.process].describe_process();
+        }
+        match (caller, self.subject_of(caller, None), host) {
+            (Caller::Attempt(attempt), Some(entity), _) => {
+                format!("attempt {} of {entity}", self.attempts[attempt].number)
             }
-            Caller::Attempt(attempt) => show_entity(&self.attempts[attempt].entity),
-            Caller::Client(_) | Caller::Task => host.map_or("a task".to_owned(), String::from),
+            (_, Some(entity), _) => entity,
+            (Caller::Turn(turn), None, _) => format!("a {}", self.turns[turn].kind),
+            (_, None, Some(host)) => host.to_string(),
+            (_, None, None) => "the script".to_owned(),
         }
     }
 
-    /// Returns `caller` as the subject of a sentence.
-    pub(super) fn name_of(&self, caller: Caller, host: Option<Host>) -> String {
-        let party = self.party_of(caller, host);
-        let Caller::Attempt(attempt) = caller else { return party };
-        format!("attempt {} of {party}", self.attempts[attempt].number)
+    /// Returns a line about `request`, with its caller and its outcome.
+    pub(super) fn describe_request(&self, request: &RequestRecord) -> String {
+        let caller = self.name_of(request.caller, request.source, request.host);
+        line(request.began, format_args!("{caller} requests: {}", request.summary()))
     }
 
     /// Returns the states that turns have staged, in words. The story shows only changes.
@@ -299,6 +485,11 @@ impl History {
 
 pub(super) fn seconds(at: Time) -> String {
     format!("{:.3} s", at.as_micros() as f64 / 1e6)
+}
+
+/// Returns a time as precisely as a sentence needs it.
+pub(super) fn rough_seconds(at: Time) -> String {
+    format!("{:.1} s", at.as_micros() as f64 / 1e6)
 }
 
 pub(super) fn line(at: Tick, text: impl std::fmt::Display) -> String {

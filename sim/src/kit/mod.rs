@@ -1,54 +1,55 @@
-//! Simulations of your own processes under faults, in an ordinary `#[test]`.
+//! The simulation of a user's own processes, which the root of the crate exports.
 //!
-//! A [`Simulation`] runs the code that ships, on complete nodes and on virtual time. [The front
-//! page](crate) shows how to set one up.
-//!
-//! You don't need to write a model of your code: the kit replays your own methods outside the
-//! cluster and compares the results. Every simulation checks [`linearizable`], [`exactly_once`],
-//! [`effects_once`], [`messages_arrive`], [`jobs_end`], [`deterministic`], [`lossless_merges`] and
-//! [`at_most_one_per_side`], unless you run it [without](Simulation::without) one of them.
-//!
-//! A simulation also fails if code panics, if a node cannot decode a value, if a call reuses an id
-//! or names a method that no longer exists, or if a turn or a job makes a write that Ordu rejects
-//! as unsafe. To check your application's own rules, add [`always`] or [`eventually`].
-//!
-//! Simulated code can use tokio's timers and tasks, the system clocks, and random numbers. Sockets
-//! and threads do not work, so replace each external service with a [`Fake`].
+//! * `simulation` is the builder, and draws a plan for each seed. `search` runs those plans.
+//! * `runner` runs one plan: `phases` orders the run, on the machines of a `stage`, which a `script`
+//!   can control too.
+//! * `witness` writes the `history` of the run. `expectation`, `recovery`, `rhythm` and `oracle` check it.
+//! * `replay` shrinks a failure, and `story` and `timeline` show it in a `counterexample`.
 
 mod client;
 mod counterexample;
-mod diagram;
 #[cfg(feature = "entities")]
 mod entities;
 mod expectation;
 mod fake;
 mod history;
+mod logs;
 mod moment;
 #[cfg(not(feature = "entities"))]
 mod no_store;
 mod oracle;
+mod outage;
+mod phases;
 mod random_fault;
+mod recovery;
 mod release;
+mod replay;
+mod rhythm;
 mod runner;
+mod script;
+mod search;
 mod simulation;
+mod stage;
 #[cfg(feature = "entities")]
 mod store;
 mod story;
 mod summary;
+mod timeline;
 mod views;
 mod witness;
 
 pub use crate::kit::client::{Client, Testbed};
 pub use crate::kit::counterexample::Counterexample;
 pub use crate::kit::expectation::{
-    Expectation, always, at_most_one, at_most_one_per_side, consistent_views, deterministic,
-    effects_once, equal, eventually, exactly_once, jobs_end, linearizable, lossless_merges,
-    messages_arrive,
+    Expectation, always, at_most_one, at_most_one_per_side, calls_recover, children_recover,
+    consistent_views, deterministic, effects_once, equal, eventually, exactly_once, jobs_end,
+    linearizable, lossless_merges, messages_arrive, retries_back_off,
 };
 pub use crate::kit::fake::{Fake, FakeError, Service};
 pub use crate::kit::moment::Moment;
 #[cfg(not(feature = "entities"))]
 use crate::kit::no_store as store;
 pub use crate::kit::random_fault::RandomFault;
+pub use crate::kit::script::Cluster;
 pub use crate::kit::simulation::Simulation;
 pub use crate::kit::summary::Summary;

@@ -15,14 +15,14 @@ use crate::kit::history::ChildRecord;
 use crate::kit::store::Committed;
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::Status;
-use crate::shell::Cluster;
+use crate::shell::BareCluster;
 
 /// One moment of a run: the processes that really run, and what the store really holds.
 ///
 /// The methods that return a `P` decode a copy of its state. They panic if `P` cannot do so, which
 /// fails the expectation.
 pub struct Moment<'a> {
-    pub(super) cluster: &'a Cluster,
+    pub(super) cluster: &'a BareCluster,
     /// The machines that are cut off for good.
     pub(super) isolated: &'a [Host],
     pub(super) witness: &'a Witness,
@@ -39,13 +39,13 @@ impl Moment<'_> {
     }
 
     /// Returns the running nodes, including frozen ones. Omits nodes that a
-    /// [stress](crate::kit::Simulation::stress) run has permanently isolated.
+    /// [stress](crate::Simulation::stress) run has permanently isolated.
     pub fn nodes(&self) -> BTreeMap<Host, Node> {
         let hosts = self.cluster.up().into_iter().filter(|host| !self.isolated.contains(host));
         hosts.filter_map(|host| Some((host, self.cluster.started(host)?))).collect()
     }
 
-    /// Returns a copy of the state of the [fake](crate::kit::Testbed::fake) `T`.
+    /// Returns a copy of the state of the [fake](crate::Testbed::fake) `T`.
     pub fn fake<T: Service>(&self) -> T {
         self.values.fake().state()
     }
@@ -69,7 +69,7 @@ impl Moment<'_> {
         }
     }
 
-    /// Returns the value that [`Testbed::shared`](crate::kit::Testbed::shared) describes.
+    /// Returns the value that [`Testbed::shared`](crate::Testbed::shared) describes.
     pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         self.values.get()
     }
@@ -99,7 +99,7 @@ impl Moment<'_> {
 
     fn live<T>(&self, select: impl FnMut(&ChildRecord) -> Option<T>) -> Vec<T> {
         let lives = |process: &&ChildRecord| {
-            !process.has_ended && self.cluster.status(process.host) != Status::Dead
+            process.ended.is_none() && self.cluster.status(process.host) != Status::Dead
         };
         self.witness
             .read(|history| history.processes.iter().filter(lives).filter_map(select).collect())

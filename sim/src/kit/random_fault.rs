@@ -43,7 +43,7 @@ pub enum RandomFault {
     ClockErrors,
     /// For up to 20 s, the store is down, is slow or loses its answers, for one node or for all.
     StoreFaults,
-    /// For up to 30 s, [fakes](crate::kit::Fake) are down, are slow, lose their answers, or fail at
+    /// For up to 30 s, [fakes](crate::Fake) are down, are slow, lose their answers, or fail at
     /// random. In half of the runs, they also fail at random between these faults.
     ServiceFaults,
     /// In one run of five, 25 to 200 clients begin within 100 ms, while the store is slow.
@@ -52,7 +52,7 @@ pub enum RandomFault {
     /// links, its store connection is broken or slow, or its clock is an hour ahead.
     SickNodes,
     /// In one run of ten, the fakes, the store or a node fail shortly before the last client. The
-    /// repair comes up to 30 times the [duration](crate::kit::Simulation::duration) later.
+    /// repair comes up to 30 times the [duration](crate::Simulation::duration) later.
     LongOutages,
     /// In half of the runs, one client in four gives up after 1 ms to 1 s. Either one of its calls
     /// times out, or the whole client is dropped, like an HTTP handler whose connection has closed.

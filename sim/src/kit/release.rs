@@ -6,14 +6,17 @@ use std::sync::Arc;
 use ordu::internal::{Sandbox, process_sandbox};
 use ordu::{Child, Name, Node, NodeBuilder, ProcessId};
 
+use crate::base::host::Host;
 use crate::kit::client::Testbed;
 
 #[derive(Clone, Default)]
 pub(super) struct Release {
     pub(super) kinds: BTreeMap<&'static str, Arc<dyn KindCode>>,
-    settings: Vec<Arc<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>>,
+    settings: Vec<Arc<Setting>>,
     pub(super) has_entities: bool,
 }
+
+type Setting = dyn Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync;
 
 /// A type-erased kind of process or entity.
 pub(super) trait KindCode: Send + Sync {
@@ -45,7 +48,7 @@ impl Release {
 
     pub(super) fn add_setting(
         &mut self,
-        setting: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+        setting: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
     ) {
         self.settings.push(Arc::new(setting));
     }
@@ -55,7 +58,8 @@ impl Release {
     }
 
     pub(super) fn install(&self, builder: NodeBuilder, testbed: &Testbed) -> NodeBuilder {
-        let builder = self.settings.iter().fold(builder, |builder, setting| setting(builder));
+        let builder =
+            self.settings.iter().fold(builder, |builder, setting| setting(testbed.host(), builder));
         self.kinds.values().fold(builder, |builder, kind| kind.install(builder, testbed))
     }
 }

@@ -8,43 +8,40 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::{Child, NodeBuilder};
-use ordu_core::Time;
 use ordu_core::internal::{Random, Sort as _};
 
 use crate::base::host::Host;
-use crate::base::seeds::seeds;
-use crate::base::verdict::{Class, Violation};
+use crate::base::seeds::selected_seed;
+use crate::base::verdict::Violation;
 use crate::kit::client::{Client, Testbed};
 use crate::kit::counterexample::Counterexample;
 use crate::kit::expectation::{
-    Expectation, at_most_one_per_side, deterministic, effects_once, exactly_once, jobs_end,
-    linearizable, lossless_merges, messages_arrive,
+    Expectation, at_most_one_per_side, calls_recover, children_recover, deterministic,
+    effects_once, exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive,
+    retries_back_off,
 };
-use crate::kit::history::History;
 use crate::kit::random_fault::{self, RandomFault};
 use crate::kit::release::Release;
-use crate::kit::runner::{ClientCode, Program, Trial};
-use crate::kit::story;
+use crate::kit::runner::{ClientCode, Program};
+use crate::kit::script::Cluster;
+use crate::kit::search::{Passed, Search};
 use crate::kit::summary::Summary;
-use crate::plan::shrink::{FailedRun, shrink_with};
-use crate::plan::{Action, ClientRequest, Fault, Plan, Step, stress};
+use crate::plan::{ClientRequest, Fault, Plan, Step, stress};
 use crate::shell::Medium;
-use crate::shell::simulation::first_difference;
 
-const SHRINK_RUNS: usize = 300;
-/// The number of seeds that run twice under stress.
-const STRESS_REPEATS: usize = 20;
 /// The maximum number of times that one client may run in a plan.
 const RUNS_MAX: u64 = 10_000;
 
 /// A simulation of your own processes on a cluster with faults.
 ///
-/// Each run forms a cluster, and then runs clients and injects faults for one minute of virtual
-/// time. Afterwards it repairs all faults, restarts dead nodes, and gives pending messages and jobs
-/// a few minutes to finish. The run ends once the cluster has stayed healthy for another 10 s.
-/// Entities use 6 shards and, by default, an in-memory [store](Self::store) with 4 ms of latency.
+/// Each run forms a cluster. Then it runs your [script](Self::script), or [clients](Self::client)
+/// under random [faults](Self::faults) for one minute of virtual time, or both. Afterwards it
+/// repairs all faults, restarts dead nodes, and gives pending work a few minutes to finish. The run
+/// ends once the cluster has stayed healthy for another 10 s. Entities use 6 shards and, by
+/// default, an in-memory [store](Self::store) with 4 ms of latency.
 ///
 /// The closures run on other threads. They must depend only on their arguments.
+#[derive(Clone)]
 #[must_use = "nothing runs before `run` or `check`"]
 pub struct Simulation {
     pub(super) program: Program,
@@ -53,17 +50,17 @@ pub struct Simulation {
     duration: Duration,
     /// The average time between two runs of each client.
     intervals: Vec<Duration>,
-    random_faults: Vec<RandomFault>,
+    /// `None` for the default, which depends on whether there is a script.
+    random_faults: Option<Vec<RandomFault>>,
     fault_interval: Duration,
-    scheduled_faults: Vec<Step>,
     may_roll_back: bool,
     shrinks: bool,
+    timeline: Option<PathBuf>,
 }
 
 impl Simulation {
     /// Returns a simulation of the given number of `machines`, each with one node. It runs 20
-    /// seeds, with all kinds of [faults](Self::faults) and the standard expectations of [the
-    /// kit](crate::kit).
+    /// seeds, with the [standard expectations](crate#what-every-simulation-checks).
     pub fn new(machines: u16) -> Self {
         let expectations = vec![
             linearizable(),
@@ -74,6 +71,9 @@ impl Simulation {
             deterministic(),
             lossless_merges(),
             at_most_one_per_side(),
+            children_recover(),
+            calls_recover(),
+            retries_back_off(),
         ];
         Self {
             program: Program {
@@ -86,11 +86,11 @@ impl Simulation {
             seeds: 20,
             duration: Duration::from_secs(60),
             intervals: Vec::new(),
-            random_faults: RandomFault::all().collect(),
+            random_faults: None,
             fault_interval: Duration::from_secs(6),
-            scheduled_faults: Vec::new(),
             may_roll_back: true,
             shrinks: true,
+            timeline: None,
         }
     }
 
@@ -107,17 +107,43 @@ impl Simulation {
     /// Changes the settings of each node, such as its conflict rule or its supervisors. The
     /// simulation sets the transport, the runtime, the seeds and the store.
     pub fn configure(
-        mut self,
+        self,
         setting: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
     ) -> Self {
+        self.configure_each(move |_, node| setting(node))
+    }
+
+    /// Like [`configure`](Self::configure), for settings that differ between the machines, such as
+    /// a role or a label.
+    pub fn configure_each(
+        mut self,
+        setting: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> Self {
         self.release().add_setting(setting);
+        self
+    }
+
+    /// Runs `script` once the cluster has formed, on each seed. It calls the nodes and causes the
+    /// faults in the order in which you write them, and can use tokio's timers and tasks. An error
+    /// or a panic fails the simulation. Calling this method again replaces the script.
+    ///
+    /// With a script, there are no random faults unless you ask for [some](Self::faults). Those and
+    /// the [clients](Self::client) then run beside it, for the [duration](Self::duration). When
+    /// random faults end, all faults are repaired, including the script's own.
+    ///
+    /// [The front page](crate) has an example.
+    pub fn script(
+        mut self,
+        script: impl AsyncFn(Cluster) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
+    ) -> Self {
+        self.program.script = Some(boxed(script));
         self
     }
 
     /// Runs `client` on a random machine, on average once per `interval`. Its runs can overlap.
     ///
     /// Calls fail under faults, so an error only ends this run of the client. A panic fails the
-    /// simulation.
+    /// simulation, and so do [errors that go on](crate::calls_recover) after the repair.
     pub fn client(
         mut self,
         interval: Duration,
@@ -148,7 +174,7 @@ impl Simulation {
     /// receives one client per running node. Calling this method again replaces the check.
     ///
     /// An error fails the simulation, and so does a check that takes more than ten minutes. The
-    /// time limits of [`eventually`](crate::kit::eventually) begin after it.
+    /// time limits of [`eventually`](crate::eventually) begin after it.
     pub fn finally(
         mut self,
         check: impl AsyncFn(Vec<Client>) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
@@ -190,6 +216,7 @@ impl Simulation {
     /// with this release or a newer one.
     ///
     /// Each run upgrades its nodes one by one, during the faults. Half of the runs then roll back.
+    /// A [script](Self::script) upgrades them itself, with [`Cluster::deploy`].
     pub fn next_release(mut self) -> Self {
         let next = self.release().clone();
         self.program.releases.push(next);
@@ -201,20 +228,15 @@ impl Simulation {
         Self { may_roll_back: false, ..self }
     }
 
-    /// Selects the kinds of random faults. Each run uses a random subset of them. Default: all.
+    /// Selects the kinds of random faults. Each run uses a random subset of them. Default: all, but
+    /// none for a [script](Self::script).
     pub fn faults(self, kinds: impl IntoIterator<Item = RandomFault>) -> Self {
-        Self { random_faults: kinds.into_iter().collect(), ..self }
+        Self { random_faults: Some(kinds.into_iter().collect()), ..self }
     }
 
     /// Sets the average time between two random faults. Default: 6 s.
     pub fn fault_interval(self, fault_interval: Duration) -> Self {
         Self { fault_interval, ..self }
-    }
-
-    /// Causes `fault` at `time` in each run, besides the random faults.
-    pub fn at(mut self, time: Duration, fault: Fault) -> Self {
-        self.scheduled_faults.push(Step::fault(ms(time), fault));
-        self
     }
 
     /// Adds an expectation, in place of one with the same label.
@@ -230,12 +252,13 @@ impl Simulation {
         self
     }
 
-    /// Sets the number of seeds. `ORDU_SEED` and related variables select the seeds; see [`seeds`].
+    /// Sets the number of seeds. `ORDU_SEED` and related variables select the seeds; see
+    /// [`seeds`](crate::seeds).
     pub fn seeds(self, count: u64) -> Self {
         Self { seeds: count, ..self }
     }
 
-    /// Sets for how long clients call and faults occur. Default: one minute.
+    /// Sets for how long clients call and random faults occur. Default: one minute.
     pub fn duration(self, duration: Duration) -> Self {
         Self { duration, ..self }
     }
@@ -246,35 +269,54 @@ impl Simulation {
         Self { shrinks: false, ..self }
     }
 
+    /// Lets [`run`](Self::run) write a picture of one run to the SVG file `path`: of the failure if
+    /// there is one, and else of the first seed.
+    ///
+    /// Each machine is a row, and each process a bar. Of many children and entities, it shows the
+    /// four that matter most. The file needs nothing else, so it also works as an image in a
+    /// README.
+    pub fn timeline(self, path: impl Into<PathBuf>) -> Self {
+        Self { timeline: Some(path.into()), ..self }
+    }
+
     /// Runs all seeds, and prints the summary to standard error.
     ///
-    /// After a failure, it writes the [diagram](Counterexample::diagram) of the failed run to a
-    /// file beside the test program.
+    /// After a failure, and when `ORDU_SEED` selects a seed, it writes the
+    /// [timeline](Self::timeline) of the run. By default, the file is beside the test program.
     ///
     /// # Panics
     ///
-    /// Panics with the counterexample and the address of its diagram if a run fails, and like
-    /// [`check`](Self::check).
+    /// Panics with the counterexample and the address of its timeline if a run fails, and like
+    /// [`check`](Self::check). Also panics if it cannot write a timeline.
     #[track_caller]
     pub fn run(self) -> Summary {
         let announce = |seed, violation: &Violation| {
             let Violation { promise, reason, .. } = violation;
+            let claim = reason.lines().next().unwrap_or_default().trim_end_matches(':');
             let wait = "Searching for a shorter schedule, which can take minutes. \
                         Add `.without_shrinking()` to skip this.";
-            _ = writeln!(io::stderr(), "Seed {seed} breaks `{promise}`: {reason}\n{wait}");
+            _ = writeln!(io::stderr(), "Seed {seed} breaks `{promise}`: {claim}\n{wait}");
         };
-        let counterexample = match self.search(&announce) {
-            Ok(summary) => {
+        let draws_first = self.timeline.is_some() || selected_seed().is_some();
+        let counterexample = match self.search(&announce, draws_first) {
+            Ok(Passed { summary, first_timeline }) => {
                 // Write to stderr directly, because the test harness would capture `eprintln!`.
                 _ = writeln!(io::stderr(), "{summary}");
+                if let Some((seed, picture)) = first_timeline {
+                    let address = self.write_timeline(seed, &picture);
+                    _ = writeln!(
+                        io::stderr(),
+                        "{}",
+                        address.unwrap_or_else(|error| panic!("{error}"))
+                    );
+                }
                 return summary;
             }
             Err(counterexample) => counterexample,
         };
-        match write_diagram(&counterexample) {
-            Ok(path) => panic!("{counterexample}\nsequence diagram: file://{}", path.display()),
-            Err(error) => panic!("{counterexample}\ncannot write the sequence diagram: {error}"),
-        }
+        let picture = counterexample.timeline().unwrap_or_default();
+        let (Ok(last_line) | Err(last_line)) = self.write_timeline(counterexample.seed(), picture);
+        panic!("{counterexample}\n{last_line}")
     }
 
     /// Runs all seeds, and the first one twice.
@@ -285,91 +327,55 @@ impl Simulation {
     ///
     /// # Panics
     ///
-    /// Panics if the simulation is invalid, or if no call was answered in any run.
+    /// Panics if the simulation is invalid, or if it has no script and no call was answered in any
+    /// run.
     #[track_caller]
     pub fn check(&self) -> Result<Summary, Box<Counterexample>> {
-        self.search(&|_, _| ())
+        self.search(&|_, _| (), false).map(|passed| passed.summary)
     }
 
-    /// Calls `before_shrinking` with the seed that fails.
     #[track_caller]
     fn search(
         &self,
         before_shrinking: &dyn Fn(u64, &Violation),
-    ) -> Result<Summary, Box<Counterexample>> {
+        draws_first: bool,
+    ) -> Result<Passed, Box<Counterexample>> {
         assert!(0 < self.seeds, "a simulation needs at least one seed");
-        let repeats = if self.program.has_stress { STRESS_REPEATS } else { 1 };
-        let mut summary = Summary::default();
-        for seed in seeds(self.seeds) {
-            let plan = self.plan(seed);
-            let trial = self.program.run(&plan);
-            if trial.violation.is_some() || summary.runs() < repeats {
-                self.repeat(&plan, &trial)?;
-            }
-            if let Some(violation) = trial.violation {
-                let mut failure =
-                    FailedRun { plan: plan.clone(), violation, record: trial.history };
-                if self.shrinks {
-                    before_shrinking(seed, &failure.violation);
-                    failure = self.shrink(failure);
-                }
-                return Err(Box::new(Counterexample::of_history(&plan, failure)));
-            }
-            summary.add(&trial);
-            if summary.answered() == 0 && summary.runs() == seeds(self.seeds).count() {
-                let lines = Vec::from_iter(story_lines(&trial).into_iter().take(10)).join("\n");
-                panic!("no call was answered, so nothing was tested. The last run began:\n{lines}");
-            }
-        }
-        Ok(summary)
+        assert!(2 <= self.machines, "a simulation needs at least 2 machines");
+        assert!(
+            self.program.script.is_some() || !self.intervals.is_empty(),
+            "a simulation needs a script or a client; add `.script(..)` or `.client(..)`"
+        );
+        let search = Search {
+            program: &self.program,
+            duration_ms: ms(self.duration),
+            shrinks: self.shrinks,
+            draws_first,
+            before_shrinking,
+        };
+        search.run(self.seeds, &|seed| self.plan(seed))
+    }
+
+    /// Returns a line with the address of the file, or with the reason why there is none.
+    fn write_timeline(&self, seed: u64, picture: &str) -> Result<String, String> {
+        let write = || {
+            let test = std::thread::current().name().unwrap_or("simulation").replace("::", "-");
+            let path = match &self.timeline {
+                Some(path) => std::path::absolute(path)?,
+                None => std::env::current_exe()?.with_file_name(format!("{test}-{seed}.svg")),
+            };
+            path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+            std::fs::write(&path, picture)?;
+            Ok(format!("timeline: file://{}", path.display()))
+        };
+        write().map_err(|error: io::Error| format!("cannot write the timeline: {error}"))
     }
 
     pub(super) fn release(&mut self) -> &mut Release {
         self.program.releases.last_mut().expect("a simulation has a first release")
     }
 
-    fn shrink(&self, mut failure: FailedRun<History>) -> FailedRun<History> {
-        let attempt = |plan| self.program.run(&plan).into_failure(plan);
-        // A long outage slows down every shrinking run, and few failures depend on one, so first
-        // try the plan without it.
-        if ms(self.duration) < failure.plan.ends_ms {
-            let mut short = Plan { ends_ms: ms(self.duration), ..failure.plan.clone() };
-            short.steps.retain(|step| step.at_ms < short.ends_ms);
-            let is_same =
-                |found: &FailedRun<_>| found.violation.breaks_same_promise(&failure.violation);
-            failure = attempt(short).filter(is_same).unwrap_or(failure);
-        }
-        let slowness = failure.plan.ends_ms / ms(self.duration).max(1);
-        shrink_with(failure, SHRINK_RUNS / slowness.clamp(1, 5) as usize, &attempt)
-    }
-
-    /// Runs `plan` again, and fails if anything differs.
-    fn repeat(&self, plan: &Plan, first: &Trial) -> Result<(), Box<Counterexample>> {
-        if !self.program.expectations.iter().any(Expectation::needs_second_run) {
-            return Ok(());
-        }
-        let second = self.program.run(plan);
-        let views: [fn(&Trial) -> Vec<String>; 3] =
-            [story_lines, |trial| trial.history.writes().collect(), |trial| trial.log.written()];
-        let found = views.iter().find_map(|view| first_difference(&view(first), &view(&second)));
-        let Some((a, b)) = found else { return Ok(()) };
-        let reason = format!(
-            "two runs of this seed differ, first at:\n  first run:  {a}\n  second run: {b}\n\
-             A process or a client depends on something outside the simulation, such as a static, \
-             a file or `rand` before 0.9. Or a `select!` lacks `biased;`: add that, or build \
-             the tests with `--cfg tokio_unstable`, which seeds it. To accept runs that a \
-             seed cannot reproduce, add `.without(deterministic())`."
-        );
-        let violation =
-            Violation::new(Class::NonDeterminism, deterministic().label(), reason, Time::ZERO);
-        let failure = FailedRun { plan: plan.clone(), violation, record: second.history };
-        Err(Box::new(Counterexample::of_history(plan, failure)))
-    }
-
-    #[track_caller]
     fn plan(&self, seed: u64) -> Plan {
-        assert!(2 <= self.machines, "a simulation needs at least 2 machines");
-        assert!(!self.intervals.is_empty(), "a simulation needs a client; add `.client(..)`");
         let mut random = Random::new(seed ^ 0x0072_6163_6b65);
         let mut plan = self.plan_without_clients(seed);
         for (client, interval) in (1..).zip(&self.intervals) {
@@ -390,24 +396,15 @@ impl Simulation {
         }
         plan.steps.order_by_key(|step| step.at_ms);
         let every_ms = ms(self.fault_interval).max(1);
-        let faults = random_fault::draw(&self.random_faults, every_ms, &plan, &mut random);
-        let deploys = self.draw_deploys(&plan, &mut random);
-        plan.steps.extend(faults.into_iter().chain(deploys));
-        plan = random_fault::add_scheduled(&self.random_faults, every_ms, plan, &mut random);
-        plan.steps.retain(|step| step.at_ms < plan.ends_ms);
-        for step in &self.scheduled_faults {
-            assert!(
-                step.at_ms < ms(self.duration),
-                "\"{}\" is scheduled too late; increase `.duration(..)`",
-                step.action
-            );
-            assert!(
-                self.supports(&step.action),
-                "this simulation does not support the fault \"{}\"",
-                step.action
-            );
-            plan.steps.push(step.clone());
+        let has_script = self.program.script.is_some();
+        let usual = || RandomFault::all().filter(|_| !has_script).collect();
+        let kinds = self.random_faults.clone().unwrap_or_else(usual);
+        plan.steps.extend(random_fault::draw(&kinds, every_ms, &plan, &mut random));
+        if !has_script {
+            plan.steps.extend(self.draw_deploys(&plan, &mut random));
         }
+        plan = random_fault::add_scheduled(&kinds, every_ms, plan, &mut random);
+        plan.steps.retain(|step| step.at_ms < plan.ends_ms);
         plan.steps.order_by_key(|step| step.at_ms);
         plan.check().unwrap_or_else(|wrong| panic!("invalid simulation: {wrong}"));
         plan
@@ -421,34 +418,6 @@ impl Simulation {
         // The two transports get different plans from one seed.
         let variant = seed.wrapping_mul(2) + u64::from(self.program.medium == Medium::Tcp);
         Plan { seed, ..stress::draw(variant, self.machines, ends_ms) }
-    }
-
-    fn supports(&self, action: &Action) -> bool {
-        let Action::Fault(fault) = action else { return true };
-        if let Fault::Deploy(_, release) = fault {
-            return (1..=self.program.releases.len()).contains(release);
-        }
-        matches!(
-            fault,
-            Fault::Kill(_)
-                | Fault::CrashSilently(_)
-                | Fault::Boot(_)
-                | Fault::Restart(_)
-                | Fault::Pause(_)
-                | Fault::Thaw(_)
-                | Fault::Cut(_)
-                | Fault::Restore(_)
-                | Fault::Disconnect(_)
-                | Fault::Heal(..)
-                | Fault::SetNetwork(_)
-                | Fault::ResetNetwork
-                | Fault::BulkLag(..)
-                | Fault::BreakSession(..)
-                | Fault::WallOffset(..)
-                | Fault::Store(..)
-                | Fault::EraseDisk(_)
-                | Fault::Services(_)
-        )
     }
 
     /// Draws the upgrade to each later release, and perhaps the rollback of the last one.
@@ -481,19 +450,6 @@ fn boxed<C: 'static>(
         let code = Arc::clone(&code);
         Box::pin(async move { code(argument).await })
     })
-}
-
-fn story_lines(trial: &Trial) -> Vec<String> {
-    story::events(&trial.history).iter().map(ToString::to_string).collect()
-}
-
-/// Writes the diagram to a file named after the test and the seed, and returns its path.
-fn write_diagram(counterexample: &Counterexample) -> io::Result<PathBuf> {
-    let test = std::thread::current().name().unwrap_or("simulation").replace("::", "-");
-    let name = format!("{test}-{}.html", counterexample.seed());
-    let path = std::env::current_exe()?.with_file_name(name);
-    std::fs::write(&path, counterexample.diagram().unwrap_or_default())?;
-    Ok(path)
 }
 
 fn ms(duration: Duration) -> u64 {

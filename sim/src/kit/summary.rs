@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use ordu_core::StartReason;
+
 use crate::kit::runner::Trial;
 
 /// Totals over all runs of a passing simulation. Use them to see how much it really tested.
@@ -12,6 +14,8 @@ pub struct Summary {
     answered: usize,
     failed: usize,
     restarts: usize,
+    failovers: usize,
+    duplicates: usize,
     merges: usize,
     unjudged_merges: usize,
     unjudged_entities: usize,
@@ -46,24 +50,34 @@ impl Summary {
         self.restarts
     }
 
+    /// Returns how often a child has started in place of a process whose node seemed to be down.
+    pub fn failovers(&self) -> usize {
+        self.failovers
+    }
+
+    /// Returns how often two processes of one child have run at the same time.
+    pub fn duplicates(&self) -> usize {
+        self.duplicates
+    }
+
     /// Returns how often the winner of a conflict has received the state of the loser.
     pub fn merges(&self) -> usize {
         self.merges
     }
 
-    /// Returns the number of merges that [`lossless_merges`](crate::kit::lossless_merges) could not
+    /// Returns the number of merges that [`lossless_merges`](crate::lossless_merges) could not
     /// fully check, because it could not replay the merge or one of the turns before it.
     pub fn unjudged_merges(&self) -> usize {
         self.unjudged_merges
     }
 
     /// Returns the number of entities, over all runs, with a turn that
-    /// [`linearizable`](crate::kit::linearizable) could not replay.
+    /// [`linearizable`](crate::linearizable) could not replay.
     pub fn unjudged_entities(&self) -> usize {
         self.unjudged_entities
     }
 
-    /// Returns the number of requests that have changed a [fake](crate::kit::Fake).
+    /// Returns the number of requests that have changed a [fake](crate::Fake).
     pub fn effects(&self) -> usize {
         self.effects
     }
@@ -87,10 +101,13 @@ impl Summary {
         self.answered += answered;
         self.failed += failed;
         self.restarts += restarts;
+        let starts = history.processes.iter().map(|process| process.reason);
+        self.failovers += starts.filter(|reason| *reason == StartReason::FailedOver).count();
+        self.duplicates += history.duplicates().len();
         self.merges += history.merges.len();
         self.unjudged_merges += trial.unjudged_merges;
         self.unjudged_entities += trial.unjudged_entities;
-        self.effects += history.requests.iter().filter(|request| request.has_effect).count();
+        self.effects += history.requests.iter().filter(|request| request.has_effect()).count();
         self.failed_requests += failed_requests;
     }
 }
@@ -103,6 +120,8 @@ impl fmt::Display for Summary {
             answered,
             failed,
             restarts,
+            failovers,
+            duplicates,
             merges,
             unjudged_merges,
             unjudged_entities,
@@ -112,7 +131,7 @@ impl fmt::Display for Summary {
         write!(
             f,
             "passed; runs: {runs}, answered calls: {answered}, failed calls: {failed}, restarts: \
-             {restarts}, merges: {merges}"
+             {restarts}, failovers: {failovers}, duplicates: {duplicates}, merges: {merges}"
         )?;
         if 0 < effects + failed_requests {
             write!(f, ", outside effects: {effects}, failed requests: {failed_requests}")?;
@@ -121,7 +140,10 @@ impl fmt::Display for Summary {
             write!(f, "; linearizable() could not check {unjudged_entities} of the entities")?;
         }
         if 0 < unjudged_merges {
-            write!(f, "; lossless_merges() could not check {unjudged_merges} of the merges")?;
+            write!(
+                f,
+                "; lossless_merges() could not check {unjudged_merges} of the merges, whose turns used a fake, a task or a timer"
+            )?;
         }
         match unharmed_runs {
             0 => Ok(()),

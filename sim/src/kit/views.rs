@@ -82,7 +82,7 @@ fn check_processes(
         // The history has no unsupervised processes.
         let record = history.processes.iter().rfind(|record| record.id == *process);
         Host::of(process.node()).is_some_and(|host| nodes.contains_key(&host))
-            && record.is_none_or(|record| !record.has_ended)
+            && record.is_none_or(|record| record.ended.is_none())
     };
     for (name, Holder { process, .. }) in &view.names {
         if !runs(process) {
@@ -94,7 +94,7 @@ fn check_processes(
             return Err(format!("child {id} shows {process}, which does not run"));
         }
     }
-    for record in history.processes.iter().filter(|record| !record.has_ended) {
+    for record in history.processes.iter().filter(|record| record.ended.is_none()) {
         let (supervisor, child) = record.child;
         let shown = view.children.get(&child).and_then(|child| child.process.as_ref());
         if supervisor == Scope::named("default")

@@ -6,28 +6,34 @@
 //!    have committed.
 //! 3. `oracle` repeats the turns on a value outside the cluster (`ordu/src/builder/sandbox.rs`),
 //!    with the clocks and the replies that they saw.
-//! 4. A failure shrinks like that of any plan. `story` and `diagram` show its history.
+//! 4. A failure shrinks like that of any plan. `story` and `timeline` show its history.
 //!
 //! Ordu tests its own shell with the kit, in `tests/simulated/stress`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use madsim::task::NodeId as MachineId;
 use madsim::time::TimeHandle;
-use ordu::internal::{Activity, Blame, Fact, Observer, Reading};
+use ordu::internal::{Activity, Blame, Fact, Observer, Reading, Work};
 use ordu_core::internal::hash64;
-use ordu_core::{Blob, ChildId, Scope, Time};
+use ordu_core::{Blob, ChildId, ProcessEvent, ProcessId, Scope, Time};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
 use crate::kit::history::{
-    AttemptRecord, CallRecord, Caller, ChildRecord, History, MergeRecord, RequestRecord, Tick,
-    TurnRecord,
+    AttemptRecord, CallRecord, Caller, Change, ChildRecord, ChildTurn, History, MergeRecord,
+    RequestRecord, Source, StateChange, Tick, TurnRecord,
 };
+use crate::kit::outage::{self, Outage};
 use crate::kit::store::Committed;
+
+/// The history keeps the states before and after a turn of a child, up to this size.
+const KEPT_STATE_BYTES_MAX: usize = 4 << 10;
 
 /// The writer of one history. Clones write to the same one.
 #[derive(Clone, Default)]
@@ -46,6 +52,11 @@ struct Testimony {
     last: Tick,
     /// The first error that no fault can cause, with the label of its check.
     mistake: Option<(&'static str, String)>,
+    hosts: BTreeMap<MachineId, Host>,
+    /// The latest record of each process. A process that resumes keeps its id.
+    records: BTreeMap<ProcessId, usize>,
+    /// The calls and sends to children that no turn has handled so far, by their message.
+    unhandled: BTreeMap<Blob, Vec<usize>>,
 }
 
 /// The timeout of a call that a client has yet to make.
@@ -54,9 +65,15 @@ struct ShortTimeout {
     timeout: Duration,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum Topic {
-    Client(Host),
+    Client,
+    /// It names its process by id, because it can begin before the process has a record.
+    Task {
+        process: ProcessId,
+        turn: Option<usize>,
+        runs_hooks: bool,
+    },
     Attempt(usize),
     Turn(usize),
     Call(usize),
@@ -73,7 +90,9 @@ pub(super) struct NodeWitness {
 }
 
 impl Witness {
+    /// Returns the observer for a node that starts on the machine of the caller.
     pub(super) fn of_node(&self, host: Host, release: usize) -> Arc<NodeWitness> {
+        locked(&self.0).hosts.insert(madsim::plugin::node(), host);
         Arc::new(NodeWitness { witness: self.clone(), host, release })
     }
 
@@ -87,23 +106,59 @@ impl Witness {
         locked(&self.0).tick().at
     }
 
+    /// Returns the machine of the cluster on which the caller runs.
+    pub(super) fn host(&self) -> Option<Host> {
+        locked(&self.0).host()
+    }
+
     pub(super) fn note(&self, text: String) {
         let mut testimony = locked(&self.0);
         let now = testimony.tick();
         testimony.history.notes.push((now, text));
     }
 
-    /// Runs a client, and attributes every call made while polling it to that client.
-    pub(super) async fn follow<T>(&self, host: Host, client: impl Future<Output = T>) -> T {
+    pub(super) fn note_client_error(&self, text: String) {
+        let mut testimony = locked(&self.0);
+        let now = testimony.tick();
+        testimony.history.client_errors.push((now, text));
+    }
+
+    /// Records the state of one part of the cluster: the `label` of its fault, or `None` if it
+    /// works.
+    pub(super) fn note_outage(
+        &self,
+        host: Option<Host>,
+        sort: outage::Sort,
+        label: Option<String>,
+    ) {
+        let mut testimony = locked(&self.0);
+        let now = testimony.tick().at;
+        Outage::record(&mut testimony.history.outages, now, (host, sort), label);
+    }
+
+    /// Ends the processes of a machine that has died. One without power never drops them.
+    pub(super) fn note_death(&self, host: Host) {
+        let mut testimony = locked(&self.0);
+        let now = testimony.tick();
+        for process in &mut testimony.history.processes {
+            if process.host == host && process.ended.is_none() {
+                process.ended = Some(now);
+                process.has_crashed = true;
+            }
+        }
+    }
+
+    /// Runs a client or a script, and attributes every call made while polling it to that code.
+    pub(super) async fn follow<T>(&self, client: impl Future<Output = T>) -> (Caller, T) {
         let mut client = pin!(client);
-        let number = locked(&self.0).add(Topic::Client(host));
-        poll_fn(|context| {
+        let number = locked(&self.0).add(Topic::Client);
+        let polled = poll_fn(|context| {
             locked(&self.0).current = Some(number);
             let poll = client.as_mut().poll(context);
             locked(&self.0).current = None;
             poll
-        })
-        .await
+        });
+        (Caller::Client(number), polled.await)
     }
 
     /// Applies `timeout` to one call of the current client, after skipping `earlier_calls` calls.
@@ -117,7 +172,7 @@ impl Witness {
     pub(super) fn begin_request(&self, service: String, what: String) -> OpenRequest<'_> {
         let testimony = &mut *locked(&self.0);
         let began = testimony.tick();
-        let (caller, host) = testimony.caller();
+        let (caller, source, host) = (testimony.caller(), testimony.source(), testimony.host());
         let History { requests, turns, .. } = &mut testimony.history;
         if let Caller::Turn(turn) = caller {
             turns[turn].has_requests = true;
@@ -126,10 +181,11 @@ impl Witness {
             began,
             host,
             caller,
+            source,
             service,
             what,
             arrived: None,
-            has_effect: false,
+            change: Change::None,
             reply: None,
             ended: None,
         });
@@ -139,15 +195,15 @@ impl Witness {
     /// Notes that the running code has read a fake without a request.
     pub(super) fn note_peek(&self) {
         let testimony = &mut *locked(&self.0);
-        if let (Caller::Turn(turn), _) = testimony.caller() {
+        if let Caller::Turn(turn) = testimony.caller() {
             testimony.history.turns[turn].has_requests = true;
         }
     }
 
-    pub(super) fn note_arrival(&self, number: usize, has_effect: bool) {
+    pub(super) fn note_arrival(&self, number: usize, change: Change) {
         self.update_request(number, |request, now| {
             request.arrived = Some(now);
-            request.has_effect = has_effect;
+            request.change = change;
         });
     }
 
@@ -173,6 +229,7 @@ impl Witness {
     pub(super) fn finish(&self, store: &Committed) -> History {
         let mut testimony = locked(&self.0);
         testimony.activities.fill(Topic::Closed);
+        testimony.records.clear();
         let mut history = std::mem::take(&mut testimony.history);
         history.zero = testimony.zero.unwrap_or_default();
         for turn in &mut history.turns {
@@ -192,6 +249,11 @@ pub(super) struct OpenRequest<'a> {
 impl OpenRequest<'_> {
     pub(super) fn number(&self) -> usize {
         self.number
+    }
+
+    pub(super) fn is_of_child(&self) -> bool {
+        let is_of_child = |request: &RequestRecord| request.source.is_some();
+        self.witness.read(|history| history.requests.get(self.number).is_some_and(is_of_child))
     }
 
     pub(super) fn answer(self, reply: String) {
@@ -220,77 +282,157 @@ impl Testimony {
         self.activities.len() - 1
     }
 
+    fn host(&self) -> Option<Host> {
+        TimeHandle::try_current()?;
+        self.hosts.get(&madsim::plugin::node()).copied()
+    }
+
     /// Adds a process, with the lineage of the state from which it starts.
     fn add_process(&mut self, mut process: ChildRecord) -> Topic {
         if let Some(state) = &process.state {
-            process.lineage = self.lineage_of(process.child, state, None);
+            let (origin, lineage) = self.lineage_of(process.child, state, None).unzip();
+            process.inherits_from = Some(origin);
+            process.lineage = lineage.unwrap_or_default();
         }
-        self.history.processes.push(process);
-        Topic::Process(self.history.processes.len() - 1)
+        let processes = &mut self.history.processes;
+        let previous = processes.iter().rfind(|other| other.child == process.child);
+        process.number = previous.map_or(1, |previous| previous.number + 1);
+        self.records.insert(process.id.clone(), processes.len());
+        processes.push(process);
+        Topic::Process(processes.len() - 1)
     }
 
-    fn add_turn(&mut self, turn: TurnRecord) -> Topic {
-        let History { turns, processes, .. } = &mut self.history;
-        if let Some(child) = processes.iter_mut().rfind(|child| child.id == turn.process) {
-            child.lineage.push(turns.len());
+    fn add_turn(&mut self, mut turn: TurnRecord) -> Topic {
+        if let Some(&process) = self.records.get(&turn.process) {
+            let call = self.take_call(&turn.work, process);
+            let change = StateChange::None;
+            turn.of_child = Some(ChildTurn { process, call, has_returned: false, change });
+            self.history.processes[process].lineage.push(self.history.turns.len());
         }
-        turns.push(turn);
-        Topic::Turn(turns.len() - 1)
+        self.history.turns.push(turn);
+        Topic::Turn(self.history.turns.len() - 1)
+    }
+
+    /// Returns the call that has brought `work` to `process`. A message carries no id, so this
+    /// takes a call with an equal message, to this child if possible. That is the oldest one whose
+    /// caller still waits, as in a mailbox. The others may have been lost, so their newest is next.
+    fn take_call(&mut self, work: &Work, process: usize) -> Option<usize> {
+        let Work::Method { message, .. } = work else { return None };
+        let equal = self.unhandled.get_mut(message)?;
+        let child = self.history.processes[process].describe();
+        let fit = |place: &usize| {
+            let call = &self.history.calls[equal[*place]];
+            let has_failed = matches!(call.outcome, Some((_, Err(_))));
+            (call.to == child, call.is_open.then_some(Reverse(*place)), !has_failed)
+        };
+        let best = (0..equal.len()).max_by_key(fit)?;
+        Some(equal.remove(best))
     }
 
     /// Returns the caller of the call about to be recorded. If it is a turn, links the call to it.
     fn attribute_next_call(&mut self) -> Caller {
-        let (caller, _) = self.caller();
+        let caller = self.caller();
         if let Caller::Turn(turn) = caller {
             self.history.turns[turn].calls.push(self.history.calls.len());
         }
         caller
     }
 
-    /// Returns the current activity, with its machine unless it is a task.
-    fn caller(&self) -> (Caller, Option<Host>) {
-        let History { turns, attempts, .. } = &self.history;
-        match self.current.map(|number| (number, self.activities[number])) {
-            Some((number, Topic::Client(host))) => (Caller::Client(number), Some(host)),
-            Some((_, Topic::Turn(turn))) => (Caller::Turn(turn), Some(turns[turn].host)),
-            Some((_, Topic::Attempt(attempt))) => {
-                (Caller::Attempt(attempt), Some(attempts[attempt].host))
-            }
-            Some(_) | None => (Caller::Task, None),
+    fn caller(&self) -> Caller {
+        match self.current.map(|number| (number, &self.activities[number])) {
+            Some((number, Topic::Client)) => Caller::Client(number),
+            Some((_, Topic::Turn(turn))) => Caller::Turn(*turn),
+            Some((_, Topic::Attempt(attempt))) => Caller::Attempt(*attempt),
+            Some(_) | None => Caller::Task,
         }
     }
 
-    /// Returns the turns that have made `state` in a process of `child` other than `not`.
-    fn lineage_of(&self, child: (Scope, ChildId), state: &Blob, not: Option<usize>) -> Vec<usize> {
+    /// Returns the current activity, if it is the code of a child.
+    fn source(&self) -> Option<Source> {
+        match &self.activities[self.current?] {
+            Topic::Turn(turn) => {
+                let process = self.history.turns[*turn].of_child.as_ref()?.process;
+                Some(Source { process, turn: Some(*turn), is_hook: false })
+            }
+            Topic::Task { process, turn, runs_hooks } => {
+                let process = *self.records.get(process)?;
+                Some(Source { process, turn: *turn, is_hook: *runs_hooks })
+            }
+            Topic::Client
+            | Topic::Attempt(_)
+            | Topic::Call(_)
+            | Topic::Process(_)
+            | Topic::Closed => None,
+        }
+    }
+
+    /// Returns a process of `child` other than `not` that has had `state`, and the turns that have
+    /// made it.
+    fn lineage_of(
+        &self,
+        child: (Scope, ChildId),
+        state: &Blob,
+        not: Option<usize>,
+    ) -> Option<(usize, Vec<usize>)> {
         let hash = hash64(state);
         let processes = self.history.processes.iter().enumerate();
         let mut others =
             processes.rev().filter(|(at, process)| process.child == child && Some(*at) != not);
-        let found = others.find_map(|(_, process)| {
+        others.find_map(|(at, process)| {
             let (_, length) = process.versions.iter().rfind(|(known, _)| *known == hash)?;
-            Some(process.lineage[..*length].to_vec())
-        });
-        found.unwrap_or_default()
+            Some((at, process.lineage[..*length].to_vec()))
+        })
     }
 
     fn handle_state(&mut self, number: usize, state: Option<Blob>) {
-        let process = &mut self.history.processes[number];
-        let merges = &mut self.history.merges;
+        let History { processes, merges, turns, .. } = &mut self.history;
+        let process = &mut processes[number];
         if let Some(merge) = merges.last_mut().filter(|merge| merge.winner == number) {
             merge.result = merge.result.take().or(state.clone());
+        }
+        // A process reports its state after each turn.
+        let last_turn = process.lineage.last().and_then(|turn| turns[*turn].of_child.as_mut());
+        if let Some(turn) = last_turn.filter(|turn| turn.process == number && !turn.has_returned) {
+            turn.has_returned = true;
+            turn.change = match process.state.clone().zip(state.clone()) {
+                Some((old, new)) if old == new => StateChange::None,
+                Some((_, new)) if KEPT_STATE_BYTES_MAX < new.len() => StateChange::Large,
+                Some((old, new)) => StateChange::Small(old, new),
+                None => StateChange::None,
+            };
         }
         process.versions.extend(state.iter().map(|state| (hash64(state), process.lineage.len())));
         process.state = state;
     }
 
-    fn handle_merge(&mut self, at: Tick, winner: usize, loser: Blob) {
-        let theirs = self.lineage_of(self.history.processes[winner].child, &loser, Some(winner));
+    fn process_mut(&mut self, id: &ProcessId) -> Option<&mut ChildRecord> {
+        Some(&mut self.history.processes[*self.records.get(id)?])
+    }
+
+    fn handle_report(&mut self, id: &ProcessId, event: ProcessEvent) {
+        let Some(process) = self.process_mut(id) else { return };
+        match event {
+            ProcessEvent::Started => process.has_started = true,
+            // The history has the state already.
+            ProcessEvent::Stopped { is_state_lost, .. } => {
+                process.last_event = Some(ProcessEvent::Stopped { state: None, is_state_lost });
+            }
+            end @ (ProcessEvent::StartFailed { .. }
+            | ProcessEvent::Ignored
+            | ProcessEvent::Exited { .. }) => process.last_event = Some(end),
+        }
+    }
+
+    fn handle_merge(&mut self, at: Tick, winner: usize, other: Blob) {
+        let child = self.history.processes[winner].child;
+        let (loser, theirs) = self.lineage_of(child, &other, Some(winner)).unzip();
+        let theirs = theirs.unwrap_or_default();
         let process = &mut self.history.processes[winner];
         let ours = process.lineage.clone();
         process.lineage.extend(theirs.iter().filter(|turn| !ours.contains(turn)));
         if let Some(state) = process.state.clone() {
-            let sides = [(state, ours), (loser, theirs)];
-            self.history.merges.push(MergeRecord { at, winner, sides, result: None });
+            let sides = [(state, ours), (other, theirs)];
+            self.history.merges.push(MergeRecord { at, winner, loser, sides, result: None });
         }
     }
 }
@@ -302,8 +444,8 @@ impl Observer for NodeWitness {
         let release = self.release;
         let began = testimony.tick();
         let subject = match activity {
-            Activity::Process { id, kind, child, name, args, state } => {
-                testimony.add_process(ChildRecord {
+            Activity::Process { id, kind, child, name, args, state, reason } => testimony
+                .add_process(ChildRecord {
                     began,
                     host,
                     release,
@@ -315,8 +457,21 @@ impl Observer for NodeWitness {
                     state,
                     lineage: Vec::new(),
                     versions: Vec::new(),
-                    has_ended: false,
-                })
+                    number: 0,
+                    reason,
+                    inherits_from: None,
+                    has_started: false,
+                    stop_reason: None,
+                    last_event: None,
+                    has_crashed: false,
+                    ended: None,
+                }),
+            Activity::Task { process, runs_hooks } => {
+                // A task continues the work of the turn that spawns it.
+                let parent = testimony
+                    .source()
+                    .filter(|parent| testimony.records.get(&process) == Some(&parent.process));
+                Topic::Task { process, turn: parent.and_then(|parent| parent.turn), runs_hooks }
             }
             Activity::Turn { process, kind, key, work, cause, seed } => {
                 testimony.add_turn(TurnRecord {
@@ -339,6 +494,7 @@ impl Observer for NodeWitness {
                     reply: None,
                     staged: None,
                     has_committed: false,
+                    of_child: None,
                 })
             }
             Activity::Attempt { entity, job, number, message } => {
@@ -356,11 +512,16 @@ impl Observer for NodeWitness {
                 Topic::Attempt(attempts.len() - 1)
             }
             Activity::Call { to, entity, message, id, is_send } => {
-                let caller = testimony.attribute_next_call();
+                let (caller, source) = (testimony.attribute_next_call(), testimony.source());
+                if entity.is_none() {
+                    let number = testimony.history.calls.len();
+                    testimony.unhandled.entry(message.clone()).or_default().push(number);
+                }
                 testimony.history.calls.push(CallRecord {
                     began,
                     host,
                     caller,
+                    source,
                     to,
                     entity,
                     message,
@@ -369,6 +530,7 @@ impl Observer for NodeWitness {
                     requests: Vec::new(),
                     reply: None,
                     outcome: None,
+                    is_open: true,
                 });
                 Topic::Call(testimony.history.calls.len() - 1)
             }
@@ -385,7 +547,13 @@ impl Observer for NodeWitness {
         let now = testimony.tick();
         let activity = activity.or(testimony.current);
         let History { turns, calls, processes, attempts, .. } = &mut testimony.history;
-        match (activity.map(|number| testimony.activities[number]), fact) {
+        match (activity.map(|number| testimony.activities[number].clone()), fact) {
+            (_, Fact::Reported(process, event)) => testimony.handle_report(&process, event),
+            (_, Fact::Stopping(process, reason)) => {
+                if let Some(process) = testimony.process_mut(&process) {
+                    process.stop_reason = Some(reason);
+                }
+            }
             (_, Fact::Undecodable(what)) => {
                 let reason = format!("{} cannot decode {what}", self.host);
                 testimony.mistake.get_or_insert(("\"all values decode\"", reason));
@@ -401,6 +569,7 @@ impl Observer for NodeWitness {
                 attempts[attempt].report = Some(report)
             }
             (Some(Topic::Attempt(attempt)), Fact::Ended) => attempts[attempt].ended = Some(now),
+            (Some(Topic::Call(call)), Fact::Ended) => calls[call].is_open = false,
             (Some(Topic::Call(call)), Fact::Request(cause)) => calls[call].requests.push(cause),
             (Some(Topic::Call(call)), Fact::Reply(reply)) => calls[call].reply = Some((now, reply)),
             (Some(Topic::Call(call)), Fact::TooEarly(member)) => {
@@ -433,7 +602,9 @@ impl Observer for NodeWitness {
             (Some(Topic::Process(process)), Fact::Merged(loser)) => {
                 testimony.handle_merge(now, process, loser)
             }
-            (Some(Topic::Process(process)), Fact::Ended) => processes[process].has_ended = true,
+            (Some(Topic::Process(process)), Fact::Ended) => {
+                processes[process].ended.get_or_insert(now);
+            }
             (_, _) => {}
         }
     }
@@ -451,7 +622,7 @@ impl Observer for NodeWitness {
 
     fn read_clock(&self, reading: Reading) -> Reading {
         let Testimony { history, activities, current, .. } = &mut *locked(&self.witness.0);
-        if let Some(Topic::Turn(turn)) = current.map(|number| activities[number]) {
+        if let Some(&Topic::Turn(turn)) = current.map(|number| &activities[number]) {
             history.turns[turn].readings.push(reading);
         }
         reading
@@ -459,7 +630,7 @@ impl Observer for NodeWitness {
 
     fn read_deployment(&self, is_deployed: bool) -> bool {
         let Testimony { history, activities, current, .. } = &mut *locked(&self.witness.0);
-        if let Some(Topic::Turn(turn)) = current.map(|number| activities[number]) {
+        if let Some(&Topic::Turn(turn)) = current.map(|number| &activities[number]) {
             history.turns[turn].deployments.push(is_deployed);
         }
         is_deployed

@@ -78,6 +78,14 @@ impl Interpreter {
         plan: &Plan,
         tier: &mut impl Tier<Request = ClientRequest>,
     ) -> Result<BTreeSet<Host>, Violation> {
+        Self::run_steps(plan, tier).await?.finish(plan.ends_ms, &plan.ending, tier).await
+    }
+
+    /// Executes the steps of `plan`, but not its ending.
+    pub(crate) async fn run_steps(
+        plan: &Plan,
+        tier: &mut impl Tier<Request = ClientRequest>,
+    ) -> Result<Self, Violation> {
         let mut interpreter = Self::begin(plan.setup.hosts, plan.setup.network.clone(), tier);
         for step in &plan.steps {
             interpreter.pass_until(step.at_ms, tier).await?;
@@ -88,7 +96,7 @@ impl Interpreter {
                 Action::Fault(fault) => interpreter.inject(fault, tier),
             }
         }
-        interpreter.finish(plan.ends_ms, &plan.ending, tier).await
+        Ok(interpreter)
     }
 
     /// Begins a plan for `hosts` machines, whose links behave like `network`.
@@ -160,13 +168,17 @@ impl Interpreter {
         self.pass_until(ends_ms.max(self.last_ms), tier).await?;
         // End the lags and let the delayed frames drain first. Otherwise their late arrival would
         // be another fault after the repair.
-        for (from, to) in Vec::from_iter(self.bulk_lags.keys().copied()) {
-            self.set_bulk_lag(from, to, 0, tier);
-        }
+        self.end_bulk_lags(tier);
         if tier.now() < self.drained_at {
             tier.pass_until(self.drained_at).await?;
         }
         Ok(self.end(ending, tier))
+    }
+
+    pub(crate) fn end_bulk_lags(&mut self, tier: &mut impl Tier) {
+        for (from, to) in Vec::from_iter(self.bulk_lags.keys().copied()) {
+            self.set_bulk_lag(from, to, 0, tier);
+        }
     }
 
     fn set_bulk_lag(&mut self, from: Host, to: Host, lag_ms: u64, tier: &mut impl Tier) {

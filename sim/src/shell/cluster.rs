@@ -27,9 +27,9 @@ use crate::shell::lab::Lab;
 use crate::shell::runtime::{MadsimRuntime, spawn};
 use crate::shell::simulation::Log;
 use crate::shell::storage::Storage;
-use crate::shell::tokio_bridge::TokioBridge;
+use crate::shell::tokio_bridge::{TokioBridge, keep_ticking};
 
-/// The transport between the nodes of a [`Cluster`].
+/// The transport between the nodes of a simulation.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Medium {
     /// The TCP transport with a secret, on the simulated network. A cut link delays data.
@@ -46,17 +46,20 @@ impl Medium {
 
 /// Real nodes named `n1`, `n2` and so on, each on its own machine, with the others as seeds.
 ///
+/// A `Simulation` builds on it. Ordu's own tests use it directly only for what that cannot do, such
+/// as a machine whose program chooses the node's name and seeds.
+///
 /// The log records every fault, every event of every node, every change of each node's view of the
 /// registry `default`, and how nodes stop. If a user could observe a difference between two runs,
 /// their logs differ.
-pub struct Cluster {
+pub struct BareCluster {
     lab: Lab,
     runtime: MadsimRuntime,
     site: Arc<Site>,
     up: BTreeSet<Host>,
     frozen: BTreeSet<Host>,
-    /// The machines that run a user's shell. They are never in `up`.
-    embedded: BTreeSet<Host>,
+    /// The machines with a user's shell, and whether it runs. They are never in `up`.
+    embedded: BTreeMap<Host, bool>,
     /// Used only to track which links are cut or lagging.
     links: Links,
     /// For each direction, the arrival time of the last frame delayed by an earlier lag.
@@ -74,8 +77,7 @@ struct Site {
     storage: Option<Arc<dyn Storage>>,
     machines: Mutex<Machines>,
     log: Log,
-    /// `None` if the machines have no tokio.
-    tokio_tick: Option<Duration>,
+    has_tokio: bool,
 }
 
 #[derive(Default)]
@@ -97,7 +99,7 @@ struct Machines {
     starting: BTreeSet<Host>,
 }
 
-/// One boot of a machine, as the program in [`Cluster::boot_programs`] sees it.
+/// One boot of a machine, as the program in [`BareCluster::boot_programs`] sees it.
 pub struct Machine {
     site: Arc<Site>,
     host: Host,
@@ -114,7 +116,7 @@ type Main = dyn Fn(Machine) -> LocalBoxFuture<'static, ()> + Send + Sync;
 /// Completes the configuration of a node, such as its kinds and timeouts.
 type Describe = dyn Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync;
 
-impl Cluster {
+impl BareCluster {
     pub(crate) const NAME: &'static str = "simulated";
     /// How often a condition is checked while waiting for it.
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -184,15 +186,28 @@ impl Cluster {
                 Some(Hub::new(u64::from_le_bytes(seed)))
             }
         };
-        let site =
-            Site { hub, main, storage, machines: Mutex::default(), log: log.clone(), tokio_tick };
+        let site = Arc::new(Site {
+            hub,
+            main,
+            storage,
+            machines: Mutex::default(),
+            log: log.clone(),
+            has_tokio: tokio_tick.is_some(),
+        });
+        if let Some(period) = tokio_tick {
+            let site = Arc::clone(&site);
+            // A tick runs no code of a machine, so nothing in it takes this lock again.
+            keep_ticking(period, move || {
+                locked(&site.machines).bridges.values().for_each(TokioBridge::tick)
+            });
+        }
         let mut cluster = Self {
             lab: Lab::default(),
             runtime,
-            site: Arc::new(site),
+            site,
             up: (1..=hosts).map(Host::new).collect(),
             frozen: BTreeSet::new(),
-            embedded: BTreeSet::new(),
+            embedded: BTreeMap::new(),
             links: Links::new(Network::lan()),
             drained_at: BTreeMap::new(),
             delay: Duration::ZERO,
@@ -214,7 +229,7 @@ impl Cluster {
         main: impl Fn() -> F + Send + Sync + 'static,
     ) {
         assert!(self.site.hub.is_none(), "an embedded node needs `Medium::Tcp`");
-        self.embedded.insert(host);
+        self.embedded.insert(host, true);
         self.lab.boot(host, main);
     }
 
@@ -265,7 +280,8 @@ impl Cluster {
     }
 
     pub(crate) fn status(&self, host: Host) -> Status {
-        match (self.up.contains(&host), self.frozen.contains(&host)) {
+        let runs = self.up.contains(&host) || self.embedded.get(&host) == Some(&true);
+        match (runs, self.frozen.contains(&host)) {
             (true, false) => Status::Up,
             (true, true) => Status::Frozen,
             (false, _) => Status::Dead,
@@ -289,6 +305,10 @@ impl Cluster {
             && self.links.can_connect(a, b)
             && is_prompt(a, b)
             && is_prompt(b, a)
+    }
+
+    pub(crate) fn is_cut(&self, from: Host, to: Host) -> bool {
+        self.links.is_cut(from, to)
     }
 
     /// Returns all machines, including those that are down.
@@ -379,7 +399,15 @@ impl Cluster {
     pub fn kill(&mut self, host: Host) {
         self.note(format_args!("{host} is killed"));
         self.end(host);
-        self.up.remove(&host);
+        self.set_running(host, false);
+    }
+
+    fn set_running(&mut self, host: Host, runs: bool) {
+        match self.embedded.get_mut(&host) {
+            Some(shell_runs) => *shell_runs = runs,
+            None if runs => drop(self.up.insert(host)),
+            None => drop(self.up.remove(&host)),
+        }
     }
 
     /// Kills `host` if it is running, and starts the next incarnation of its node.
@@ -388,9 +416,7 @@ impl Cluster {
         self.end(host);
         locked(&self.site.machines).nodes.remove(&host);
         self.lab.restart(host);
-        if !self.embedded.contains(&host) {
-            self.up.insert(host);
-        }
+        self.set_running(host, true);
     }
 
     fn end(&mut self, host: Host) {
@@ -518,7 +544,7 @@ impl Cluster {
             // Connection attempts to a machine that stays frozen get no answer.
             Fault::CrashSilently(host) => {
                 self.pause(*host);
-                self.up.remove(host);
+                self.set_running(*host, false);
             }
             Fault::WallOffset(host, ms) => self.set_wall_offset_ms(*host, *ms),
             Fault::Cut(shape) => {
@@ -593,7 +619,7 @@ impl Cluster {
     }
 }
 
-impl Tier for Cluster {
+impl Tier for BareCluster {
     type Request = ClientRequest;
 
     fn now(&self) -> Time {
@@ -634,7 +660,7 @@ impl Tier for Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for BareCluster {
     /// Drops the nodes now: madsim keeps `Site` alive after the simulation, and the nodes must not
     /// outlive their clock.
     fn drop(&mut self) {
@@ -664,7 +690,7 @@ impl Machine {
         Node::builder(self.name.to_string()).transport(transport).runtime(self.runtime())
     }
 
-    /// Tells the cluster that `node` has started, so that plans and [`Cluster::node`] find it.
+    /// Tells the cluster that `node` has started, so that plans and [`BareCluster::node`] find it.
     pub fn set_node(&self, node: &Node) {
         let mut machines = locked(&self.site.machines);
         machines.nodes.insert(self.host, node.clone());
@@ -713,7 +739,7 @@ impl Machine {
 impl Site {
     async fn run_main(self: Arc<Self>, host: Host, name: Host, seeds: Vec<String>) {
         let offset = Arc::clone(locked(&self.machines).wall_offsets_ms.entry(host).or_default());
-        let tokio = self.tokio_tick.map(TokioBridge::start);
+        let tokio = self.has_tokio.then(TokioBridge::start);
         locked(&self.machines).bridges.extend(tokio.clone().map(|tokio| (host, tokio)));
         let runtime = MadsimRuntime::current().with_wall_offset(offset);
         let runtime = Arc::new(runtime.with_tokio(tokio.clone()));
@@ -741,13 +767,13 @@ impl Site {
         let listen = Lab::address(host);
         let runtime = Arc::clone(on);
         let Some(hub) = &self.hub else {
-            let mut config = TcpConfig::new(Cluster::NAME, node, listen);
-            config.secret = Some(Cluster::secret());
+            let mut config = TcpConfig::new(BareCluster::NAME, node, listen);
+            config.secret = Some(BareCluster::secret());
             let tcp = Tcp::bind(runtime, config).await;
             return Arc::new(tcp.expect("the previous incarnation's socket is closed"));
         };
         let address = Address::new(listen.to_string()).expect("valid address");
-        let config = MemConfig { cluster: Cluster::NAME.to_owned(), node, address };
+        let config = MemConfig { cluster: BareCluster::NAME.to_owned(), node, address };
         Arc::new(
             Mem::bind(hub, runtime, config).expect("the previous incarnation has left the hub"),
         )

@@ -14,6 +14,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime, RuntimeMetrics};
+use tokio::sync::Notify;
+
+use crate::shell::runtime::spawn;
 
 /// How often a tick runs the ready tasks. A task that yields more often continues in the next one.
 const ROUNDS: usize = 4;
@@ -26,22 +29,55 @@ pub(crate) struct TokioBridge {
     runtime: Weak<Runtime>,
     handle: Handle,
     metrics: RuntimeMetrics,
+    ticked: Arc<Notify>,
 }
 
 impl TokioBridge {
-    /// Starts a runtime on the machine of the caller.
-    pub(crate) fn start(tick: Duration) -> Self {
-        let runtime = Arc::new(machine_tokio());
-        let handle = runtime.handle().clone();
-        let bridge = Self { runtime: Arc::downgrade(&runtime), metrics: handle.metrics(), handle };
-        let metrics = runtime.metrics();
-        madsim::task::spawn(async move {
-            loop {
-                madsim::time::sleep(tick).await;
-                drive(&runtime, if metrics.num_alive_tasks() == 0 { 1 } else { ROUNDS });
-            }
-        });
+    /// Starts a runtime on the machine of the caller. Something must [`tick`](Self::tick) it.
+    pub(crate) fn start() -> Self {
+        let (bridge, owner) = Self::new();
+        madsim::task::spawn(owner);
         bridge
+    }
+
+    /// Starts a runtime that no fault hits, and that ticks by itself.
+    pub(crate) fn start_outside(tick: Duration) -> Self {
+        let (bridge, owner) = Self::new();
+        let own = bridge.clone();
+        spawn(owner);
+        keep_ticking(tick, move || own.tick());
+        bridge
+    }
+
+    /// Returns the bridge, and the task that owns its runtime and runs its tasks.
+    fn new() -> (Self, impl Future<Output = ()>) {
+        let runtime = Arc::new(machine_tokio());
+        let (handle, ticked) = (runtime.handle().clone(), Arc::new(Notify::new()));
+        let bridge = Self {
+            runtime: Arc::downgrade(&runtime),
+            metrics: handle.metrics(),
+            handle,
+            ticked: Arc::clone(&ticked),
+        };
+        let owner = async move {
+            loop {
+                ticked.notified().await;
+                drive(&runtime, ROUNDS);
+            }
+        };
+        (bridge, owner)
+    }
+
+    /// Fires the timers that are due. Call this from any machine.
+    ///
+    /// Tasks must run on their own machine, so that they freeze with it. But most runtimes have
+    /// none, and waking a task of each machine at each tick would take a fifth of a run's time.
+    pub(crate) fn tick(&self) {
+        match self.runtime.upgrade() {
+            Some(runtime) if self.metrics.num_alive_tasks() == 0 => drive(&runtime, 1),
+            Some(_) => self.ticked.notify_one(),
+            None => {}
+        }
     }
 
     pub(crate) fn enter(&self) -> EnterGuard<'_> {
@@ -53,6 +89,16 @@ impl TokioBridge {
     pub(crate) fn wrap<F: Future + Unpin>(&self, task: F) -> BridgedTask<F> {
         BridgedTask { bridge: self.clone(), task: Some(task) }
     }
+}
+
+/// Calls `tick` once per `period`, until the simulation ends.
+pub(crate) fn keep_ticking(period: Duration, tick: impl Fn() + Send + 'static) {
+    spawn(async move {
+        loop {
+            madsim::time::sleep(period).await;
+            tick();
+        }
+    });
 }
 
 /// Returns a runtime without sockets. Its tasks and timers wait until something drives it.
@@ -129,7 +175,7 @@ mod tests {
     use std::future::ready;
 
     use super::*;
-    use crate::kit::Simulation;
+    use crate::Simulation;
 
     /// Takes a time that depends on the choices of `select!`.
     async fn dawdle() {

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ordu::{CallError, Node};
-use ordu_sim::shell::{Medium, spawn};
-use ordu_sim::{N1, N2, N3};
+use ordu_sim::internal::spawn;
+use ordu_sim::{Medium, N1, N2, N3};
 
 use crate::counter::{
-    CHILD_COUNT, Counter, add, assert_each_runs_once, boot_three_nodes, counter_name, running,
-    start_children,
+    CHILD_COUNT, Counter, add, assert_each_runs_once, counter_name, running, start_children,
+    three_nodes,
 };
-use crate::harness::{CONVERGENCE_TIMEOUT, on_seeds, on_transports};
+use crate::harness::{leave, script, script_on_transports};
 
 /// Adds 1 to a counter until `is_done` is set. Returns the number of calls.
 pub(crate) async fn keep_calling(node: Node, number: usize, is_done: Arc<AtomicBool>) -> u64 {
@@ -28,17 +28,16 @@ pub(crate) async fn keep_calling(node: Node, number: usize, is_done: Arc<AtomicB
 
 #[test]
 fn leaves_under_load_fail_no_call_and_lose_no_update() {
-    on_transports(4, async |log, medium| {
-        let mut cluster = boot_three_nodes(&log, medium).await;
+    script_on_transports(three_nodes(), 4, async |cluster| {
         let children = start_children(&cluster, N1).await;
         let is_done = Arc::new(AtomicBool::new(false));
         let call = |number| keep_calling(cluster.node(N1), number, Arc::clone(&is_done));
         let callers: Vec<_> = (0..CHILD_COUNT).map(call).map(spawn).collect();
         for host in [N3, N2] {
-            cluster.pass(Duration::from_millis(50)).await;
-            cluster.leave(host).await;
+            cluster.sleep(Duration::from_millis(50)).await;
+            leave(&cluster, host).await;
         }
-        cluster.pass(Duration::from_millis(50)).await;
+        cluster.sleep(Duration::from_millis(50)).await;
         is_done.store(true, Ordering::Relaxed);
         let mut totals = std::collections::BTreeMap::new();
         for (&child, caller) in children.iter().zip(callers) {
@@ -50,8 +49,7 @@ fn leaves_under_load_fail_no_call_and_lose_no_update() {
 
 #[test]
 fn call_waits_for_a_failover_unless_it_fails_fast() {
-    on_seeds(2, async |log| {
-        let mut cluster = boot_three_nodes(&log, Medium::Tcp).await;
+    script(three_nodes().medium(Medium::Tcp), 2, async |cluster| {
         let children = start_children(&cluster, N1).await;
         let number = children.iter().position(|&child| running(child) == [N3]);
         let number = number.expect("a child runs on n3");
@@ -63,7 +61,7 @@ fn call_waits_for_a_failover_unless_it_fails_fast() {
             let result = call().fail_fast().await;
             matches!(result, Err(CallError::Unreachable { .. } | CallError::NotFound))
         };
-        cluster.until("the session to end", CONVERGENCE_TIMEOUT, is_undelivered).await;
+        cluster.until("the session to end", is_undelivered).await;
         assert_eq!(add(&cluster, N1, number, 1).await, Ok(1));
 
         let began = cluster.now();

@@ -6,13 +6,13 @@ use std::time::Duration;
 use ordu::admin::{DrainError, EvictError};
 use ordu::error::LeaveError;
 use ordu::placement::Rebalance;
-use ordu::{Context, Node, NodeBuilder, StopReason};
-use ordu_sim::shell::{Cluster, Log, Medium, spawn};
-use ordu_sim::{N1, N2};
+use ordu::{Context, Node, StopReason};
+use ordu_sim::internal::spawn;
+use ordu_sim::{Cluster, N1, N2, Simulation};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use crate::harness::{CONVERGENCE_TIMEOUT, converged, on_seeds};
+use crate::harness::{nodes, script};
 
 const MEBIBYTE: usize = 1 << 20;
 
@@ -53,21 +53,28 @@ impl Table {
     }
 }
 
-/// Boots two nodes, and cordons `n2`, so that children start on `n1`.
-async fn boot(log: &Log) -> Cluster {
-    let threads = Arc::new(Semaphore::new(2));
-    let describe = move |node: NodeBuilder| {
-        node.child::<Document>(()).child::<Table>(Arc::clone(&threads)).rebalance(Rebalance::ACTIVE)
-    };
-    let cluster = converged(log, Medium::Mem, 2, describe).await;
+fn two_nodes() -> Simulation {
+    struct Threads(Arc<Semaphore>);
+
+    impl Default for Threads {
+        fn default() -> Self {
+            Self(Arc::new(Semaphore::new(2)))
+        }
+    }
+
+    nodes(2, |node| node.child::<Document>(()).rebalance(Rebalance::ACTIVE))
+        .child::<Table>(|testbed| Arc::clone(&testbed.shared::<Threads>().0))
+}
+
+/// Cordons `n2`, so that children start on `n1`.
+async fn cordon(cluster: &Cluster) {
     cluster.node(N1).admin().cordon(&N2.id()).await.expect("n2 is a member");
-    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-    cluster
+    cluster.wait_converged().await;
 }
 
 async fn uncordon(cluster: &Cluster) {
     cluster.node(N1).admin().uncordon(&N2.id()).await.expect("n1 is ready");
-    cluster.pass(Duration::from_secs(1)).await;
+    cluster.sleep(Duration::from_secs(1)).await;
 }
 
 async fn grow(node: &Node, name: &str, bytes: usize) -> usize {
@@ -78,8 +85,8 @@ async fn grow(node: &Node, name: &str, bytes: usize) -> usize {
 /// B30. All stops together take 9 s. That exceeds the grace period, and the timeout of the leave.
 #[test]
 fn leave_with_many_states() {
-    on_seeds(1, async |log| {
-        let cluster = boot(&log).await;
+    script(two_nodes(), 1, async |cluster| {
+        cordon(&cluster).await;
         let a = cluster.node(N1);
         let b = cluster.node(N2);
         let start = |_| a.supervisor().start::<Table>(()).pinned().into_future();
@@ -91,11 +98,11 @@ fn leave_with_many_states() {
         uncordon(&cluster).await;
 
         let leave = spawn(a.leave().timeout(Duration::from_secs(4)).into_future());
-        cluster.pass(Duration::from_secs(1)).await;
+        cluster.sleep(Duration::from_secs(1)).await;
         let last = b.supervisor().lookup("last").and_then(|found| found.process);
         assert_eq!(grow(&b, "last", 2).await, 4);
         let left = leave.await.unwrap();
-        cluster.pass(Duration::from_secs(1)).await;
+        cluster.sleep(Duration::from_secs(1)).await;
 
         let mut continued = 0;
         for table in tables {
@@ -106,9 +113,9 @@ fn leave_with_many_states() {
     });
 }
 
-/// Boots two nodes. A child on `n1` never finishes its message.
-async fn boot_with_busy_child(log: &Log) -> Cluster {
-    let cluster = boot(log).await;
+/// Starts a child on `n1` that never finishes its message.
+async fn start_busy_child(cluster: &Cluster) {
+    cordon(cluster).await;
     let start = cluster.node(N1).supervisor().ensure::<Document>("busy", ());
     start
         .pinned()
@@ -118,29 +125,28 @@ async fn boot_with_busy_child(log: &Log) -> Cluster {
         .send_at_most_once()
         .await
         .expect("there is room");
-    uncordon(&cluster).await;
-    cluster
+    uncordon(cluster).await;
 }
 
 #[test]
 fn drain_reports_a_state_that_another_node_loses() {
-    on_seeds(1, async |log| {
-        let cluster = boot_with_busy_child(&log).await;
+    script(two_nodes(), 1, async |cluster| {
+        start_busy_child(&cluster).await;
         let admin = cluster.node(N2).admin();
         for _ in 0..2 {
             assert_eq!(admin.drain(&N1.id()).await, Err(DrainError::StateLost { children: 1 }));
         }
         admin.uncordon(&N1.id()).await.unwrap();
-        cluster.pass(Duration::from_secs(1)).await;
+        cluster.sleep(Duration::from_secs(1)).await;
         assert_eq!(admin.drain(&N1.id()).await, Ok(()));
     });
 }
 
 #[test]
 fn drain_reports_that_its_node_goes_down() {
-    on_seeds(1, async |log| {
-        let cluster = boot_with_busy_child(&log).await;
-        cluster.pause(N1);
+    script(two_nodes(), 1, async |cluster| {
+        start_busy_child(&cluster).await;
+        cluster.freeze(N1);
         let drained = cluster.node(N2).admin().drain(&N1.id()).await;
         assert_eq!(drained, Err(DrainError::MemberStopped));
     });
@@ -149,8 +155,8 @@ fn drain_reports_that_its_node_goes_down() {
 #[test]
 fn eviction_reports_a_lost_state() {
     for host in [N1, N2] {
-        on_seeds(1, move |log| async move {
-            let cluster = boot_with_busy_child(&log).await;
+        script(two_nodes(), 1, async move |cluster| {
+            start_busy_child(&cluster).await;
             let evicted = cluster.node(host).admin().evict(&N1.id()).await;
             assert_eq!(evicted, Err(EvictError::StateLost { children: 1 }));
         });
@@ -159,8 +165,8 @@ fn eviction_reports_a_lost_state() {
 
 #[test]
 fn oversized_state_rebalanced() {
-    on_seeds(1, async |log| {
-        let cluster = boot(&log).await;
+    script(two_nodes(), 1, async |cluster| {
+        cordon(&cluster).await;
         let a = cluster.node(N1);
         let names: Vec<String> = (0..4).map(|number| format!("n/{number}")).collect();
         for name in &names {
@@ -168,7 +174,7 @@ fn oversized_state_rebalanced() {
         }
         // The ring prefers `n2` for some of the children, and a drain moves the others.
         uncordon(&cluster).await;
-        cluster.pass(Duration::from_secs(20)).await;
+        cluster.sleep(Duration::from_secs(20)).await;
         let drained = a.admin().drain(a.id()).timeout(Duration::from_secs(5)).await;
         for name in &names {
             assert_eq!(grow(&a, name, 0).await, 17 * MEBIBYTE);

@@ -8,7 +8,7 @@ use ordu::internal::inspect::ClaimKey;
 use ordu::{Node, NodeBuilder, ProcessId};
 use ordu_sim::{N1, N2, N3};
 
-use crate::harness::{CONVERGENCE_TIMEOUT, converged, on_transports};
+use crate::harness::{nodes, script_on_transports};
 use crate::transports::waiter;
 
 struct HighestPrecedence;
@@ -36,16 +36,15 @@ async fn spawn_with_names(node: Node, precedence: &str, names: [&str; 2]) -> Pro
 /// Each side of a split registers the same two names for its own process, in opposite order.
 #[test]
 fn user_rule_selects_the_winner() {
-    on_transports(2, async |log, medium| {
-        let describe = |node: NodeBuilder| node.conflict_rule(Rule::from(HighestPrecedence));
-        let mut cluster = converged(&log, medium, 3, describe).await;
+    let describe = |node: NodeBuilder| node.conflict_rule(Rule::from(HighestPrecedence));
+    script_on_transports(nodes(3, describe), 2, async |cluster| {
         cluster.partition(&[N1, N2], &[N3]);
-        cluster.pass(Duration::from_secs(10)).await;
+        cluster.sleep(Duration::from_secs(10)).await;
         let first = spawn_with_names(cluster.node(N1), "1", ["left", "right"]).await;
-        cluster.pass(Duration::from_secs(1)).await;
+        cluster.sleep(Duration::from_secs(1)).await;
         let highest = spawn_with_names(cluster.node(N3), "2", ["right", "left"]).await;
         cluster.heal();
-        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        cluster.wait_converged().await;
 
         // The other process is older, so the default rule would select it.
         for host in cluster.up() {

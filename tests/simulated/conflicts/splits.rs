@@ -9,10 +9,9 @@ use ordu::inspect::DeletionReason;
 use ordu::internal::inspect::ClaimKey;
 use ordu::registry::NameEvent;
 use ordu::{Context, Node, ProcessId, StopReason};
-use ordu_sim::shell::Cluster;
-use ordu_sim::{N1, N2};
+use ordu_sim::{Cluster, N1, N2};
 
-use crate::transports::{Clerk, TIMEOUT, on_machines, spawn_idle};
+use crate::transports::{Clerk, on_machines, spawn_idle};
 
 #[ordu::child]
 async fn never_stops() {
@@ -47,13 +46,13 @@ async fn spawn_recorder(node: &Node) -> (ProcessId, RecordedReason) {
 }
 
 /// Partitions two nodes and registers a process on each as `throne`, and under a second name.
-async fn register_on_both_sides(cluster: &mut Cluster) -> [(ProcessId, RecordedReason); 2] {
+async fn register_on_both_sides(cluster: &Cluster) -> [(ProcessId, RecordedReason); 2] {
     let [a, b] = [N1, N2].map(|host| cluster.node(host));
     cluster.partition(&[N1], &[N2]);
-    cluster.pass(PARTITION_DURATION).await;
+    cluster.sleep(PARTITION_DURATION).await;
     let first = spawn_recorder(&a).await;
     // The clocks are synchronized, so the process that registers later is the younger one.
-    cluster.pass(Duration::from_secs(2)).await;
+    cluster.sleep(Duration::from_secs(2)).await;
     let second = spawn_recorder(&b).await;
     for (node, (process, _), own) in [(&a, &first, "own/1"), (&b, &second, "own/2")] {
         node.registry_named("carts").unwrap().register("throne", process).value(own).await.unwrap();
@@ -67,13 +66,13 @@ async fn register_on_both_sides(cluster: &mut Cluster) -> [(ProcessId, RecordedR
 /// keeps its own. B128. The older process wins. B99. Subscribers receive the loss of the name.
 #[test]
 fn older_holder_wins_name_conflict() {
-    on_machines(async |mut cluster, [a, b]| {
-        let [(winner, spared), (loser, beaten)] = register_on_both_sides(&mut cluster).await;
+    on_machines(async |cluster, [a, b]| {
+        let [(winner, spared), (loser, beaten)] = register_on_both_sides(&cluster).await;
         let mut names = b.registry_named("carts").unwrap().subscribe();
         let _ = names.next().await;
 
         cluster.heal();
-        cluster.wait_converged(TIMEOUT).await;
+        cluster.wait_converged().await;
         for node in [&a, &b] {
             let registry = node.registry_named("carts").unwrap();
             assert_eq!(registry.lookup("throne").unwrap().process, winner);
@@ -103,17 +102,17 @@ fn older_holder_wins_name_conflict() {
 /// B143. A loser that ignores the stop notice is killed after its grace period.
 #[test]
 fn unresponsive_loser_is_killed_after_grace_period() {
-    on_machines(async |mut cluster, [a, b]| {
+    on_machines(async |cluster, [a, b]| {
         cluster.partition(&[N1], &[N2]);
-        cluster.pass(PARTITION_DURATION).await;
+        cluster.sleep(PARTITION_DURATION).await;
         let first = spawn_idle(&a).await;
-        cluster.pass(Duration::from_secs(2)).await;
+        cluster.sleep(Duration::from_secs(2)).await;
         let second = b.spawn::<never_stops>((), ()).await.unwrap().process_id().unwrap();
         a.registry_named("carts").unwrap().register("throne", &first).await.unwrap();
         b.registry_named("carts").unwrap().register("throne", &second).await.unwrap();
         b.registry_named("carts").unwrap().register("own", &second).await.unwrap();
         cluster.heal();
-        cluster.wait_converged(TIMEOUT).await;
+        cluster.wait_converged().await;
         assert_eq!(b.registry_named("carts").unwrap().lookup("throne").unwrap().process, first);
         assert_eq!(a.registry_named("carts").unwrap().lookup("own"), None);
         let sent = b.handle::<Clerk>(&second).add(1).send_at_most_once().await;
@@ -124,8 +123,8 @@ fn unresponsive_loser_is_killed_after_grace_period() {
 /// B144. A name stays with the winner, even if the loser ends while the conflict is resolved.
 #[test]
 fn winner_keeps_name_when_loser_ends() {
-    on_machines(async |mut cluster, [a, b]| {
-        let [(winner, _), (loser, _)] = register_on_both_sides(&mut cluster).await;
+    on_machines(async |cluster, [a, b]| {
+        let [(winner, _), (loser, _)] = register_on_both_sides(&cluster).await;
         cluster.heal();
         // The loser stops at about the same time.
         let _ = b.handle::<Recorder>(&loser).finish().send_at_most_once().await;
@@ -134,7 +133,7 @@ fn winner_keeps_name_when_loser_ends() {
             .unregister_matching(&loser, |_, _| true)
             .await
             .unwrap_or_default();
-        cluster.wait_converged(TIMEOUT).await;
+        cluster.wait_converged().await;
         for node in [&a, &b] {
             assert_eq!(
                 node.registry_named("carts").unwrap().lookup("throne").unwrap().process,

@@ -1,5 +1,6 @@
 //! Machines that come and go, as under an orchestrator. Unlike those of a
-//! [`Cluster`](ordu_sim::shell::Cluster), they can have a single seed, and new names and addresses.
+//! [`Cluster`](ordu_sim::internal::Cluster), they can have a single seed, and new names and
+//! addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -14,7 +15,8 @@ use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
 use ordu::{Event, Node, NodeBuilder, Secret, SupervisorConfig};
 use ordu_core::{Address, Mode, StateLoss};
-use ordu_sim::shell::{Lab, Log, MadsimRuntime, Medium};
+use ordu_sim::Medium;
+use ordu_sim::internal::{Lab, Log, MadsimRuntime};
 use ordu_sim::{Host, N1, N2, N3};
 use ordu_transport_mem::{Config as MemConfig, Hub, Mem};
 use ordu_transport_tcp::{Config as TcpConfig, Tcp};

@@ -6,7 +6,7 @@ use madsim::time::sleep;
 use ordu::inspect::{MemberStatus, MemberView};
 use ordu::placement::Rebalance;
 use ordu_core::Mode;
-use ordu_sim::shell::Medium;
+use ordu_sim::Medium;
 use ordu_sim::{N1, N2, N3};
 
 use super::fleet::{Fleet, Settings, wait_until};

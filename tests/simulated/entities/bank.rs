@@ -7,8 +7,8 @@ use ordu::admin::copy_store;
 use ordu::internal::store::{Row, RowId};
 use ordu::store::{MemoryStore, Store};
 use ordu_shards::{CallRole, JobId, Step};
+use ordu_sim::internal::{BareCluster, Log, simulate};
 use ordu_sim::seeds;
-use ordu_sim::shell::{Cluster, Log, simulate};
 use ordu_tests::workloads::accounts::{SETTLEMENT, rush};
 use ordu_tests::workloads::books::{
     Bank, Books, Cheque, Event, SHOP, Series, Turnover, violations,
@@ -100,7 +100,7 @@ async fn begin_rush(bank: &Deployment<Event>, payments: u64) {
     }
 }
 
-async fn interrupt(bank: &Deployment<Event>, cluster: &mut Cluster, interlude: Interlude) {
+async fn interrupt(bank: &Deployment<Event>, cluster: &mut BareCluster, interlude: Interlude) {
     let hosts = cluster.hosts();
     let old = bank.store();
     begin_rush(bank, 50).await;

@@ -5,14 +5,15 @@ use std::time::Duration;
 use ordu::internal::inspect::Problem;
 use ordu::store::MemoryStore;
 use ordu_sim::Host;
-use ordu_sim::shell::{Cluster, Log, Medium};
+use ordu_sim::Medium;
+use ordu_sim::internal::{BareCluster, Log};
 use ordu_tests::workloads::alarms::{Alarm, HOUR_MS, arm_all, assert_punctual, read_all};
 
 use crate::harness::{CONVERGENCE_TIMEOUT, below, converged, host, on_seeds};
 
 const WHILE: Duration = Duration::from_secs(3);
 
-async fn armed(log: &Log, min_members: usize) -> Cluster {
+async fn armed(log: &Log, min_members: usize) -> BareCluster {
     let store = MemoryStore::new();
     let cluster = converged(log, Medium::Mem, 3, move |node| {
         let node = node.configure(|config| config.min_members = min_members);
@@ -24,7 +25,7 @@ async fn armed(log: &Log, min_members: usize) -> Cluster {
     cluster
 }
 
-async fn check(cluster: &Cluster, wrong: Option<Host>) {
+async fn check(cluster: &BareCluster, wrong: Option<Host>) {
     let node = cluster.node(host(0));
     let before = read_all(&node).await;
     cluster.pass(WHILE).await;

@@ -1,4 +1,4 @@
-//! Runs a workload on each machine of a simulated [`Cluster`], on either store.
+//! Runs a workload on each machine of a simulated [`BareCluster`], on either store.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -13,7 +13,8 @@ use ordu::store::MemoryStore;
 use ordu::{Node, NodeBuilder};
 use ordu_shards::internal::Bounds;
 use ordu_sim::Host;
-use ordu_sim::shell::{Cluster, Lab, Log, Machine, MemoryStorage, Storage};
+use ordu_sim::internal::{BareCluster, Lab, Log, Machine};
+use ordu_sim::{MemoryStorage, Storage};
 use ordu_tests::workloads::probes::{Echo, Tally};
 use ordu_tests::workloads::{Entry, Load, RECOVERY, Workload};
 
@@ -63,7 +64,7 @@ impl<E: Send + 'static> Deployment<E>
 where
     Load<E>: Workload,
 {
-    pub(super) async fn boot(log: Log, setup: Setup) -> (Arc<Self>, Cluster) {
+    pub(super) async fn boot(log: Log, setup: Setup) -> (Arc<Self>, BareCluster) {
         let (workers, replicas) =
             if setup.has_disks { one_of(&[(3, 3), (3, 3), (5, 5), (5, 3)]) } else { (3, 0) };
         let delay_ms = one_of(&[2, 20, 100]);
@@ -87,7 +88,7 @@ where
         };
         let program = Arc::clone(&deployment);
         let main = move |machine| Arc::clone(&program).main(machine);
-        let mut cluster = Cluster::boot_programs(&deployment.log, workers + 1, storage, main);
+        let mut cluster = BareCluster::boot_programs(&deployment.log, workers + 1, storage, main);
         cluster.randomize_delays(Duration::from_millis(20));
         // A new store needs all its nodes, so most runs let it form.
         sleep(up_to(1 + 2_000 * u64::from(replicas))).await;
@@ -95,7 +96,7 @@ where
     }
 
     /// Kills all machines, and returns what their callers have recorded.
-    pub(super) fn finish(&self, mut cluster: Cluster) -> Vec<Entry<E>> {
+    pub(super) fn finish(&self, mut cluster: BareCluster) -> Vec<Entry<E>> {
         cluster.hosts().into_iter().for_each(|host| cluster.kill(host));
         mem::take(&mut self.entries())
     }
@@ -180,7 +181,7 @@ where
     }
 
     /// Waits until the nodes form one cluster, and checks each of them.
-    pub(super) async fn check_recovery(&self, cluster: &Cluster) -> Result<(), String> {
+    pub(super) async fn check_recovery(&self, cluster: &BareCluster) -> Result<(), String> {
         let hosts = cluster.hosts();
         // A timer that a fast clock has set is due by that clock.
         for &host in &hosts {

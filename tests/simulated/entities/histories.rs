@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use ordu_sim::internal::{Log, replay, simulate};
 use ordu_sim::plan::Plan;
-use ordu_sim::shell::{Log, replay, simulate};
 use ordu_sim::{Host, seeds};
 use ordu_tests::workloads::history::{Action, Event, History, Outcome, Request, Token};
 

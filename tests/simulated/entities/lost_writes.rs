@@ -9,7 +9,8 @@ use ordu::internal::inspect::Problem;
 use ordu::internal::store::{Key, Shard};
 use ordu::store::MemoryStore;
 use ordu_sim::Host;
-use ordu_sim::shell::{Cluster, Log, Medium};
+use ordu_sim::Medium;
+use ordu_sim::internal::{BareCluster, Log};
 use ordu_tests::workloads::alarms::{ALARMS, Alarm, alarm};
 
 use crate::harness::{CONVERGENCE_TIMEOUT, converged, host, on_seeds};
@@ -23,7 +24,7 @@ fn shard_of(key: usize) -> String {
 
 /// The entity 0 has counted to 2, and the backup has only 1.
 struct Scene {
-    cluster: Cluster,
+    cluster: BareCluster,
     store: MemoryStore,
     backup: MemoryStore,
     owner: Host,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ordu::{Child, Turn};
-use ordu_sim::kit::{Simulation, eventually};
+use ordu_sim::{Simulation, eventually};
 use serde::{Deserialize, Serialize};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -284,7 +284,7 @@ fn new_method_that_is_sent_too_early() {
     }
 
     let deploy = |asks: bool| {
-        let sell = async |client: ordu_sim::kit::Client| {
+        let sell = async |client: ordu_sim::Client| {
             Ok(client.node().entity::<OldTill>(client.below(9).to_string()).sell().await?)
         };
         let first = Simulation::new(3).entity::<OldTill>(|_| ()).client(SECOND, sell);

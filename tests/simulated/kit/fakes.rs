@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 
 use ordu::{EntityCall, Job, JobOutcome, JobResult, Time, Turn};
 use ordu_sim::Class;
-use ordu_sim::kit::{
+use ordu_sim::plan::{Fault, ServiceCondition};
+use ordu_sim::{
     Fake, FakeError, RandomFault, Simulation, always, effects_once, equal, eventually, jobs_end,
 };
-use ordu_sim::plan::{Fault, ServiceCondition};
 use serde::{Deserialize, Serialize};
 
-use crate::kit::{SECOND, assert_fails};
+use crate::kit::{SECOND, assert_contains, assert_fails};
 
 /// The keys of the delivered letters.
 #[derive(Clone, Default, PartialEq)]
@@ -104,14 +104,7 @@ fn writers(call: fn(WriterHandle) -> EntityCall<Writer, ()>) -> Simulation {
 }
 
 fn under(condition: ServiceCondition, simulation: Simulation) -> Simulation {
-    simulation.at(SECOND / 1_000, Fault::Services(condition))
-}
-
-#[track_caller]
-fn assert_contains(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "{part:?} is not in:\n{text}");
-    }
+    crate::kit::under(simulation, [(0, Fault::Services(condition))])
 }
 
 #[test]
@@ -183,7 +176,7 @@ fn retry_within_one_attempt_fails_only_after_an_effect() {
 }
 
 #[test]
-fn report_and_diagram_show_how_a_turn_has_repeated_an_effect() {
+fn report_and_timeline_show_how_a_turn_has_repeated_an_effect() {
     let simulation = under(ServiceCondition::Mute, writers(|writer| writer.plan()));
     let report = simulation.check().unwrap_err();
     let parts = [
@@ -194,12 +187,9 @@ fn report_and_diagram_show_how_a_turn_has_repeated_an_effect() {
     ];
     assert_contains(&report.to_string(), &parts);
     assert_contains(&report.to_string(), &["sends to writer clerk: post_now()"]);
-    let diagram = report.diagram().unwrap();
-    assert_contains(&diagram, &parts);
-    // The clerk is the third party, and the post the fourth one.
-    let arrow = "class='right failed' style='grid-column:7/9'>a &lt;letter&gt;";
-    assert_contains(&diagram, &["<b>writer clerk</b>\n<b>Post</b>", arrow]);
-    assert!(!diagram.contains("<letter>"));
+    let timeline = report.timeline().unwrap();
+    assert_contains(timeline, &[">writer clerk<", ">a &lt;letter&gt; (no answer)<"]);
+    assert!(!timeline.contains("<letter>"));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ordu::error::UnknownCause;
 use ordu::{EntityError, Turn};
-use ordu_sim::kit::{RandomFault, Simulation};
+use ordu_sim::{RandomFault, Simulation};
 use serde::{Deserialize, Serialize};
 
 use super::SECOND;

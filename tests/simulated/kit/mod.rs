@@ -1,11 +1,15 @@
 //! The kit finds what its expectations name, and accuses no correct process.
 
 mod bugs;
+mod children;
 mod fakes;
+mod guide;
 mod impatience;
 mod orders;
 mod ordinary;
+mod reports;
 mod rooms;
+mod scripts;
 
 use std::collections::{BTreeSet, HashSet};
 use std::panic::catch_unwind;
@@ -15,12 +19,12 @@ use std::time::Duration;
 
 use ordu::config::Rule;
 use ordu::{Child, SupervisorConfig, Turn};
-use ordu_sim::kit::{
+use ordu_sim::plan::Fault;
+use ordu_sim::{Class, Host, N1, N2, N3, Topology};
+use ordu_sim::{
     RandomFault, Simulation, always, at_most_one, at_most_one_per_side, consistent_views,
     deterministic, equal, eventually, lossless_merges,
 };
-use ordu_sim::plan::Fault;
-use ordu_sim::{Class, Host, N1, N2, N3, Topology};
 use serde::{Deserialize, Serialize};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -63,6 +67,25 @@ impl DurableCart {
 /// The items that a cart has confirmed.
 type Answered = Mutex<BTreeSet<u64>>;
 
+/// Causes each of `faults` at its second.
+fn under(simulation: Simulation, faults: impl Into<Vec<(u32, Fault)>>) -> Simulation {
+    let faults = faults.into();
+    simulation.script(async move |cluster| {
+        for (second, fault) in faults.clone() {
+            cluster.sleep((ordu::Time::ZERO + second * SECOND).since(cluster.now())).await;
+            cluster.inject(fault);
+        }
+        Ok(())
+    })
+}
+
+#[track_caller]
+fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in:\n{text}");
+    }
+}
+
 /// A simulation in which all machines are alone for 15 s.
 fn carts<P: Child<Env = ()>>() -> Simulation {
     let simulation = Simulation::new(3).child::<P>(|_| ()).client(SECOND / 2, async |client| {
@@ -73,7 +96,7 @@ fn carts<P: Child<Env = ()>>() -> Simulation {
         Ok(())
     });
     let simulation = simulation.duration(20 * SECOND).faults([]).seeds(1);
-    simulation.at(5 * SECOND, Fault::Cut(Topology::Isolated))
+    under(simulation, [(5, Fault::Cut(Topology::Isolated))])
 }
 
 #[track_caller]
@@ -139,7 +162,7 @@ fn summary_counts_the_merges_with_turns_that_cannot_be_repeated() {
     #[ordu::child(kind = "cart")]
     impl Waiting {
         async fn add(&mut self, item: u64) {
-            self.0.insert(ordu_sim::shell::spawn(async move { item }).await.unwrap());
+            self.0.insert(ordu_sim::internal::spawn(async move { item }).await.unwrap());
         }
     }
     let summary = carts::<Waiting>().run();
@@ -223,7 +246,7 @@ fn function_that_runs_twice_is_a_duplicate() {
         Ok(())
     });
     let simulation = simulation.duration(20 * SECOND).faults([]).seeds(1);
-    let simulation = simulation.at(5 * SECOND, Fault::Cut(Topology::Isolated));
+    let simulation = under(simulation, [(5, Fault::Cut(Topology::Isolated))]);
     assert_fails(simulation.expect(at_most_one()), Class::Safety, "both run child worker");
 }
 
@@ -354,12 +377,11 @@ fn run_without_a_hit_is_reported() {
     let quiet = Simulation::new(3).entity::<DurableCart>(|_| ()).client(SECOND, async |client| {
         Ok(client.node().entity::<DurableCart>(client.below(9).to_string()).add(1).await?)
     });
-    let quiet = quiet.faults([]).seeds(1).at(SECOND, Fault::WallOffset(N1, 5));
+    let quiet = under(quiet.seeds(1), [(1, Fault::WallOffset(N1, 5))]);
     assert!(
         quiet.check().expect("it passes").to_string().ends_with("faults had no effect in any run")
     );
-    let kills =
-        [N1, N2, N3].into_iter().fold(quiet, |of, host| of.at(30 * SECOND, Fault::Restart(host)));
+    let kills = under(quiet, [N1, N2, N3].map(|host| (30, Fault::Restart(host))));
     assert_eq!(kills.run().unharmed_runs(), 0);
 }
 
@@ -375,7 +397,7 @@ fn start_code_runs_once_after_each_start_of_a_node() {
         starts.sort();
         equal(starts, vec![N1, N2, N2, N3])
     });
-    simulation.at(2 * SECOND, Fault::Restart(N2)).expect(each_start_counts).run();
+    under(simulation, [(2, Fault::Restart(N2))]).expect(each_start_counts).run();
 }
 
 #[test]
@@ -389,12 +411,11 @@ fn simulation_without_an_answer_fails() {
 }
 
 #[test]
-fn failure_panics_with_its_report_and_the_address_of_its_diagram() {
+fn failure_panics_with_its_report_and_the_address_of_its_timeline() {
     let panic = catch_unwind(|| _ = carts::<Unmerged>().run()).unwrap_err();
     let report = panic.downcast_ref::<String>().expect("the panic has a message");
-    let (_, file) = report.split_once("sequence diagram: file://").expect("a diagram is written");
-    let diagram = std::fs::read_to_string(file).unwrap();
-    assert!(diagram.contains("<b>child cart/7</b>"), "{diagram}");
+    let (_, file) = report.split_once("timeline: file://").expect("a timeline is written");
+    assert_contains(&std::fs::read_to_string(file).unwrap(), &[">cart/7 #2<", ">merge<"]);
     for part in [
         "loses a message",
         "calls child cart/7: add(item: ",
@@ -445,7 +466,7 @@ fn process_that_no_node_shows_breaks_consistent_views() {
     assert_fails(
         simulation.expect(consistent_views().within(5 * SECOND)),
         Class::Liveness,
-        "runs a hanging",
+        ", but the nodes show None",
     );
 }
 
@@ -463,9 +484,9 @@ fn eventual_state_must_persist() {
 }
 
 #[test]
-#[should_panic(expected = "invalid simulation: the plan refers to n3, but has only 2 machines")]
 fn fault_on_unknown_machine_is_refused() {
-    Simulation::new(2).client(SECOND, async |_| Ok(())).at(SECOND, Fault::Kill(N3)).run();
+    let simulation = under(Simulation::new(2), [(1, Fault::Kill(N3))]);
+    assert_fails(simulation, Class::Panic, "the simulation has no machine n3");
 }
 
 #[test]

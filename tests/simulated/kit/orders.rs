@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use ordu::{Job, JobOutcome, JobResult, Turn};
 use ordu_sim::Class;
-use ordu_sim::kit::{RandomFault, Simulation, eventually, jobs_end, messages_arrive};
-use ordu_sim::shell::MemoryStorage;
+use ordu_sim::MemoryStorage;
+use ordu_sim::{RandomFault, Simulation, eventually, jobs_end, messages_arrive};
 use serde::{Deserialize, Serialize};
 
 use crate::disks::RaftDisks;

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use ordu::{EntityCall, Job, JobOutcome, JobResult, Time, Turn};
-use ordu_sim::kit::{Simulation, always, equal, eventually, linearizable};
 use ordu_sim::plan::Fault;
 use ordu_sim::{Class, N1};
+use ordu_sim::{Simulation, always, equal, eventually, linearizable};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::kit::{SECOND, assert_fails};
+use crate::kit::{SECOND, assert_fails, under};
 
 /// The default tick, and the rounding of tokio.
 const LATENESS: Duration = Duration::from_millis(12);
@@ -139,10 +139,8 @@ fn turns_that_read_the_system_clock_or_gamble_raise_no_alarm() {
 #[test]
 fn check_can_be_turned_off_for_one_kind() {
     let forgetful = || {
-        desk(|desk| desk.visit())
-            .at(2 * SECOND, Fault::Restart(N1))
-            .at(2 * SECOND, Fault::Restart(ordu_sim::N2))
-            .duration(12 * SECOND)
+        let restarts = [N1, ordu_sim::N2].map(|host| (2, Fault::Restart(host)));
+        under(desk(|desk| desk.visit()), restarts).duration(12 * SECOND)
     };
     let other_kind = linearizable().except::<crate::kit::Room>();
     assert_fails(forgetful().expect(other_kind), Class::Safety, "no sequential run of desk 1");
@@ -159,7 +157,7 @@ fn later_turn_that_cannot_be_repeated_excuses_no_earlier_one() {
         }
         Ok(())
     });
-    let simulation = simulation.at(3 * SECOND, Fault::Restart(N1)).seeds(64);
+    let simulation = under(simulation, [(3, Fault::Restart(N1))]).seeds(64);
     assert_fails(simulation, Class::Safety, "no sequential run of desk");
 }
 
@@ -185,8 +183,8 @@ fn spawned_task_freezes_and_dies_with_its_machine() {
         }
         Ok(())
     });
-    let simulation = simulation.at(SECOND, Fault::Pause(N1)).at(2 * SECOND, Fault::Thaw(N1));
-    simulation.at(3 * SECOND, Fault::Kill(N1)).expect(beats).run();
+    let faults = [(1, Fault::Pause(N1)), (2, Fault::Thaw(N1)), (3, Fault::Kill(N1))];
+    under(simulation, faults).expect(beats).run();
 }
 
 #[test]

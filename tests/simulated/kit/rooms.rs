@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use madsim::time::timeout;
 use ordu::{Log, Map, Position, SubscribeError};
 use ordu_sim::Class;
-use ordu_sim::kit::{Client, Simulation, always};
+use ordu_sim::{Client, Simulation, always};
 use serde::{Deserialize, Serialize};
 
 use crate::kit::{SECOND, assert_fails};

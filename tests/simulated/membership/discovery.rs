@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ordu::config::{DiscoverError, Discovery};
 use ordu::{Address, Event, Node};
-use ordu_sim::shell::{Cluster, Lab};
+use ordu_sim::internal::{BareCluster, Lab};
 use ordu_sim::{Host, N1, N2, N3, N4};
 
 use crate::harness::{CONVERGENCE_TIMEOUT, on_transports};
@@ -45,7 +45,7 @@ fn nodes_join_with_unreliable_discovery() {
         let directory = Directory(Arc::new(Mutex::new(Some(Vec::new()))));
         let shared = directory.clone();
         // The builder that `boot` provides has seeds, so create a new one.
-        let mut cluster = Cluster::boot(&log, medium, 3, move |host, _| {
+        let mut cluster = BareCluster::boot(&log, medium, 3, move |host, _| {
             Node::builder(host.to_string()).discover(shared.clone())
         });
         cluster.pass(Duration::from_secs(1)).await;

@@ -7,18 +7,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ordu::inspect::MemberStatus;
 use ordu::internal::inspect::Problem;
-use ordu::store::MemoryStore;
 use ordu::{Context, Node};
-use ordu_sim::shell::{Cluster, Medium, spawn};
-use ordu_sim::{Host, N1, N2, N3, N4, N5};
+use ordu_sim::internal::{BareCluster, spawn};
+use ordu_sim::{Cluster, Fault, Host, N1, N2, N3, N4, N5, Topology};
 use ordu_store_raft::{Raft, SimulatedDisk};
 use serde::{Deserialize, Serialize};
 
 use crate::children::deploys::keep_calling;
 use crate::counter::{
-    CHILD_COUNT, Counter, add, assert_each_runs_once, boot_three_nodes, running, start_children,
+    CHILD_COUNT, Counter, add, assert_each_runs_once, running, start_children, three_nodes,
 };
-use crate::harness::{CONVERGENCE_TIMEOUT, converged, on_seeds, on_transports};
+use crate::harness::{
+    CONVERGENCE_TIMEOUT, leave, nodes, now, on_transports, script, script_on_transports, statuses,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -61,9 +62,9 @@ async fn detours(node: Node) -> Vec<Vec<Host>> {
 }
 
 /// Breaks the link between `n1` and `n2`, and waits for its tunnel.
-async fn break_link(cluster: &mut Cluster) {
+async fn break_link(cluster: &Cluster) {
     cluster.partition(&[N1], &[N2]);
-    cluster.pass(DETOUR).await;
+    cluster.sleep(DETOUR).await;
 }
 
 async fn assert_all_answer_at_once(cluster: &Cluster) {
@@ -76,44 +77,41 @@ async fn assert_all_answer_at_once(cluster: &Cluster) {
 }
 
 /// Calls entities through all nodes in `rounds`, and returns the longest wait.
-async fn raise_tallies(cluster: &Cluster, rounds: std::ops::Range<u64>) -> Duration {
+async fn raise_tallies(nodes: &[Node], rounds: std::ops::Range<u64>) -> Duration {
     let mut longest = Duration::ZERO;
     for round in rounds {
-        let began = cluster.now();
-        let calls = cluster.up().into_iter().flat_map(|host| (0..8).map(move |key| (host, key)));
-        join_all(calls.map(|(host, key)| async move {
-            let tally = cluster.node(host).entity::<Tally>(format!("{host}/{key}"));
-            assert_eq!(tally.raise().await, Ok(round + 1), "{host}");
+        let began = now();
+        let calls = nodes.iter().flat_map(|node| (0..8).map(move |key| (node, key)));
+        join_all(calls.map(|(node, key)| async move {
+            let tally = node.entity::<Tally>(format!("{}/{key}", node.id()));
+            assert_eq!(tally.raise().await, Ok(round + 1), "{}", node.id());
         }))
         .await;
-        longest = longest.max(cluster.now().since(began));
-        cluster.pass(SECOND / 2).await;
+        longest = longest.max(now() - began);
+        madsim::time::sleep(SECOND / 2).await;
     }
     longest
 }
 
 #[test]
 fn children_and_entities_answer_across_a_broken_link() {
-    let faults: [fn(&mut Cluster); 3] = [
+    let faults: [fn(&Cluster); 3] = [
         |cluster| cluster.partition(&[N1], &[N2]),
-        |cluster| cluster.cut_one_way(N1, N2),
-        |cluster| cluster.cut_one_way(N2, N1),
+        |cluster| cluster.inject(Fault::Cut(Topology::OneWay { from: vec![N1], to: vec![N2] })),
+        |cluster| cluster.inject(Fault::Cut(Topology::OneWay { from: vec![N2], to: vec![N1] })),
     ];
     for fault in faults {
-        on_transports(8, move |log, medium| async move {
-            let store = MemoryStore::new();
-            let mut cluster = converged(&log, medium, 3, move |node| {
-                node.child::<Counter>(()).entity::<Tally>(()).store(store.clone()).shards(12)
-            })
-            .await;
+        let simulation = three_nodes().entity::<Tally>(|_| ()).configure(|node| node.shards(12));
+        script_on_transports(simulation, 8, async move |cluster| {
+            let all: [Node; 3] = cluster.nodes();
             start_children(&cluster, N1).await;
-            raise_tallies(&cluster, 0..1).await;
+            raise_tallies(&all, 0..1).await;
 
-            fault(&mut cluster);
-            let longest = raise_tallies(&cluster, 1..2).await;
+            fault(&cluster);
+            let longest = raise_tallies(&all, 1..2).await;
             assert!((SECOND..3 * SECOND).contains(&longest), "{longest:?}");
             assert_all_answer_at_once(&cluster).await;
-            assert!(raise_tallies(&cluster, 2..12).await < SECOND / 4);
+            assert!(raise_tallies(&all, 2..12).await < SECOND / 4);
             assert_eq!(detours(cluster.node(N1)).await, [[N2, N3]]);
             assert_eq!(detours(cluster.node(N2)).await, [[N1, N3]]);
             assert_eq!(cluster.node(N3).health().await.problems, []);
@@ -130,21 +128,23 @@ fn leader_with_one_link_fails_no_call() {
         let names = hosts.map(|host| host.to_string());
         let stores = hosts.map(|_| Raft::simulated(&SimulatedDisk::new()).replicas(names.clone()));
         let first = stores[0].clone();
-        let mut cluster = Cluster::boot(&log, medium, 5, move |host, node| {
+        // A simulation does not tell which replica of its store leads.
+        let mut cluster = BareCluster::boot(&log, medium, 5, move |host, node| {
             let store = stores[usize::from(host.number()) - 1].clone();
             node.entity::<Tally>(()).store(store).shards(12)
         });
         cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-        for host in hosts {
-            cluster.node(host).wait_ready().await.unwrap();
+        let all = hosts.map(|host| cluster.node(host));
+        for node in &all {
+            node.wait_ready().await.unwrap();
         }
-        raise_tallies(&cluster, 0..2).await;
+        raise_tallies(&all, 0..2).await;
 
         let leader = Host::of(&first.status().await.unwrap().leader).unwrap();
         let others = Vec::from_iter(hosts.into_iter().filter(|host| *host != leader));
         cluster.partition(&[leader], &others[1..]);
-        raise_tallies(&cluster, 2..4).await;
-        assert!(raise_tallies(&cluster, 4..12).await < SECOND);
+        raise_tallies(&all, 2..4).await;
+        assert!(raise_tallies(&all, 4..12).await < SECOND);
         let expected = Vec::from_iter(others[1..].iter().map(|peer| [*peer, others[0]]));
         assert_eq!(detours(cluster.node(leader)).await, expected);
     });
@@ -152,18 +152,17 @@ fn leader_with_one_link_fails_no_call() {
 
 #[test]
 fn leave_fails_no_relayed_call() {
-    on_transports(8, async |log, medium| {
-        let mut cluster = boot_three_nodes(&log, medium).await;
+    script_on_transports(three_nodes(), 8, async |cluster| {
         let children = start_children(&cluster, N1).await;
-        break_link(&mut cluster).await;
+        break_link(&cluster).await;
         let is_done = Arc::new(AtomicBool::new(false));
         let far = (0..CHILD_COUNT).filter(|number| running(children[*number]) == [N2]).take(3);
         let call = |number| keep_calling(cluster.node(N1), number, Arc::clone(&is_done));
         let callers = Vec::from_iter(far.map(call).map(spawn));
         assert!(!callers.is_empty());
 
-        cluster.leave(N2).await;
-        cluster.pass(SECOND / 4).await;
+        leave(&cluster, N2).await;
+        cluster.sleep(SECOND / 4).await;
         is_done.store(true, Ordering::Relaxed);
         assert!(join_all(callers).await.iter().all(Result::is_ok));
         assert_eq!(cluster.node(N1).health().await.problems, []);
@@ -172,10 +171,9 @@ fn leave_fails_no_relayed_call() {
 
 #[test]
 fn repair_restarts_no_child_and_interrupts_its_caller_only_briefly() {
-    on_transports(8, async |log, medium| {
-        let mut cluster = boot_three_nodes(&log, medium).await;
+    script_on_transports(three_nodes(), 8, async |cluster| {
         let children = start_children(&cluster, N1).await;
-        break_link(&mut cluster).await;
+        break_link(&cluster).await;
         let far = children.iter().position(|child| running(*child) == [N2]).unwrap();
         add(&cluster, N1, far, 7).await.unwrap();
 
@@ -187,7 +185,7 @@ fn repair_restarts_no_child_and_interrupts_its_caller_only_briefly() {
                 Ok(total) => assert_eq!(total, 7),
                 Err(_) => failures += 1,
             }
-            cluster.pass(SECOND / 200).await;
+            cluster.sleep(SECOND / 200).await;
         }
         assert!(failures <= 1, "{failures} calls have failed");
         let links = cluster.node(N3).admin().links().await.unwrap();
@@ -198,12 +196,11 @@ fn repair_restarts_no_child_and_interrupts_its_caller_only_briefly() {
 
 #[test]
 fn node_restarts_behind_a_broken_link_and_children_move_across_it() {
-    on_transports(8, async |log, medium| {
-        let mut cluster = boot_three_nodes(&log, medium).await;
-        break_link(&mut cluster).await;
+    script_on_transports(three_nodes(), 8, async |cluster| {
+        break_link(&cluster).await;
         let children = start_children(&cluster, N1).await;
-        cluster.restart(N2);
-        cluster.pass(5 * SECOND).await;
+        cluster.restart(N2).await;
+        cluster.sleep(5 * SECOND).await;
         assert_all_answer_at_once(&cluster).await;
 
         for number in 0..CHILD_COUNT {
@@ -212,7 +209,7 @@ fn node_restarts_behind_a_broken_link_and_children_move_across_it() {
         for host in [N3, N1] {
             cluster.node(N1).admin().drain(&host.id()).await.unwrap();
         }
-        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        cluster.wait_converged().await;
         assert!(children.iter().all(|child| running(*child) == [N2]));
         assert_each_runs_once(&cluster, &children, |_| 7).await;
     });
@@ -220,31 +217,33 @@ fn node_restarts_behind_a_broken_link_and_children_move_across_it() {
 
 #[test]
 fn node_joins_behind_a_broken_link_and_outlasts_its_carrier() {
-    on_transports(8, async |log, medium| {
-        let mut cluster = Cluster::boot(&log, medium, 4, |_, node| node.child::<Counter>(()));
+    script_on_transports(nodes(4, |node| node.child::<Counter>(())), 8, async |cluster| {
+        cluster.hosts().into_iter().for_each(|host| cluster.kill(host));
         cluster.partition(&[N1], &[N2]);
-        cluster.wait_converged(6 * SECOND).await;
+        let began = cluster.now();
+        join_all(cluster.hosts().into_iter().map(|host| cluster.restart(host))).await;
+        cluster.wait_converged().await;
+        assert!(cluster.now().since(began) < 6 * SECOND);
         start_children(&cluster, N1).await;
         assert_all_answer_at_once(&cluster).await;
 
         let carrier = detours(cluster.node(N1)).await[0][1];
-        cluster.leave(carrier).await;
-        cluster.pass(SECOND).await;
+        leave(&cluster, carrier).await;
+        cluster.sleep(SECOND).await;
         assert_all_answer_at_once(&cluster).await;
     });
 }
 
 #[test]
 fn messages_publications_and_monitors_cross_a_broken_link() {
-    on_seeds(8, async |log| {
-        let mut cluster = converged(&log, Medium::Mem, 3, |node| node.child::<Tape>(())).await;
-        break_link(&mut cluster).await;
+    script(nodes(3, |node| node.child::<Tape>(())), 8, async |cluster| {
+        break_link(&cluster).await;
         let node = cluster.node(N1);
         for host in [N1, N3] {
             node.admin().cordon(&host.id()).await.unwrap();
         }
         let mut news = cluster.node(N2).groups().subscribe::<u8>("news").await.unwrap();
-        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        cluster.wait_converged().await;
         node.groups().publish_at_most_once("news", &7_u8).await.unwrap();
         assert_eq!(news.next().await, Some(Ok(7)));
 
@@ -264,15 +263,14 @@ fn messages_publications_and_monitors_cross_a_broken_link() {
 
 #[test]
 fn tunnel_does_not_delay_the_detection_of_a_crash() {
-    on_seeds(32, async |log| {
-        let mut cluster = boot_three_nodes(&log, Medium::Mem).await;
-        break_link(&mut cluster).await;
-        cluster.pass(SECOND).await;
+    script(three_nodes(), 32, async |cluster| {
+        break_link(&cluster).await;
+        cluster.sleep(SECOND).await;
         cluster.kill(N2);
-        cluster.pass(SECOND / 8).await;
-        assert_eq!(cluster.members(N3)["n2"], MemberStatus::Down);
+        cluster.sleep(SECOND / 8).await;
+        assert_eq!(statuses(&cluster, N3)["n2"], MemberStatus::Down);
         // No refusal crosses the broken link, so its other end waits for the failure timeout.
-        cluster.pass(3 * SECOND).await;
-        assert_eq!(cluster.members(N1)["n2"], MemberStatus::Down);
+        cluster.sleep(3 * SECOND).await;
+        assert_eq!(statuses(&cluster, N1)["n2"], MemberStatus::Down);
     });
 }

@@ -8,7 +8,7 @@ use ordu::admin::EvictError;
 use ordu::inspect::ExitReason;
 use ordu_sim::N3;
 
-use crate::transports::{Clerk, TIMEOUT, id, members, on_all_transports, on_machines, spawn_idle};
+use crate::transports::{Clerk, id, members, on_all_transports, on_machines, spawn_idle};
 
 /// B41, B42, B52, B53, B59, B60, B115. Nodes that start with one seed discover all members, and
 /// list themselves. B55. A member that leaves disappears from the view.
@@ -75,26 +75,26 @@ fn member_list_determines_membership() {
 /// B138. An eviction ends one incarnation. A list keeps a node out until the list is lifted.
 #[test]
 fn removed_node_can_join_again() {
-    on_machines(async |mut cluster, [a, b, c]| {
+    on_machines(async |cluster, [a, b, c]| {
         assert_eq!(a.admin().evict(&id("n4")).await, Err(EvictError::Unknown { node: id("n4") }));
         b.admin().evict(c.id()).at_once().await.unwrap();
         assert_eq!(members(&b), ["n1", "n2"]);
         assert_eq!(c.wait_stopped().await, Some(ExitReason::Evicted));
-        cluster.restart(N3);
-        cluster.wait_converged(TIMEOUT).await;
+        cluster.restart(N3).await;
+        cluster.wait_converged().await;
         assert_eq!(members(&a), ["n1", "n2", "n3"]);
 
         a.admin().set_members(["n1", "n2"].map(id)).await.unwrap();
         for _ in 0..2 {
             let stopped = cluster.node(N3).wait_stopped().await;
             assert_eq!(stopped, Some(ExitReason::NotListed));
-            cluster.restart(N3);
-            cluster.pass(Duration::from_secs(20)).await;
+            cluster.restart(N3).await;
+            cluster.sleep(Duration::from_secs(20)).await;
         }
         b.admin().open_membership().replicated(Replicas::All).await.unwrap();
         assert_eq!(a.admin().member_list(), None);
-        cluster.restart(N3);
-        cluster.wait_converged(TIMEOUT).await;
+        cluster.restart(N3).await;
+        cluster.wait_converged().await;
         assert_eq!(members(&a), ["n1", "n2", "n3"]);
 
         b.admin().evict(b.id()).await.unwrap();
@@ -107,7 +107,7 @@ fn removed_node_can_join_again() {
 /// one are free. B54. All nodes see a member that joins later.
 #[test]
 fn restarted_node_is_a_new_incarnation() {
-    on_machines(async |mut cluster, [a, b, c]| {
+    on_machines(async |cluster, [a, b, c]| {
         let process = spawn_idle(&c).await;
         c.registry_named("carts")
             .unwrap()
@@ -116,8 +116,8 @@ fn restarted_node_is_a_new_incarnation() {
             .await
             .unwrap();
         let before = a.members()[2].incarnation;
-        cluster.restart(N3);
-        cluster.wait_converged(TIMEOUT).await;
+        cluster.restart(N3).await;
+        cluster.wait_converged().await;
         assert_eq!(members(&b), ["n1", "n2", "n3"]);
         assert!(before < a.members()[2].incarnation);
         for node in [&a, &b, &cluster.node(N3)] {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use ordu::error::RequestError;
 use ordu::{CallError, Context, Node};
-use ordu_sim::shell::{Cluster, Log, Medium, spawn};
-use ordu_sim::{Host, N1, N2, N3};
+use ordu_sim::internal::spawn;
+use ordu_sim::{Cluster, Host, N1, N2, N3, Simulation};
 
-use crate::harness::{CONVERGENCE_TIMEOUT, converged, on_transports};
+use crate::harness::{leave, nodes, script_on_transports};
 
 const CHILDREN: u64 = 6;
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -17,6 +17,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 #[derive(Default)]
 struct History {
     last_call: u64,
+    has_ended: bool,
     handled: BTreeSet<u64>,
     errors: BTreeMap<u64, CallError>,
 }
@@ -42,7 +43,7 @@ impl Clerk {
 /// Calls the clerk `number` until `node` refuses a call.
 async fn keep_calling(node: Node, number: u64) {
     let clerk = node.supervisor().get::<Clerk>(format!("clerk/{number}"));
-    loop {
+    while !HISTORY.with_borrow(|history| history.has_ended) {
         let call = HISTORY.with_borrow_mut(|history| {
             history.last_call += 1;
             history.last_call
@@ -63,28 +64,31 @@ fn add_load(cluster: &Cluster, host: Host) {
     }
 }
 
-async fn boot_under_load(log: &Log, medium: Medium) -> Cluster {
-    let cluster = converged(log, medium, 3, |builder| builder.child::<Clerk>(())).await;
+fn three_nodes() -> Simulation {
+    nodes(3, |node| node.child::<Clerk>(()))
+}
+
+async fn begin_load(cluster: &Cluster) {
     for number in 0..CHILDREN {
         let name = format!("clerk/{number}");
         cluster.node(N1).supervisor().ensure::<Clerk>(name, ()).await.expect("it starts");
     }
-    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-    [N1, N2, N3].into_iter().for_each(|host| add_load(&cluster, host));
-    cluster.pass(200 * MILLISECOND).await;
-    cluster
+    cluster.wait_converged().await;
+    [N1, N2, N3].into_iter().for_each(|host| add_load(cluster, host));
+    cluster.sleep(200 * MILLISECOND).await;
 }
 
-async fn restart_under_load(cluster: &mut Cluster, host: Host) {
-    cluster.restart(host);
-    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+async fn restart_under_load(cluster: &Cluster, host: Host) {
+    cluster.restart(host).await;
+    cluster.wait_converged().await;
     add_load(cluster, host);
-    cluster.pass(200 * MILLISECOND).await;
+    cluster.sleep(200 * MILLISECOND).await;
 }
 
-/// Returns all errors, after it has checked those that are safe to retry.
+/// Ends the load. Returns all errors, after it has checked those that are safe to retry.
 fn checked_errors() -> Vec<CallError> {
-    HISTORY.with_borrow(|history| {
+    HISTORY.with_borrow_mut(|history| {
+        history.has_ended = true;
         for (call, error) in &history.errors {
             let is_lie = error.is_safe_to_retry() && history.handled.contains(call);
             assert!(!is_lie, "call {call} was handled, but has failed with: {error}");
@@ -95,11 +99,11 @@ fn checked_errors() -> Vec<CallError> {
 
 #[test]
 fn leave_waits_for_its_open_calls_and_refuses_new_ones() {
-    on_transports(4, async |log, medium| {
-        let mut cluster = boot_under_load(&log, medium).await;
+    script_on_transports(three_nodes(), 4, async |cluster| {
+        begin_load(&cluster).await;
         for host in [N1, N2, N3] {
-            cluster.leave(host).await;
-            restart_under_load(&mut cluster, host).await;
+            leave(&cluster, host).await;
+            restart_under_load(&cluster, host).await;
         }
         let refused = CallError::from(RequestError::NotReady);
         assert_eq!(checked_errors(), vec![refused; 3 * CHILDREN as usize]);
@@ -108,18 +112,18 @@ fn leave_waits_for_its_open_calls_and_refuses_new_ones() {
 
 #[test]
 fn errors_tell_the_truth_under_aborts_kills_and_splits() {
-    on_transports(4, async |log, medium| {
-        let mut cluster = boot_under_load(&log, medium).await;
+    script_on_transports(three_nodes(), 4, async |cluster| {
+        begin_load(&cluster).await;
         cluster.node(N1).abort().await;
-        restart_under_load(&mut cluster, N1).await;
+        restart_under_load(&cluster, N1).await;
 
         cluster.kill(N2);
-        restart_under_load(&mut cluster, N2).await;
+        restart_under_load(&cluster, N2).await;
 
         cluster.partition(&[N1, N2], &[N3]);
-        cluster.pass(Duration::from_secs(6)).await;
+        cluster.sleep(Duration::from_secs(6)).await;
         cluster.heal();
-        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        cluster.wait_converged().await;
         assert!(checked_errors().contains(&RequestError::Interrupted.into()));
     });
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use ordu::error::{CallFailure, LeaveError};
 use ordu::{CallError, Context, Node, Restart, StopReason};
-use ordu_sim::shell::{Cluster, Log, Medium, spawn};
-use ordu_sim::{Host, N1, N2};
+use ordu_sim::internal::spawn;
+use ordu_sim::{Cluster, Host, Medium, N1, N2, Simulation};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{CONVERGENCE_TIMEOUT, converged, on_seeds, on_transports};
+use crate::harness::{CONVERGENCE_TIMEOUT, leave, nodes, script, script_on_transports};
 
 const MESSAGE_TIME: Duration = Duration::from_millis(10);
 
@@ -52,20 +52,23 @@ fn slow_from(node: &Node) -> SlowHandle {
     node.supervisor().get::<Slow>("slow")
 }
 
-/// Starts the child `slow` on one of two nodes. Also returns this node and the other one.
-async fn boot(log: &Log, medium: Medium) -> (Cluster, Host, Host) {
-    let cluster = converged(log, medium, 2, |builder| builder.child::<Slow>(())).await;
+fn two_nodes() -> Simulation {
+    nodes(2, |node| node.child::<Slow>(()))
+}
+
+/// Starts the child `slow` on one of two nodes. Returns this node and the other one.
+async fn start_slow(cluster: &Cluster) -> (Host, Host) {
     let start = cluster.node(N1).supervisor().ensure::<Slow>("slow", ());
     let child = start.restart(Restart::Transient).await.expect("the child starts");
-    cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+    cluster.wait_converged().await;
     let is_on_n1 = child.as_handle().process_id().is_some_and(|of| *of.node() == N1.id());
-    if is_on_n1 { (cluster, N1, N2) } else { (cluster, N2, N1) }
+    if is_on_n1 { (N1, N2) } else { (N2, N1) }
 }
 
 /// Fills the mailbox with `count` messages of `bytes` bytes, and lets the node of the child leave.
 /// Sends more messages during the move.
-async fn move_with_unread_messages(log: Log, medium: Medium, count: u32, bytes: usize) {
-    let (mut cluster, source, target) = boot(&log, medium).await;
+async fn move_with_unread_messages(cluster: Cluster, count: u32, bytes: usize) {
+    let (source, target) = start_slow(&cluster).await;
     let old = cluster.node(source);
     let new = cluster.node(target);
     for number in 0..count {
@@ -81,7 +84,7 @@ async fn move_with_unread_messages(log: Log, medium: Medium, count: u32, bytes: 
             slow.add(number, String::new()).deliver_at_most_once().await.expect("it arrives");
         }
     });
-    cluster.leave(source).await;
+    leave(&cluster, source).await;
     sender.await.expect("no send fails");
 
     let list = slow_from(&new).list();
@@ -91,18 +94,18 @@ async fn move_with_unread_messages(log: Log, medium: Medium, count: u32, bytes: 
 
 #[test]
 fn unread_messages_move_with_their_child_in_order() {
-    on_transports(4, |log, medium| move_with_unread_messages(log, medium, 1_000, 0));
+    script_on_transports(two_nodes(), 4, |cluster| move_with_unread_messages(cluster, 1_000, 0));
 }
 
 #[test]
 fn moving_child_first_handles_the_messages_that_exceed_the_limit_of_a_state() {
-    on_seeds(1, |log| move_with_unread_messages(log, Medium::Mem, 30, 700_000));
+    script(two_nodes(), 1, |cluster| move_with_unread_messages(cluster, 30, 700_000));
 }
 
 #[test]
 fn fast_sender_waits_for_a_slow_process() {
-    on_transports(1, async |log, medium| {
-        let (cluster, host, other) = boot(&log, medium).await;
+    script_on_transports(two_nodes(), 1, async |cluster| {
+        let (host, other) = start_slow(&cluster).await;
         for (sender, numbers) in [(host, 0..1_100), (other, 1_100..3_500)] {
             for number in numbers {
                 // Some messages do not fit into a bundle.
@@ -122,8 +125,8 @@ fn fast_sender_waits_for_a_slow_process() {
 
 #[test]
 fn stuck_process_refuses_only_its_own_senders() {
-    on_seeds(1, async |log| {
-        let (cluster, host, other) = boot(&log, Medium::Tcp).await;
+    script(two_nodes().medium(Medium::Tcp), 1, async |cluster| {
+        let (host, other) = start_slow(&cluster).await;
         let node = cluster.node(other);
         let mut sent = 0;
         slow_from(&node).sleep(30, String::new()).send_at_most_once().await.unwrap();
@@ -147,21 +150,26 @@ fn stuck_process_refuses_only_its_own_senders() {
 
 #[test]
 fn confirmed_message_to_an_ending_child_is_counted() {
-    on_seeds(2, async |log| {
-        let (cluster, host, _) = boot(&log, Medium::Tcp).await;
+    script(two_nodes().medium(Medium::Tcp), 2, async |cluster| {
+        let (host, _) = start_slow(&cluster).await;
         let slow = slow_from(&cluster.node(host));
         for message in [slow.end(), slow.add(1, String::new())] {
             message.deliver_at_most_once().await.unwrap();
         }
-        cluster.pass(Duration::from_secs(1)).await;
+        cluster.sleep(Duration::from_secs(1)).await;
         assert_eq!(cluster.node(host).stats().dropped_messages, 1);
     });
 }
 
 /// Lets the node of a child with a state leave, while it receives 700 kB for each of `sleeps`. The
 /// messages follow the leave by `delay`. Checks that `lost` messages are dropped.
-async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Duration>, lost: u64) {
-    let (cluster, source, target) = boot(&log, Medium::Mem).await;
+async fn leave_with_large_messages(
+    cluster: Cluster,
+    sleeps: Vec<u64>,
+    delay: Option<Duration>,
+    lost: u64,
+) {
+    let (source, target) = start_slow(&cluster).await;
     let old = cluster.node(source);
     let new = cluster.node(target);
     let slow = slow_from(&old);
@@ -189,34 +197,36 @@ async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Dur
 /// The excess takes longer than the grace period, and than the timeout of the leave.
 #[test]
 fn slow_excess_messages_lose_nothing() {
-    on_seeds(1, |log| leave_with_large_messages(log, vec![3; 36], None, 0));
+    script(two_nodes(), 1, |cluster| leave_with_large_messages(cluster, vec![3; 36], None, 0));
 }
 
 #[test]
 fn stopping_child_refuses_messages_that_do_not_fit() {
     let delay = Some(Duration::from_millis(500));
-    on_seeds(1, move |log| leave_with_large_messages(log, vec![0; 30], delay, 0));
+    script(two_nodes(), 1, move |cluster| {
+        leave_with_large_messages(cluster, vec![0; 30], delay, 0)
+    });
 }
 
 /// The first message is handled, the second one hangs, and 23 fit beside the state.
 #[test]
 fn hanging_excess_message_does_not_cost_the_state() {
     let sleeps = || [vec![2, 1_000], vec![0; 28]].concat();
-    on_seeds(1, move |log| leave_with_large_messages(log, sleeps(), None, 6));
+    script(two_nodes(), 1, move |cluster| leave_with_large_messages(cluster, sleeps(), None, 6));
 }
 
 /// The frozen node returns while the replacement is in a message of four seconds.
 #[test]
 fn busy_loser_has_its_whole_grace_period() {
-    on_seeds(4, async |log| {
-        let (cluster, first, second) = boot(&log, Medium::Mem).await;
+    script(two_nodes(), 4, async |cluster| {
+        let (first, second) = start_slow(&cluster).await;
         let slow = slow_from(&cluster.node(second));
-        cluster.pause(first);
-        cluster.pass(Duration::from_secs(10)).await;
+        cluster.freeze(first);
+        cluster.sleep(Duration::from_secs(10)).await;
         slow.add(7, String::new()).await.unwrap();
         slow.sleep(4, String::new()).send_at_most_once().await.unwrap();
         cluster.thaw(first);
-        cluster.pass(Duration::from_secs(10)).await;
+        cluster.sleep(Duration::from_secs(10)).await;
         assert_eq!(slow.list().await, Ok(vec![7]));
     });
 }

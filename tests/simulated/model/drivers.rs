@@ -15,8 +15,9 @@ use ordu_core::{
     StopReason, Target, Voters,
 };
 use ordu_sim::Host;
+use ordu_sim::Medium;
 use ordu_sim::embedding::{EmbeddedNode, Machine};
-use ordu_sim::shell::{Cluster, Lab, Log, Medium};
+use ordu_sim::internal::{BareCluster, Lab, Log};
 use ordu_world::model::{Answer, COUNTER, IGNORES, NEVER_STARTS, ProcessStart, Request, host_of};
 use ordu_world::scope;
 use tokio::sync::Notify;
@@ -42,13 +43,13 @@ pub(super) struct Drivers(BTreeMap<Host, EmbeddedNode>);
 
 impl Drivers {
     pub(super) fn boot(log: &Log, settings: Settings) -> Simulated<Self> {
-        let mut cluster = Cluster::boot(log, Medium::Tcp, 0, |_, node| node);
+        let mut cluster = BareCluster::boot(log, Medium::Tcp, 0, |_, node| node);
         let nodes = HOSTS.map(|host| {
             let log = log.clone();
             let main = move |config, access, machine| {
                 run(host, describe(host, config, settings), access, machine, log.clone())
             };
-            (host, EmbeddedNode::boot(&mut cluster, host, main))
+            (host, EmbeddedNode::boot_bare(&mut cluster, host, main))
         });
         Simulated::new(cluster, Self(nodes.into()))
     }
@@ -76,7 +77,7 @@ impl Nodes for Drivers {
 
     fn request(
         &self,
-        _: &Cluster,
+        _: &BareCluster,
         host: Host,
         request: Request,
     ) -> LocalBoxFuture<'static, Answer> {
@@ -101,25 +102,25 @@ impl Nodes for Drivers {
         answer.boxed_local()
     }
 
-    fn view(&self, _: &Cluster, host: Host) -> Option<ReadView> {
+    fn view(&self, _: &BareCluster, host: Host) -> Option<ReadView> {
         Some(shell_of(host)?.borrow().view.clone())
     }
 
-    async fn inspect<T>(&self, _: &Cluster, host: Host, read: impl FnOnce(&Node) -> T) -> T {
+    async fn inspect<T>(&self, _: &BareCluster, host: Host, read: impl FnOnce(&Node) -> T) -> T {
         read(shell_of(host).unwrap().borrow().driver.node())
     }
 
-    fn take_events(&self, _: &Cluster) -> Vec<(Host, Event)> {
+    fn take_events(&self, _: &BareCluster) -> Vec<(Host, Event)> {
         EVENTS.take()
     }
 
-    fn end_process(&self, _: &Cluster, process: &ProcessId, failure: Option<&str>) {
+    fn end_process(&self, _: &BareCluster, process: &ProcessId, failure: Option<&str>) {
         let to = Target::Process(process.clone());
         let payload = failure.unwrap_or(FINISH).into();
         self.0[&host_of(process)].request(driver::Request::Send { to, payload });
     }
 
-    fn exit_reason(&self, _: &Cluster, host: Host) -> Option<ExitReason> {
+    fn exit_reason(&self, _: &BareCluster, host: Host) -> Option<ExitReason> {
         shell_of(host)?.borrow().exit_reason.clone()
     }
 }

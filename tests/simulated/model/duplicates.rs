@@ -7,8 +7,8 @@ use ordu_core::placement::Rebalance;
 use ordu_core::{
     Blob, ChildId, ChildSpec, Command, Mode, Node, ProcessId, Replicas, Reply, Restart, Target,
 };
+use ordu_sim::internal::simulate;
 use ordu_sim::plan::Fault;
-use ordu_sim::shell::simulate;
 use ordu_sim::{Host, N1, N2, N3, Topology, seeds};
 use ordu_world::model::{Answer, COUNTER, Request, Subject as _, host_of};
 use ordu_world::{name, named, scope};

@@ -14,8 +14,9 @@ mod whole_nodes;
 use ordu_core::Mode;
 use ordu_core::placement::Rebalance;
 use ordu_core::quorum::Quorum;
+use ordu_sim::Medium;
 use ordu_sim::internal::CheckResult;
-use ordu_sim::shell::{Log, Medium, simulate};
+use ordu_sim::internal::{Log, simulate};
 use ordu_sim::{Host, N1, N2, N3, seeds};
 use ordu_world::model::{Model, Subject};
 

@@ -10,9 +10,9 @@ use madsim::time::timeout;
 use ordu_core::internal::NodeInternals as _;
 use ordu_core::messages::ReadView;
 use ordu_core::{Blob, Command, Event, ExitReason, MemberStatus, Node, ProcessId, Reply, Time};
+use ordu_sim::internal::BareCluster;
 use ordu_sim::internal::CheckResult;
 use ordu_sim::plan::Fault;
-use ordu_sim::shell::Cluster;
 use ordu_sim::{Host, Network};
 use ordu_world::model::{Answer, Layout, ProcessStart, Request, Subject, Ticket, host_of};
 
@@ -28,26 +28,26 @@ pub(super) trait Nodes {
     /// Returns the answer, or waits forever if the machine is killed first.
     fn request(
         &self,
-        cluster: &Cluster,
+        cluster: &BareCluster,
         host: Host,
         request: Request,
     ) -> LocalBoxFuture<'static, Answer>;
 
     /// Returns `None` if the machine has not created its node yet.
-    fn view(&self, cluster: &Cluster, host: Host) -> Option<ReadView>;
+    fn view(&self, cluster: &BareCluster, host: Host) -> Option<ReadView>;
 
     async fn inspect<T: Send + 'static>(
         &self,
-        cluster: &Cluster,
+        cluster: &BareCluster,
         host: Host,
         read: impl FnOnce(&Node) -> T + Send + 'static,
     ) -> T;
 
-    fn take_events(&self, cluster: &Cluster) -> Vec<(Host, Event)>;
+    fn take_events(&self, cluster: &BareCluster) -> Vec<(Host, Event)>;
 
-    fn end_process(&self, cluster: &Cluster, process: &ProcessId, failure: Option<&str>);
+    fn end_process(&self, cluster: &BareCluster, process: &ProcessId, failure: Option<&str>);
 
-    fn exit_reason(&self, cluster: &Cluster, host: Host) -> Option<ExitReason>;
+    fn exit_reason(&self, cluster: &BareCluster, host: Host) -> Option<ExitReason>;
 
     fn args_as_text(stored: &Blob) -> Blob {
         stored.clone()
@@ -55,7 +55,7 @@ pub(super) trait Nodes {
 }
 
 pub(super) struct Simulated<N> {
-    cluster: Cluster,
+    cluster: BareCluster,
     nodes: N,
     /// The answer for each ticket.
     answers: Vec<Shared<LocalBoxFuture<'static, Answer>>>,
@@ -64,7 +64,7 @@ pub(super) struct Simulated<N> {
 }
 
 impl<N: Nodes> Simulated<N> {
-    pub(super) fn new(mut cluster: Cluster, nodes: N) -> Self {
+    pub(super) fn new(mut cluster: BareCluster, nodes: N) -> Self {
         cluster.inject(&Fault::SetNetwork(Network::lan()));
         Self { cluster, nodes, answers: Vec::new(), crashed: BTreeSet::new() }
     }

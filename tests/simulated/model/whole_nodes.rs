@@ -13,7 +13,8 @@ use ordu_core::{
     ChildSpec, Command, Event, ExitReason, Mode, ProcessId, Reply, StartChildError, Target,
 };
 use ordu_sim::Host;
-use ordu_sim::shell::{Cluster, Log, Medium};
+use ordu_sim::Medium;
+use ordu_sim::internal::{BareCluster, Log};
 use ordu_world::model::{
     Answer, COUNTER, IGNORES, NEVER_STARTS, ProcessStart, Request, Started, host_of,
 };
@@ -101,7 +102,8 @@ pub(super) struct WholeNodes;
 impl WholeNodes {
     pub(super) fn boot(log: &Log, medium: Medium, settings: Settings) -> Simulated<Self> {
         let hosts = HOSTS.len() as u16;
-        let cluster = Cluster::boot(log, medium, hosts, move |_, node| describe(node, settings));
+        let cluster =
+            BareCluster::boot(log, medium, hosts, move |_, node| describe(node, settings));
         Simulated::new(cluster, Self)
     }
 }
@@ -125,14 +127,14 @@ impl Nodes for WholeNodes {
 
     fn request(
         &self,
-        cluster: &Cluster,
+        cluster: &BareCluster,
         host: Host,
         request: Request,
     ) -> LocalBoxFuture<'static, Answer> {
         answer(cluster.node(host), request).boxed_local()
     }
 
-    fn view(&self, cluster: &Cluster, host: Host) -> Option<ReadView> {
+    fn view(&self, cluster: &BareCluster, host: Host) -> Option<ReadView> {
         let node = cluster.started(host)?;
         let scope = scope();
         let mut view = ReadView::default();
@@ -156,23 +158,23 @@ impl Nodes for WholeNodes {
 
     async fn inspect<T: Send + 'static>(
         &self,
-        cluster: &Cluster,
+        cluster: &BareCluster,
         host: Host,
         read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
     ) -> T {
         with_machine(&cluster.node(host).admin(), read).await.unwrap()
     }
 
-    fn take_events(&self, cluster: &Cluster) -> Vec<(Host, Event)> {
+    fn take_events(&self, cluster: &BareCluster) -> Vec<(Host, Event)> {
         cluster.take_events()
     }
 
-    fn end_process(&self, cluster: &Cluster, process: &ProcessId, failure: Option<&str>) {
+    fn end_process(&self, cluster: &BareCluster, process: &ProcessId, failure: Option<&str>) {
         let counter = cluster.node(host_of(process)).handle::<Counter>(process);
         spawn_local(counter.end(failure.map(str::to_owned)).send_at_most_once());
     }
 
-    fn exit_reason(&self, cluster: &Cluster, host: Host) -> Option<ExitReason> {
+    fn exit_reason(&self, cluster: &BareCluster, host: Host) -> Option<ExitReason> {
         cluster.node(host).wait_stopped().now_or_never().flatten()
     }
 

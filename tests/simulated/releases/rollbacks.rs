@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use ordu::NodeBuilder;
 use ordu::config::Budget;
-use ordu_sim::shell::{Cluster, Log, Medium};
+use ordu_sim::Medium;
+use ordu_sim::internal::{BareCluster, Log};
 use ordu_sim::{N1, N2, N3};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -32,7 +33,7 @@ impl Bad {
 }
 
 struct Deployment {
-    cluster: Cluster,
+    cluster: BareCluster,
     /// Whether the next node starts with the bad release.
     is_bad: Arc<AtomicBool>,
 }

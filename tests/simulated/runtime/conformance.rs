@@ -15,7 +15,7 @@ use ordu_conformance::{MissedDuty, TestApp, TestProcess};
 use ordu_core::driver::{Input, Request, Response};
 use ordu_core::{Blob, Command, Config, Published, Reply, Scope, Target, VoterRecord};
 use ordu_sim::embedding::{Machine, ShellSimulation};
-use ordu_sim::shell::MadsimRuntime;
+use ordu_sim::internal::MadsimRuntime;
 use ordu_transport_tcp::{Config as TcpConfig, Tcp};
 use serde::{Deserialize, Serialize};
 

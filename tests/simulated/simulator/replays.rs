@@ -1,21 +1,17 @@
 //! The logs of two runs differ if they depend on anything other than the seed.
 
-use ordu_sim::shell::{Log, Medium, replay, simulate};
-use ordu_sim::{N1, N2, N3};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::counter::{CHILD_COUNT, add, boot_three_nodes, start_children};
-use crate::harness::CONVERGENCE_TIMEOUT;
+use ordu_sim::internal::{Log, simulate};
+use ordu_sim::{Class, Medium, N1, N2, N3};
+
+use crate::counter::{CHILD_COUNT, add, start_children, three_nodes};
+use crate::harness::{CONVERGENCE_TIMEOUT, converged};
 use crate::transports::spawn_idle;
 
-/// Runs a short scenario with calls, a restart, a partition and a conflict over a name.
+/// Runs a short scenario with a restart, a partition and a conflict over a name.
 async fn run_scenario(log: Log, medium: Medium) {
-    let mut cluster = boot_three_nodes(&log, medium).await;
-    start_children(&cluster, N2).await;
-    cluster.kill(N3);
-    for number in 0..CHILD_COUNT {
-        // Some calls reach the dead node. Their errors are part of the log.
-        let _ = add(&cluster, N1, number, 1).await;
-    }
+    let mut cluster = converged(&log, medium, 3, |node| node).await;
     cluster.restart(N3);
     cluster.partition(&[N1], &[N2, N3]);
     cluster.pass(CONVERGENCE_TIMEOUT / 10).await;
@@ -46,10 +42,6 @@ fn log_contains_visible_events_in_order() {
             ] {
                 assert!(lines.iter().any(|line| line.contains(seen)), "{medium:?}: {seen}");
             }
-            // The seed decides which counters ran on the killed node.
-            let is_sum =
-                |line: &String| line.contains("n1 adds 1 to counter/") && line.ends_with(": Ok(1)");
-            assert!(lines.iter().any(is_sum), "{medium:?}: a sum");
             let at = |line: &String| {
                 line[..12].trim().parse::<f64>().expect("a line starts with the time")
             };
@@ -60,18 +52,15 @@ fn log_contains_visible_events_in_order() {
 
 /// Proves that a replay detects a choice that does not depend on the seed.
 #[test]
-#[should_panic(expected = "two runs differ")]
 fn unseeded_choice_fails_the_replay() {
-    replay(1, async |log| {
-        let cluster = boot_three_nodes(&log, Medium::Mem).await;
+    static CHOICES: AtomicUsize = AtomicUsize::new(0);
+    let simulation = three_nodes().script(async |cluster| {
         start_children(&cluster, N1).await;
         for number in 0..64 {
-            // Without `biased` the macro uses its own source of randomness.
-            let host = tokio::select! {
-                () = std::future::ready(()) => N1,
-                () = std::future::ready(()) => N2,
-            };
-            add(&cluster, host, number % CHILD_COUNT, 1).await.expect("the cluster has no fault");
+            let host = [N1, N2][CHOICES.fetch_add(1, Ordering::Relaxed) / 100 % 2];
+            add(&cluster, host, number % CHILD_COUNT, 1).await?;
         }
+        Ok(())
     });
+    assert_eq!(simulation.seeds(1).check().unwrap_err().violation().class, Class::NonDeterminism);
 }

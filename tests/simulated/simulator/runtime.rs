@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use ordu_core::transport::Runtime;
 use ordu_core::{Time, WallTime};
-use ordu_sim::shell::{Lab, MadsimRuntime, Medium, simulate, spawn};
+use ordu_sim::Medium;
+use ordu_sim::internal::{Lab, MadsimRuntime, simulate, spawn};
 use ordu_sim::{N1, N2};
 use ordu_transport_tcp::Net;
 

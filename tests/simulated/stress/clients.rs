@@ -9,7 +9,7 @@ use ordu::error::StartChildError;
 use ordu::internal::start_kind;
 use ordu::placement::Placement;
 use ordu::{CallError, ChildId, Handle, ProcessId, Replicas, Restart};
-use ordu_sim::kit::Client;
+use ordu_sim::Client;
 
 use super::history::{AcceptedChild, SharedHistory};
 use super::worker::{Add, AnyWorker, Counter, End, KINDS, SlowWork};

@@ -19,10 +19,10 @@ use std::error::Error;
 use std::time::Duration;
 
 use ordu::Node;
-use ordu_sim::kit::{
+use ordu_sim::Medium;
+use ordu_sim::{
     Client, Simulation, always, at_most_one_per_side, consistent_views, lossless_merges,
 };
-use ordu_sim::shell::Medium;
 
 use self::history::SharedHistory;
 use self::worker::{Add, Counter, add_kinds, is_steady};

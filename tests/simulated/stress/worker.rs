@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu::internal::manual::{Handler, Method, State};
 use ordu::{Actor, Child, Context, Handle, Later, ProcessId, StartError, StopReason};
 use ordu_sim::Host;
-use ordu_sim::kit::{Simulation, Testbed};
+use ordu_sim::{Simulation, Testbed};
 use serde::{Deserialize, Serialize};
 
 use super::history::SharedHistory;

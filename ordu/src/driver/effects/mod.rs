@@ -27,6 +27,7 @@ use crate::node::local::LocalProcess;
 use crate::node::shard_kind::ShardKind;
 use crate::process::runner::Kinds;
 use crate::telemetry::log_limiter::counted;
+use crate::telemetry::observer::Fact;
 use crate::telemetry::spans;
 
 /// Carries out the outputs of the state machine. Starts and stops the node's processes, and owns
@@ -171,6 +172,7 @@ impl Effects {
             Output::Stop { number, reason, grace } => {
                 if let Some(instance) = self.node.processes().get(number) {
                     self.record_move(&instance, &reason);
+                    self.node.note(|| Fact::Stopping(instance.id().clone(), reason.clone()));
                     instance.stop(reason, grace.map(|grace| now + grace));
                 }
                 if self.node.lifecycle().is_blocked() {

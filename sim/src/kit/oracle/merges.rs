@@ -13,7 +13,8 @@ pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
     case.rehearse(0, || {
         case.advance_to(case.end);
         for merge in &case.history.merges {
-            if !case.excepted.contains(&case.history.processes[merge.winner].kind.as_str()) {
+            if !case.exceptions.kinds.contains(&case.history.processes[merge.winner].kind.as_str())
+            {
                 let is_judged = check_merge(case, merge)?;
                 case.unjudged_merges.fetch_add(usize::from(!is_judged), Relaxed);
             }

@@ -1,5 +1,6 @@
 //! Judges a history by running the same code again, outside the cluster.
 
+pub(super) mod backoff;
 pub(super) mod effects;
 pub(super) mod linearizable;
 pub(super) mod merges;
@@ -13,6 +14,7 @@ use ordu_core::Time;
 
 use crate::base::verdict::Class;
 use crate::kit::history::{EntityId, History, Tick, TurnRecord};
+use crate::kit::logs;
 use crate::kit::release::Release;
 use crate::shell::Log;
 use crate::shell::simulation::simulate_quietly;
@@ -27,18 +29,25 @@ pub(super) struct Case<'a> {
     pub(super) unjudged_merges: &'a AtomicUsize,
     /// Counts the entities with a turn that cannot be replayed.
     pub(super) unjudged_entities: &'a AtomicUsize,
-    /// The kinds that the check leaves out.
-    pub(super) excepted: &'a [&'a str],
+    pub(super) exceptions: &'a Exceptions,
     pub(super) seed: u64,
     /// The time of the plan at which the run has ended.
     pub(super) end: Time,
+}
+
+/// What a user has told a check to leave out.
+#[derive(Clone, Default)]
+pub(super) struct Exceptions {
+    pub(super) kinds: Vec<&'static str>,
+    /// The beginnings of the descriptions of effects that may repeat.
+    pub(super) effects: Vec<String>,
 }
 
 impl<'a> Case<'a> {
     /// Returns the turns of each entity that the check covers.
     fn entities(self) -> impl Iterator<Item = (&'a EntityId, Vec<&'a TurnRecord>)> {
         let entities = self.history.entities().into_iter();
-        entities.filter(move |((kind, _), _)| !self.excepted.contains(&kind.as_str()))
+        entities.filter(move |((kind, _), _)| !self.exceptions.kinds.contains(&kind.as_str()))
     }
 
     /// Runs `work` in a *rehearsal*: a separate simulation in which no task runs and no timer
@@ -49,6 +58,7 @@ impl<'a> Case<'a> {
         work: impl FnOnce() -> T + Send,
     ) -> Result<T, Finding> {
         let body = async || {
+            let _muted = logs::mute();
             let tokio = idle_tokio();
             let _entered = tokio.enter();
             work()

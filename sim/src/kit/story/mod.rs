@@ -1,178 +1,184 @@
-//! The events of a run in their order, for reports and diagrams.
+//! The events of a run in their order, and the choice of those that explain a failure.
 
-use std::collections::BTreeMap;
-use std::fmt;
+mod events;
 
-use ordu::internal::Work;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ordu_core::Time;
 use ordu_core::internal::Sort as _;
-use ordu_core::{Blob, Time};
 
-use crate::kit::history::{
-    AttemptRecord, CallRecord, Caller, History, RequestRecord, Tick, TurnRecord, line, show,
-    show_change, show_entity, show_message, show_state,
-};
+use crate::base::verdict::Violation;
+use crate::kit::history::{History, seconds};
+pub(super) use crate::kit::story::events::{Event, Role, events};
 
-/// Something that has happened in a run. `Display` writes its line in a report.
-#[derive(Clone)]
-pub(super) struct Event {
-    at: Tick,
-    place: Place,
-    /// The prefix of `text` in a report. A diagram omits it, because `place` shows the same.
-    subject: String,
-    text: String,
-    is_failure: bool,
+/// The most events in a report.
+const EVENTS_MAX: usize = 50;
+/// A story of at most this many events is told whole.
+const SHORT_STORY: usize = 25;
+/// The most events after the failure. They show how it ends, for example that a duplicate merges.
+const AFTERMATH_MAX: usize = 10;
+const AFTERMATH: Duration = Duration::from_secs(30);
+
+/// What the reason of a violation is about.
+///
+/// Each check names its evidence in its reason, and so can a user's own check. So the text is the
+/// one source, and no check needs to report its culprits a second time.
+pub(super) struct Focus<'a> {
+    reason: &'a str,
+    pub(super) failed_at: Time,
 }
 
-/// Where a diagram draws an event. A **party** is a client, a process, an entity or a service.
-#[derive(Clone)]
-pub(super) enum Place {
-    Everywhere,
-    At(String),
-    Between { from: String, to: String },
-}
-
-impl Event {
-    fn of(party: String, at: Tick, text: String) -> Self {
-        Self { at, subject: format!("{party} "), place: Place::At(party), text, is_failure: false }
+impl<'a> Focus<'a> {
+    pub(super) fn of(violation: &'a Violation) -> Self {
+        Self { reason: &violation.reason, failed_at: Time::from_micros(violation.at_us) }
     }
 
-    pub(super) fn time(&self) -> Time {
-        self.at.at
+    /// Returns whether the reason names the child or the entity `subject`.
+    pub(super) fn names(&self, subject: &str) -> bool {
+        let quoted = subject.split_once(' ').map(|(_, name)| format!("{name:?}"));
+        self.mentions(subject) || quoted.is_some_and(|quoted| self.reason.contains(&quoted))
     }
 
-    pub(super) fn place(&self) -> &Place {
-        &self.place
+    /// Returns whether the reason refers to an event at `time`.
+    pub(super) fn cites(&self, time: Time) -> bool {
+        self.mentions(&seconds(time))
     }
 
-    pub(super) fn text(&self) -> &str {
-        &self.text
-    }
-
-    pub(super) fn is_failure(&self) -> bool {
-        self.is_failure
-    }
-}
-
-impl fmt::Display for Event {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&line(self.at, format_args!("{}{}", self.subject, self.text)))
+    /// Finds `words` as a whole, so that `cart/1` is not found in `cart/12`.
+    fn mentions(&self, words: &str) -> bool {
+        let is_boundary = |next: Option<char>| {
+            next.is_none_or(|next| !next.is_alphanumeric() && !"/-_".contains(next))
+        };
+        self.reason.match_indices(words).any(|(at, _)| {
+            is_boundary(self.reason[..at].chars().next_back())
+                && is_boundary(self.reason[at + words.len()..].chars().next())
+        })
     }
 }
 
-pub(super) fn events(history: &History) -> Vec<Event> {
-    let mut events = Vec::from_iter(history.notes.iter().map(|(at, text)| Event {
-        at: *at,
-        place: Place::Everywhere,
-        subject: String::new(),
-        text: text.clone(),
-        is_failure: false,
-    }));
-    for process in &history.processes {
-        let text = format!("starts on {}", process.host);
-        events.push(Event::of(process.describe(), process.began, text));
+/// How closely the children and entities of a run are involved in its failure.
+pub(super) struct Cast<'a> {
+    /// Those that the reason names. If it names none, all are suspect.
+    pub(super) culprits: BTreeSet<&'a str>,
+    /// Those that have called a culprit, or that a culprit has called.
+    pub(super) partners: BTreeSet<&'a str>,
+}
+
+impl<'a> Cast<'a> {
+    pub(super) fn of(events: &'a [Event], focus: Option<&Focus<'_>>) -> Self {
+        let mut culprits = BTreeSet::from_iter(events.iter().flat_map(Event::subjects));
+        culprits.retain(|subject| focus.is_some_and(|focus| focus.names(subject)));
+        let shared = events.iter().filter(|it| it.subjects().any(|one| culprits.contains(one)));
+        let partners = shared.flat_map(Event::subjects).filter(|one| !culprits.contains(one));
+        Self { partners: partners.collect(), culprits }
     }
-    for merge in &history.merges {
-        let winner = &history.processes[merge.winner];
-        let text = format!("on {} merges {}", winner.host, show_state(Some(&merge.sides[1].0)));
-        events.push(Event::of(winner.describe(), merge.at, text));
-    }
-    let mut states = BTreeMap::new();
-    for turn in &history.turns {
-        let state = states.entry(&turn.entity).or_default();
-        events.extend(turn_event(turn, *state));
-        if turn.has_committed {
-            *state = turn.state();
+
+    /// Returns 0 for an event of a culprit, 1 for one of a partner, and `None` for a bystander's.
+    fn distance(&self, event: &Event) -> Option<u8> {
+        let involves = |group: &BTreeSet<&str>| event.subjects().any(|one| group.contains(one));
+        if self.culprits.is_empty() || event.subjects().next().is_none() || involves(&self.culprits)
+        {
+            return Some(0);
         }
+        involves(&self.partners).then_some(1)
     }
-    events.extend(history.calls.iter().map(|call| call_event(history, call)));
-    events.extend(history.attempts.iter().flat_map(attempt_events));
-    events.extend(history.requests.iter().flat_map(|request| request_events(history, request)));
-    events.order_by_key(|event| event.at);
-    events
 }
 
-/// Returns the first and the last `count` of `items`, and how many lie between them.
-pub(super) fn ends<T>(items: &[T], count: usize) -> (&[T], usize, &[T]) {
-    let (first, rest) = items.split_at(count.min(items.len()));
-    let skipped = rest.len().saturating_sub(count);
-    (first, skipped, &rest[skipped..])
+/// An event, and the later ones that only repeat it.
+struct Entry<'a> {
+    event: &'a Event,
+    is_cited: bool,
+    repeats: usize,
+    last: Time,
 }
 
-/// Returns `None` for a child's turn or a read, which the call's event already describes.
-fn turn_event(turn: &TurnRecord, before: Option<&Blob>) -> Option<Event> {
-    let entity = show_entity(turn.entity.as_ref()?);
-    let host = turn.host;
-    let is_read = turn.reply.is_some() && turn.staged.is_none() && turn.discarded.is_none();
-    let work = match (&turn.work, &turn.timer) {
-        (Work::Start { .. }, _) => format!("wakes on {host}"),
-        (Work::Stop, _) => format!("goes to sleep on {host}"),
-        (Work::Delete, _) => format!("is deleted on {host}"),
-        (Work::Method { .. }, _) if is_read => return None,
-        (Work::Method { message, .. }, Some(timer)) => {
-            format!("on {host} runs {} for the timer {timer:?}", show_message(message))
+/// Returns the lines of a report: the events that have led to the failure.
+pub(super) fn tell(history: &History, violation: &Violation) -> Vec<String> {
+    let (events, focus) = (events(history), Focus::of(violation));
+    let cast = Cast::of(&events, Some(&focus));
+    let entries = without_repeats(&events, &focus);
+    let chosen = choose(&entries, &cast, focus.failed_at);
+    let mut lines = Vec::new();
+    let mut skipped = 0;
+    for (place, Entry { event, repeats, last, .. }) in entries.iter().enumerate() {
+        if !chosen.contains(&place) {
+            skipped += 1 + repeats;
+            continue;
         }
-        (Work::Method { message, .. }, None) => format!("on {host} runs {}", show_message(message)),
-    };
-    let mut clauses = vec![work];
-    if turn.staged.is_some() {
-        clauses.extend(show_change(before, turn.state()));
-    }
-    clauses.extend(turn.orders.iter().cloned());
-    let failure = match &turn.discarded {
-        Some(cause) => Some(format!("the turn is rolled back: {cause}")),
-        None if turn.has_committed => None,
-        None => turn.staged.as_ref().map(|_| "the turn does not commit".to_owned()),
-    };
-    let is_failure = failure.is_some();
-    clauses.extend(failure);
-    Some(Event { is_failure, ..Event::of(entity, turn.began, clauses.join("; ")) })
-}
-
-fn call_event(history: &History, call: &CallRecord) -> Event {
-    let is_dropped = call.is_send
-        && call.entity.is_some()
-        && matches!(call.caller, Caller::Turn(turn) if {
-            history.turns[turn].entity.is_some() && !history.turns[turn].has_committed
+        lines.push(match repeats {
+            0 => event.to_string(),
+            1 => format!("{event} (again at {})", seconds(*last)),
+            _ => format!("{event} ({repeats} more times until {})", seconds(*last)),
         });
-    let caller = history.name_of(call.caller, Some(call.host));
-    let from = history.party_of(call.caller, Some(call.host));
-    Event {
-        at: call.began,
-        place: Place::Between { from, to: call.to.clone() },
-        subject: format!("{caller} {} {}: ", call.verb(), call.to),
-        text: call.summary()
-            + if is_dropped { " is discarded because its turn does not commit" } else { "" },
-        is_failure: is_dropped || !matches!(call.outcome, Some((_, Ok(_)))),
     }
+    if 0 < skipped {
+        lines.push(format!("{:13}({skipped} less relevant events are left out)", ""));
+    }
+    lines
 }
 
-fn attempt_events(attempt: &AttemptRecord) -> Vec<Event> {
-    let AttemptRecord { host, number, report, .. } = attempt;
-    let entity = show_entity(&attempt.entity);
-    let name = format!("attempt {number} of {}", show_message(&attempt.message));
-    let begin = Event::of(entity.clone(), attempt.began, format!("on {host} begins {name}"));
-    let Some(ended) = attempt.ended else { return vec![begin] };
-    let outcome = match report {
-        Some(Ok(result)) => format!("-> {}", show(result)),
-        Some(Err(error)) => {
-            format!("with an error: {error}")
+/// Folds each event into an earlier one that says the same, unless something has changed since. An
+/// idle poll would otherwise fill the report.
+fn without_repeats<'a>(events: &'a [Event], focus: &Focus<'_>) -> Vec<Entry<'a>> {
+    let mut entries = Vec::<Entry<'_>>::new();
+    let mut since_change = BTreeMap::<&str, usize>::new();
+    for event in events {
+        let (time, is_fault) = (event.time(), event.role() == Role::Fault);
+        let is_cited = !is_fault && focus.cites(event.cited_as());
+        match since_change.get(event.gist()) {
+            Some(&first) if !is_cited && !is_fault => {
+                entries[first].repeats += 1;
+                entries[first].last = time;
+            }
+            Some(_) | None => {
+                if event.role() <= Role::Life {
+                    since_change
+                        .retain(|_, first| !is_fault && entries[*first].event.role() == Role::Life);
+                }
+                since_change.insert(event.gist(), entries.len());
+                entries.push(Entry { event, is_cited, repeats: 0, last: time });
+            }
         }
-        None => "without a result".to_owned(),
-    };
-    let end = Event::of(entity, ended, format!("on {host} ends {name} {outcome}"));
-    vec![begin, Event { is_failure: !matches!(report, Some(Ok(_))), ..end }]
+    }
+    entries
 }
 
-fn request_events(history: &History, request: &RequestRecord) -> Vec<Event> {
-    let RequestRecord { caller, host, service, what, .. } = request;
-    let begin = Event {
-        at: request.began,
-        place: Place::Between { from: history.party_of(*caller, *host), to: service.clone() },
-        subject: format!("{} calls {service}: ", history.name_of(*caller, *host)),
-        text: request.summary(),
-        is_failure: request.reply.is_none(),
-    };
-    let Some(arrived) = request.arrived else { return vec![begin] };
-    let verb = if request.has_effect { "is changed by" } else { "is not changed by" };
-    vec![begin, Event::of(service.clone(), arrived, format!("{verb}: {what}"))]
+/// Returns the places of the entries to show: the evidence first, then by their importance, and
+/// among equals those nearest to the evidence.
+fn choose(entries: &[Entry<'_>], cast: &Cast<'_>, failed_at: Time) -> BTreeSet<usize> {
+    let cited = entries.iter().filter(|entry| entry.is_cited).map(|entry| entry.event.time());
+    let anchors = Vec::from_iter(cited.chain([failed_at]));
+    let end = anchors.iter().copied().max().unwrap_or(failed_at);
+    let mut ranked = Vec::new();
+    for (place, Entry { event, is_cited, .. }) in entries.iter().enumerate() {
+        let is_short = entries.len() <= SHORT_STORY;
+        let Some(distance) = cast.distance(event).or(is_short.then_some(2)) else { continue };
+        let time = event.time();
+        if end + AFTERMATH < time || end < time && event.is_noise() {
+            continue;
+        }
+        let gap = anchors.iter().map(|anchor| anchor.since(time).max(time.since(*anchor))).min();
+        ranked.push(((!is_cited, distance, event.role(), gap), end < time, place));
+    }
+    ranked.order();
+    let (after, before): (Vec<_>, Vec<_>) =
+        ranked.into_iter().partition(|(_, is_after, _)| *is_after);
+    let after = &after[..after.len().min(AFTERMATH_MAX)];
+    before.iter().take(EVENTS_MAX - after.len()).chain(after).map(|(.., place)| *place).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reason_names_a_subject_only_as_a_whole() {
+        let reason = "   15.000 s  child cart/12 fails, and \"eu\" is empty";
+        let focus = Focus { reason, failed_at: Time::ZERO };
+        let named = ["child cart/12", "child cart/1", "child cart", "child eu"];
+        assert_eq!(named.map(|subject| focus.names(subject)), [true, false, false, true]);
+        let cited = [15, 5].map(|seconds| focus.cites(Time::from_micros(seconds * 1_000_000)));
+        assert_eq!(cited, [true, false]);
+    }
 }
