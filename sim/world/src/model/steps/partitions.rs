@@ -166,6 +166,13 @@ impl<S: Subject> Trial<'_, S> {
         self.expect_gaps();
         self.expect_replacements(node, &before);
         self.settle(EVENTUALLY).await?;
+        if self.layout.rebalances() && !self.layout.retries_calls {
+            // The majority can still move a child, and a call would then find no process.
+            let host = self.other_host(node);
+            let reply = self.command_within(host, Command::Converged, EVENTUALLY).await?;
+            require!(reply, Reply::Converged(Ok(())));
+            self.settle(EVENTUALLY).await?;
+        }
         self.check_member_counts().await?;
         self.use_both_sides(node).await?;
 
