@@ -9,7 +9,7 @@ use ordu::Actor;
 use ordu_core::Time;
 
 use crate::kit::history::{History, seconds};
-use crate::kit::moment::Moment;
+use crate::kit::moment::{Moment, MomentCheck};
 use crate::kit::oracle::{self, Case, Exceptions, Finding};
 use crate::kit::rhythm::{self, Rhythm};
 use crate::kit::{recovery, views};
@@ -17,8 +17,6 @@ use crate::kit::{recovery, views};
 const EVENTUALLY_WITHIN: Duration = Duration::from_secs(120);
 const ONE_PER_SIDE_WITHIN: Duration = Duration::from_secs(20);
 const JOBS_END_WITHIN: Duration = Duration::from_secs(300);
-
-pub(super) type MomentCheck = Box<dyn FnMut(&Moment<'_>) -> Result<(), String>>;
 
 type Condition = Arc<dyn Fn(&Moment<'_>) -> Result<(), String> + Send + Sync>;
 

@@ -165,7 +165,7 @@ impl<T: Service> ServiceState<T> {
         let effect = Effect { what, before, after: value.clone() };
         let mut effects = locked(&self.effects);
         if let Some(earlier) = effects.iter_mut().find(|earlier| earlier.what == effect.what) {
-            let is_replaced = std::mem::replace(earlier, effect).is_overwritten_by(handle);
+            let is_replaced = std::mem::replace(earlier, effect).vanishes_under(handle);
             return (reply, if is_replaced { Change::Replaces } else { Change::Adds });
         }
         if effects.len() == EFFECTS_MAX {
@@ -179,7 +179,7 @@ impl<T: Service> ServiceState<T> {
 impl<T: Service> Effect<T> {
     /// Returns whether `request` leaves nothing of this effect, as when both set one field. Two
     /// emails remain two.
-    fn is_overwritten_by<R>(self, request: impl FnOnce(&mut T) -> R + Clone) -> bool {
+    fn vanishes_under<R>(self, request: impl FnOnce(&mut T) -> R + Clone) -> bool {
         let Self { mut before, after, .. } = self;
         let experiment = || {
             let mut both = after.clone();

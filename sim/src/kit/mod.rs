@@ -1,9 +1,10 @@
 //! The simulation of a user's own processes, which the root of the crate exports.
 //!
-//! * `simulation` is the builder, and draws a plan for each seed. `search` runs those plans.
-//! * `runner` runs one plan: `phases` orders the run, on the machines of a `stage`, which a `script`
-//!   can control too.
-//! * `witness` writes the `history` of the run. `expectation`, `recovery`, `rhythm` and `oracle` check it.
+//! * `simulation` is the builder. It collects a `program`, and draws a plan for each seed.
+//! * `search` runs those plans, each with the `runner`.
+//! * `phases` orders a run, on the machines of a `stage`, which a `script` can control too.
+//! * `witness` writes the `history` of the run. `expectation`, `recovery`, `rhythm` and `oracle`
+//!   check it.
 //! * `replay` shrinks a failure, and `story` and `timeline` show it in a `counterexample`.
 
 mod client;
@@ -20,6 +21,7 @@ mod no_store;
 mod oracle;
 mod outage;
 mod phases;
+mod program;
 mod random_fault;
 mod recovery;
 mod release;

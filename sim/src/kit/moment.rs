@@ -17,6 +17,9 @@ use crate::kit::witness::Witness;
 use crate::plan::interpreter::Status;
 use crate::shell::BareCluster;
 
+/// A check of one moment after another, which can remember the earlier ones.
+pub(super) type MomentCheck = Box<dyn FnMut(&Moment<'_>) -> Result<(), String>>;
+
 /// One moment of a run: the processes that really run, and what the store really holds.
 ///
 /// The methods that return a `P` decode a copy of its state. They panic if `P` cannot do so, which

@@ -15,20 +15,18 @@ use crate::base::verdict::{Class, Violation};
 use crate::kit::client::Client;
 use crate::kit::expectation::Expectation;
 use crate::kit::history::History;
+use crate::kit::program::{ClientCode, Program};
 use crate::kit::recovery::ClientFailure;
 use crate::kit::rhythm::Rhythm;
-use crate::kit::runner::{ClientCode, Program};
 use crate::kit::script::{self, SCRIPT_LABEL};
-use crate::kit::stage::{CHECK_INTERVAL, Fixtures, Stage};
+use crate::kit::stage::{CHECK_INTERVAL, Fixtures, PATIENCE, Stage};
 use crate::plan::interpreter::{Interpreter, Tier as _};
 use crate::plan::{Action, ClientRequest, Plan};
 use crate::shell::Log;
 
 const GOAL_INTERVAL: Duration = Duration::from_millis(250);
 const GOAL_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// How long the nodes may take to find each other, and the clients to end after the repair.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
-/// How long the clients may take instead, if a call from before the repair has a longer timeout.
+/// How long the clients may take to end, if a call from before the repair has a long timeout.
 const LONG_CALL_PATIENCE: Duration = Duration::from_secs(600);
 const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a script may go on after the duration of the run.
@@ -57,6 +55,7 @@ pub(super) enum Suspect {
 
 pub(super) struct Phases<'a> {
     program: &'a Program,
+    script: Option<&'a ClientCode<script::Cluster>>,
     plan: &'a Plan,
     stage: Stage,
 }
@@ -64,16 +63,17 @@ pub(super) struct Phases<'a> {
 impl<'a> Phases<'a> {
     pub(super) async fn boot(
         program: &'a Program,
+        script: Option<&'a ClientCode<script::Cluster>>,
         plan: &'a Plan,
         log: &Log,
         fixtures: &Fixtures,
     ) -> Self {
-        Self { program, plan, stage: Stage::boot(program, plan, log, fixtures, PATIENCE).await }
+        Self { program, script, plan, stage: Stage::boot(program, plan, log, fixtures).await }
     }
 
     pub(super) async fn execute(&mut self) -> Result<Vec<Doubt>, Violation> {
         let program = self.program;
-        let core = match &program.script {
+        let core = match self.script {
             Some(script) => self.run_with_script(script).await?,
             None => Interpreter::run(self.plan, &mut self.stage).await?,
         };
@@ -92,7 +92,7 @@ impl<'a> Phases<'a> {
                 doubts.extend(self.retry_clients(&core, expectation.label(), limit).await?);
             }
             // Only a run without faults can settle this doubt, and a script has none.
-            if program.script.is_none() {
+            if self.script.is_none() {
                 doubts.extend(self.wait_for_rhythms(expectation).await?);
             }
             self.wait_until_decided(expectation).await?;

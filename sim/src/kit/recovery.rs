@@ -8,11 +8,10 @@ use ordu::CallError;
 use ordu::internal::parts_of;
 use ordu_core::{Blob, ChildId, Time};
 
-use crate::kit::expectation::MomentCheck;
 use crate::kit::history::{
     CallRecord, Caller, ChildRecord, History, TurnRecord, line, seconds, show_message,
 };
-use crate::kit::moment::Moment;
+use crate::kit::moment::{Moment, MomentCheck};
 
 /// A turn is suspect only once it has run for this long, so that ordinary ones prolong no run.
 const SUSPECT_AFTER: Duration = Duration::from_secs(1);

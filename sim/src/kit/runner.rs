@@ -1,52 +1,29 @@
 //! Runs one plan with the code of a user, and judges the result.
 
 use std::collections::BTreeSet;
-use std::error::Error;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::Duration;
-
-use futures_util::future::LocalBoxFuture;
-use ordu_core::Time;
 
 use crate::base::locks::locked;
-use crate::base::verdict::{Class, Violation};
-use crate::kit::client::Client;
-use crate::kit::expectation::Expectation;
+use crate::base::verdict::Violation;
 use crate::kit::fake::Gateway;
 use crate::kit::history::{History, after_ms};
 use crate::kit::logs::Logging;
 use crate::kit::oracle::{Case, Exceptions};
 use crate::kit::phases::{Doubt, PERIODIC_WITHIN, Phases, Suspect};
-use crate::kit::release::Release;
+use crate::kit::program::{ClientCode, Program};
 use crate::kit::rhythm;
 use crate::kit::script::Cluster;
-use crate::kit::stage::Fixtures;
-use crate::kit::store::MakeStore;
+use crate::kit::stage::{Fixtures, panicked};
 use crate::plan::shrink::FailedRun;
 use crate::plan::{Action, ClientRequest, Fault, Plan};
+use crate::shell::Log;
 use crate::shell::simulation::simulate_quietly;
-use crate::shell::{Log, Medium};
 
-pub(super) type ClientCode<C = Client> =
-    Arc<dyn Fn(C) -> LocalBoxFuture<'static, Result<(), Box<dyn Error>>> + Send + Sync>;
-
-/// The user's code and settings, which are the same for every plan.
-#[derive(Clone, Default)]
-pub(super) struct Program {
-    pub(super) releases: Vec<Release>,
-    pub(super) script: Option<ClientCode<Cluster>>,
-    /// Each client with the first release that has it.
-    pub(super) clients: Vec<(usize, ClientCode)>,
-    /// The code that follows each start of a node, with the first release that has it.
-    pub(super) start_code: Vec<(usize, ClientCode)>,
-    pub(super) expectations: Vec<Expectation>,
-    pub(super) final_check: Option<ClientCode<Vec<Client>>>,
-    /// `None` for the store in memory.
-    pub(super) make_store: Option<MakeStore>,
-    pub(super) medium: Medium,
-    pub(super) has_stress: bool,
-    pub(super) tokio_tick: Duration,
+/// A program, and the script that controls its machines if it has one.
+#[derive(Clone, Copy)]
+pub(super) struct Runner<'a> {
+    pub(super) program: &'a Program,
+    pub(super) script: Option<&'a ClientCode<Cluster>>,
 }
 
 /// The outcome of one run.
@@ -67,7 +44,7 @@ impl Trial {
     }
 }
 
-impl Program {
+impl Runner<'_> {
     pub(super) fn run(&self, plan: &Plan, logging: Logging) -> Trial {
         let log = Log::default();
         let fixtures = Fixtures::default();
@@ -75,7 +52,7 @@ impl Program {
         fixtures.values.get::<Gateway>().connect(witness);
         let ended = simulate_quietly(plan.seed, &log, async || {
             let _logging = logging.begin(witness);
-            let mut phases = Phases::boot(self, plan, &log, &fixtures).await;
+            let mut phases = Phases::boot(self.program, self.script, plan, &log, &fixtures).await;
             let ended = phases.execute().await;
             (ended, witness.finish(&fixtures.store))
         });
@@ -86,7 +63,7 @@ impl Program {
         let unjudged_entities = AtomicUsize::new(0);
         let case = Case {
             history: &history,
-            releases: &self.releases,
+            releases: &self.program.releases,
             unjudged_merges: &unjudged_merges,
             unjudged_entities: &unjudged_entities,
             exceptions: &Exceptions::default(),
@@ -112,7 +89,7 @@ impl Program {
     }
 
     fn judge(&self, case: Case<'_>) -> Result<(), Violation> {
-        for expectation in &self.expectations {
+        for expectation in &self.program.expectations {
             let found = expectation.judge(case);
             found.map_err(|finding| {
                 Violation::new(finding.class, expectation.label(), finding.reason, finding.at.at)
@@ -142,8 +119,9 @@ impl Program {
         if doubts.iter().any(|doubt| matches!(doubt.suspect, Suspect::Rhythm(_))) {
             calm.ends_ms += PERIODIC_WITHIN.as_millis() as u64;
         }
-        let unchecked = Self { expectations: Vec::new(), final_check: None, ..self.clone() };
-        let control = unchecked.run(&calm, Logging::Muted);
+        let unchecked =
+            Program { expectations: Vec::new(), final_check: None, ..self.program.clone() };
+        let control = Runner { program: &unchecked, script: None }.run(&calm, Logging::Muted);
         let endless = rhythm::endless(&control.history, after_ms(calm.ends_ms).at);
         let is_proven = |doubt: &Doubt| match &doubt.suspect {
             Suspect::Client(client) => !control.failing_clients.contains(client),
@@ -152,8 +130,4 @@ impl Program {
         let proven = doubts.into_iter().find(is_proven).filter(|_| control.violation.is_none());
         proven.map_or(Ok(()), |doubt| Err(doubt.violation))
     }
-}
-
-pub(super) fn panicked(text: &str, at: Time) -> Violation {
-    Violation::new(Class::Panic, "\"no panic\"", text, at)
 }

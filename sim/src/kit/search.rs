@@ -9,7 +9,7 @@ use crate::kit::expectation::{Expectation, deterministic};
 use crate::kit::history::History;
 use crate::kit::logs::Logging;
 use crate::kit::replay::Shortcut;
-use crate::kit::runner::{Program, Trial};
+use crate::kit::runner::{Runner, Trial};
 use crate::kit::summary::Summary;
 use crate::kit::{story, timeline};
 use crate::plan::Plan;
@@ -20,7 +20,7 @@ use crate::shell::simulation::first_difference;
 const STRESS_REPEATS: usize = 20;
 
 pub(super) struct Search<'a> {
-    pub(super) program: &'a Program,
+    pub(super) runner: Runner<'a>,
     /// The usual length of a plan.
     pub(super) duration_ms: u64,
     pub(super) shrinks: bool,
@@ -51,10 +51,10 @@ impl Search<'_> {
             self.count(&mut passed, &drawn, &trial);
             return Ok(passed);
         }
-        let repeats = if self.program.has_stress { STRESS_REPEATS } else { 1 };
+        let repeats = if self.runner.program.has_stress { STRESS_REPEATS } else { 1 };
         for seed in seeds(count) {
             let plan = draw(seed);
-            let trial = self.program.run(&plan, Logging::Usual);
+            let trial = self.runner.run(&plan, Logging::Usual);
             if trial.violation.is_some() || passed.summary.runs() < repeats {
                 self.repeat(&plan, &trial)?;
             }
@@ -69,7 +69,7 @@ impl Search<'_> {
             }
             self.count(&mut passed, &plan, &trial);
             let Passed { summary, .. } = passed;
-            let is_idle = summary.answered() == 0 && self.program.script.is_none();
+            let is_idle = summary.answered() == 0 && self.runner.script.is_none();
             if is_idle && summary.runs() == seeds(count).count() {
                 let lines = Vec::from_iter(story_lines(&trial).into_iter().take(10)).join("\n");
                 panic!("no call was answered, so nothing was tested. The last run began:\n{lines}");
@@ -96,14 +96,14 @@ impl Search<'_> {
                 panic!("{SEED_VARIABLE} ends in {text:?}; copy it from the report, or give only the seed")
             })),
             None if self.can_shrink(drawn) => {
-                let failure = self.program.run(drawn, Logging::Muted).into_failure(drawn.clone());
+                let failure = self.runner.run(drawn, Logging::Muted).into_failure(drawn.clone());
                 failure.and_then(|failure| self.shrink(failure).1)
             }
             None => None,
         };
         let shrunk = shortcut.as_ref().map(|it| it.follow(drawn.clone(), self.duration_ms));
         let plan = shrunk.unwrap_or_else(|| drawn.clone());
-        let trial = self.program.run(&plan, Logging::Timed);
+        let trial = self.runner.run(&plan, Logging::Timed);
         let Some(violation) = trial.violation else {
             return self.repeat(&plan, &trial).map(|()| trial);
         };
@@ -123,8 +123,8 @@ impl Search<'_> {
         let hosts = failure.plan.setup.hosts;
         let attempt = |plan: Plan| {
             // A script counts on its machines.
-            let is_possible = self.program.script.is_none() || plan.setup.hosts == hosts;
-            is_possible.then(|| self.program.run(&plan, Logging::Muted))?.into_failure(plan)
+            let is_possible = self.runner.script.is_none() || plan.setup.hosts == hosts;
+            is_possible.then(|| self.runner.run(&plan, Logging::Muted))?.into_failure(plan)
         };
         let (shortest, shortcut) = Shortcut::search(failure, self.duration_ms, &attempt);
         (shortest, Some(shortcut))
@@ -132,10 +132,10 @@ impl Search<'_> {
 
     /// Runs `plan` again, and fails if anything differs.
     fn repeat(&self, plan: &Plan, first: &Trial) -> Result<(), Box<Counterexample>> {
-        if !self.program.expectations.iter().any(Expectation::needs_second_run) {
+        if !self.runner.program.expectations.iter().any(Expectation::needs_second_run) {
             return Ok(());
         }
-        let second = self.program.run(plan, Logging::Muted);
+        let second = self.runner.run(plan, Logging::Muted);
         let views: [fn(&Trial) -> Vec<String>; 3] =
             [story_lines, |trial| trial.history.writes().collect(), |trial| trial.log.written()];
         let found = views.iter().find_map(|view| first_difference(&view(first), &view(&second)));

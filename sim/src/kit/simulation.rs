@@ -20,9 +20,10 @@ use crate::kit::expectation::{
     effects_once, exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive,
     retries_back_off,
 };
+use crate::kit::program::{ClientCode, Program};
 use crate::kit::random_fault::{self, RandomFault};
 use crate::kit::release::Release;
-use crate::kit::runner::{ClientCode, Program};
+use crate::kit::runner::Runner;
 use crate::kit::script::Cluster;
 use crate::kit::search::{Passed, Search};
 use crate::kit::summary::Summary;
@@ -45,6 +46,7 @@ const RUNS_MAX: u64 = 10_000;
 #[must_use = "nothing runs before `run` or `check`"]
 pub struct Simulation {
     pub(super) program: Program,
+    script: Option<ClientCode<Cluster>>,
     machines: u16,
     seeds: u64,
     duration: Duration,
@@ -82,6 +84,7 @@ impl Simulation {
                 tokio_tick: Duration::from_millis(10),
                 ..Program::default()
             },
+            script: None,
             machines,
             seeds: 20,
             duration: Duration::from_secs(60),
@@ -136,7 +139,7 @@ impl Simulation {
         mut self,
         script: impl AsyncFn(Cluster) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
     ) -> Self {
-        self.program.script = Some(boxed(script));
+        self.script = Some(boxed(script));
         self
     }
 
@@ -343,11 +346,11 @@ impl Simulation {
         assert!(0 < self.seeds, "a simulation needs at least one seed");
         assert!(2 <= self.machines, "a simulation needs at least 2 machines");
         assert!(
-            self.program.script.is_some() || !self.intervals.is_empty(),
+            self.script.is_some() || !self.intervals.is_empty(),
             "a simulation needs a script or a client; add `.script(..)` or `.client(..)`"
         );
         let search = Search {
-            program: &self.program,
+            runner: Runner { program: &self.program, script: self.script.as_ref() },
             duration_ms: ms(self.duration),
             shrinks: self.shrinks,
             draws_first,
@@ -396,7 +399,7 @@ impl Simulation {
         }
         plan.steps.order_by_key(|step| step.at_ms);
         let every_ms = ms(self.fault_interval).max(1);
-        let has_script = self.program.script.is_some();
+        let has_script = self.script.is_some();
         let usual = || RandomFault::all().filter(|_| !has_script).collect();
         let kinds = self.random_faults.clone().unwrap_or_else(usual);
         plan.steps.extend(random_fault::draw(&kinds, every_ms, &plan, &mut random));

@@ -20,13 +20,12 @@ use crate::base::network::Network;
 use crate::base::silent_panics;
 use crate::base::verdict::{Class, Violation};
 use crate::kit::client::{Client, ClientMachine, SharedValues, Testbed};
-use crate::kit::expectation::MomentCheck;
 use crate::kit::fake::Gateway;
-use crate::kit::moment::Moment;
+use crate::kit::moment::{Moment, MomentCheck};
 use crate::kit::outage::{self, Sort};
+use crate::kit::program::Program;
 use crate::kit::recovery::{ClientFailure, ClientRecord};
 use crate::kit::release::Release;
-use crate::kit::runner::{Program, panicked};
 use crate::kit::store::{Committed, RunStore, is_failed_call, with_tiny_shard_bounds};
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::{Status, Tier};
@@ -36,6 +35,9 @@ use crate::shell::{BareCluster, Log, MadsimRuntime};
 
 /// How often the invariants are checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long the nodes may take to find each other, and the clients to end after the repair.
+pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The results of each client on each machine, and under `None` on all machines.
 type ClientRecords = BTreeMap<(usize, Option<Host>), ClientRecord>;
@@ -93,7 +95,6 @@ impl Stage {
         plan: &Plan,
         log: &Log,
         fixtures: &Fixtures,
-        within: Duration,
     ) -> Self {
         let store = fixtures.store.open(program.make_store.as_ref());
         let storage = store.storage();
@@ -116,7 +117,7 @@ impl Stage {
             BareCluster::boot_with_tokio(log, program.medium, hosts, tick, storage, describe);
         cluster.inject(&Fault::SetNetwork(Network::lan()));
         let reader = idle_node(&N1.id(), None);
-        cluster.wait_converged(within).await;
+        cluster.wait_converged(PATIENCE).await;
         fixtures.witness.set_zero(cluster.now());
         if tiny_bounds.is_some() {
             fixtures.witness.note("all nodes have tiny internal bounds".to_owned());
@@ -325,6 +326,10 @@ async fn with_impatience(
                 .map_err(|_| format!("the simulation cancelled the client after {after_ms} ms"))?
         }
     }
+}
+
+pub(super) fn panicked(text: &str, at: Time) -> Violation {
+    Violation::new(Class::Panic, "\"no panic\"", text, at)
 }
 
 /// Shrinks the bounds on which no correct program depends. `starts_at_once` is not among them,

@@ -18,6 +18,7 @@ mod cluster;
 mod lab;
 #[cfg(feature = "entities")]
 mod memory_storage;
+mod outside;
 mod runtime;
 pub(crate) mod simulation;
 pub(crate) mod storage;
@@ -25,7 +26,8 @@ pub(crate) mod tokio_bridge;
 
 pub use crate::shell::cluster::{BareCluster, Machine, Medium};
 pub use crate::shell::lab::Lab;
-pub use crate::shell::runtime::{MadsimRuntime, spawn};
+pub use crate::shell::outside::spawn;
+pub use crate::shell::runtime::MadsimRuntime;
 pub use crate::shell::simulation::{Log, replay, simulate};
 #[cfg(feature = "entities")]
 pub use crate::shell::{memory_storage::MemoryStorage, storage::Storage};

@@ -12,27 +12,13 @@ use std::time::{Duration, UNIX_EPOCH};
 use madsim::net::{TcpListener, TcpStream};
 use madsim::rand::{self, RngCore};
 use madsim::runtime::{Handle, NodeHandle};
-use madsim::task::JoinHandle;
 use madsim::time::{Sleep, TimeHandle};
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Time, WallTime};
 use ordu_transport_tcp::Net;
 
+use crate::shell::outside::outside_node;
 use crate::shell::tokio_bridge::TokioBridge;
-
-/// The name of the machine that no fault hits.
-pub(super) const OUTSIDE: &str = "outside";
-
-/// Runs `task` outside all machines of the cluster, at most until the end of the simulation.
-///
-/// A task that the body of a simulation spawns with madsim is never freed unless it finishes.
-///
-/// # Panics
-///
-/// Panics outside a simulation.
-pub fn spawn<F: Future<Output: Send> + Send + 'static>(task: F) -> JoinHandle<F::Output> {
-    MadsimRuntime::outside().node.spawn(task)
-}
 
 /// The clock, tasks, randomness and sockets of one simulated machine.
 ///
@@ -57,10 +43,10 @@ impl MadsimRuntime {
         Self { node, wall_offset_ms: Arc::default(), tokio: None }
     }
 
-    /// Returns the runtime of [`spawn`]. Panics like [`current`](Self::current).
+    /// Returns the runtime of [`spawn`](crate::shell::spawn). Panics like
+    /// [`current`](Self::current).
     pub fn outside() -> Self {
-        let node = Handle::current().get_node(OUTSIDE).expect("each simulation has this machine");
-        Self { node, wall_offset_ms: Arc::default(), tokio: None }
+        Self { node: outside_node(), wall_offset_ms: Arc::default(), tokio: None }
     }
 
     /// Makes the wall clock follow an offset.

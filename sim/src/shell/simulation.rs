@@ -14,7 +14,7 @@ use madsim::{Config, rand};
 use crate::base::locks::locked;
 use crate::base::seeds::replay_command;
 use crate::base::silent_panics;
-use crate::shell::runtime::OUTSIDE;
+use crate::shell::outside::OUTSIDE;
 
 /// The longest simulated time. A simulation that takes longer is considered stuck.
 const SIMULATED_TIME_MAX: Duration = Duration::from_secs(8 * 24 * 60 * 60);

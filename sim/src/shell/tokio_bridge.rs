@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime, RuntimeMetrics};
 use tokio::sync::Notify;
 
-use crate::shell::runtime::spawn;
+use crate::shell::outside::spawn;
 
 /// How often a tick runs the ready tasks. A task that yields more often continues in the next one.
 const ROUNDS: usize = 4;

@@ -28,6 +28,8 @@ pub fn steps(page: &'static str) -> Vec<Step> {
         match language.trim_end() {
             "sh" => steps.extend(block.lines().map(Step::Command)),
             "rust,no_run" => steps.push(Step::Program(block)),
+            // `pages_quote_the_tested_code` compares such an excerpt with the test that it is from.
+            "rust,ignore" => {}
             "text" => steps.extend(columns(block)),
             other => panic!("no test checks a block of the language {other:?}"),
         }

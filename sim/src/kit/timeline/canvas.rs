@@ -94,8 +94,8 @@ pub(super) fn draw(scene: &Scene<'_>, title: &str, claim: &str) -> String {
     }));
     format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{WIDTH}' height='{height:.0}' \
-         viewBox='0 0 {WIDTH} {height:.0}' role='img'>\n<title>{}</title>\n<style>\n{STYLE}</style>\n\
-         {heads}\
+         viewBox='0 0 {WIDTH} {height:.0}' role='img'>\n<title>{}</title>\n\
+         <style>\n{STYLE}</style>\n{heads}\
          <rect class='paper' width='100%' height='100%'/>\n{body}{labels}</svg>\n",
         escape(title)
     )
