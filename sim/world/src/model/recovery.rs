@@ -132,7 +132,7 @@ impl<S: Subject> Trial<'_, S> {
     }
 
     /// Keeps the part of the model's content that has survived. A fault can lose a child, a name
-    /// or a key, and a merge can change a sum, but nothing else may differ.
+    /// or a write, and a merge can change a sum, but nothing else may differ.
     fn adopt(&mut self, view: &ReadView) -> CheckResult {
         let sums = self.subject.sums();
         for mut counter in std::mem::take(&mut self.state.counters) {
@@ -143,7 +143,9 @@ impl<S: Subject> Trial<'_, S> {
             counter.keep_shown(view);
             self.state.counters.push(counter);
         }
-        self.state.metadata.retain(|key, _| view.metadata.contains_key(&(scope(), key.clone())));
+        // As with arguments, an older value can outlive all nodes that had the latest one.
+        let metadata = &mut self.state.metadata;
+        metadata.retain(|key, value| view.metadata.get(&(scope(), key.clone())) == Some(value));
         Ok(())
     }
 }
