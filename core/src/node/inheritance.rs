@@ -17,7 +17,11 @@ impl Node {
     pub(super) fn keep_names(&mut self, key: ChildKey, number: u64, generation: Generation) {
         // These writes must precede the deletion of the claim, which is already queued.
         let Some(me) = &self.me else { return };
-        let stamp = || self.clock.stamp();
+        // A claim names the offers that it has taken by their stamps. If this one had such a stamp
+        // too, it would count as taken at once.
+        let claims = self.children.child(&key).into_iter().flat_map(|child| child.active_claims());
+        let taken = claims.flat_map(|claim| claim.entry.inherited.iter().copied());
+        let stamp = || self.clock.stamp().after(taken);
         let writes = self.registry.keep(key, (number, generation), stamp, (me, &self.replication));
         self.carry_out_all(writes);
     }

@@ -145,7 +145,10 @@ impl Readiness {
         // This precedes the timeout below, which must not apply while a member may still supply the
         // state. A node that went on without it would start children that already run.
         if !self.is_ready() && !has_state(cluster, bootstrap) {
-            let is_gone = |member| cluster.view.has_stopped(member);
+            // A member that is down may never return. If it was ever ready, it is awaited anyway.
+            let is_gone = |member| {
+                cluster.view.has_stopped(member) || !cluster.membership.table().is_visible(member)
+            };
             if awaited_holders(cluster, bootstrap).next().is_some() {
                 return false;
             }
@@ -153,7 +156,7 @@ impl Readiness {
             if bootstrap.incomplete().any(|member| !is_gone(member)) {
                 return false;
             }
-            // Only members that have stopped have listed the missing entries. Those may never
+            // Only members that are gone have listed the missing entries. Those may never
             // arrive, so wait just while the copying makes progress.
             if bootstrap.incomplete().next().is_some() {
                 return bootstrap.is_stuck(cluster.now, cluster.membership.down_after());

@@ -55,8 +55,10 @@ impl Registry {
         if !is_owner || local.keys().next().is_none() {
             return Vec::new();
         }
-        let entry =
-            KeptNameEntry { generation, stamp: stamp(), count: local.keys().count() as u64 };
+        // The next process takes the latest offer.
+        let offers = self.offers.get(&child).into_iter().flat_map(Map::values);
+        let stamp = stamp().after(offers.map(|offer| offer.stamp));
+        let entry = KeptNameEntry { generation, stamp, count: local.keys().count() as u64 };
         local.is_kept = true;
         local.is_sealed = true;
         let earlier = self.kept.insert(child, (number, entry));

@@ -296,8 +296,7 @@ impl Generations {
     /// about to outlive, even if the clock (`now`) is behind.
     pub(super) fn stamp_of_next_end(&self, now: Stamp) -> Stamp {
         let outlived = self.creations.iter().map(|creation| creation.settings.entry.outlived);
-        let latest = outlived.chain(self.ends.iter().map(|end| end.entry.stamp)).max();
-        now.max(Stamp::from_u64(latest.unwrap_or_default().as_u64().saturating_add(1)))
+        now.after(outlived.chain(self.ends.iter().map(|end| end.entry.stamp)))
     }
 
     /// Returns the specification with which the active `generation` outlives its suspended ends.

@@ -84,7 +84,8 @@ impl KeptStates {
             context.end_if_temporary(key);
             return self.report_loss(context, key, number, reason);
         }
-        let stamp = context.clock.stamp();
+        let earlier = context.children.child(&key).into_iter().flat_map(|it| it.open_handovers());
+        let stamp = context.clock.stamp().after(earlier.map(|handover| handover.entry.stamp));
         let includes = instance.claim.includes.clone();
         let length = bytes.len() as u64;
         let taken_over = None;

@@ -34,6 +34,14 @@ impl Stamp {
         self.0
     }
 
+    /// Returns this stamp, or else the lowest one that is higher than all `known` ones.
+    ///
+    /// A clock ignores a stamp that is [too far ahead](HybridClock::AHEAD_MAX). So an entry that
+    /// must supersede others cannot rely on the clock alone.
+    pub(crate) fn after(self, known: impl IntoIterator<Item = Self>) -> Self {
+        known.into_iter().map(|stamp| Self(stamp.0.saturating_add(1))).fold(self, Self::max)
+    }
+
     /// Converts a result of [`as_u64`](Self::as_u64) back into a stamp.
     pub const fn from_u64(number: u64) -> Self {
         Self(number)
