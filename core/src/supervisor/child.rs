@@ -62,6 +62,7 @@ impl ChildClaim {
             takeovers,
             moves,
             claimed_at: self.entry.rank_inputs.stamp.wall(),
+            ballot: self.entry.rank_inputs.ballot,
             crashes: self.entry.crashes,
             released,
             has_rival: released == DeletionReason::LostConflict,
@@ -117,6 +118,7 @@ pub(crate) struct DeletedClaim {
     pub(crate) takeovers: u32,
     pub(crate) moves: u64,
     claimed_at: WallTime,
+    ballot: Option<u64>,
     crashes: u32,
     pub(crate) released: DeletionReason,
     /// Whether an earlier claim has outlived this one, as after a network partition.
@@ -386,8 +388,8 @@ impl Child {
         };
         // While this node was cut off, another one can have run the child, and now moves it back.
         // That claim is deleted before this node sees it, so only its state tells of the move.
-        let has_run_since =
-            || self.open_handovers().any(|it| last.claimed_at < it.entry.stamp.wall());
+        // Ballots order the processes of an exclusive child, however wrong the clocks are.
+        let has_run_since = || self.open_handovers().any(|it| last.ballot < it.entry.ballot);
         let is_lost = last.released == DeletionReason::NodeLost
             || last.released == DeletionReason::LeaseExpired && !has_run_since();
         if is_lost || self.has_lost_state() {
@@ -737,6 +739,7 @@ impl Child {
             takeovers: 0,
             moves: 0,
             claimed_at: lost.entry.stamp.wall(),
+            ballot: lost.entry.ballot,
             crashes: 0,
             released: DeletionReason::Moved,
             has_rival: false,
