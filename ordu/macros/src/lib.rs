@@ -63,6 +63,7 @@ fn attribute(flavor: Flavor, options: TokenStream, item: TokenStream) -> TokenSt
         let actor = parse::actor(flavor, options.into(), block);
         if let Ok(actor) = &actor {
             byte_lists::warn(actor, block);
+            parse::allow_let_else(actor, block);
         }
         parse::remove_own_attributes(block);
         actor

@@ -189,9 +189,7 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
             }
             Err(error) => return Err(error),
         };
-        let is_method = matches!(next.role, Role::Method(_) | Role::Reply(_));
-        let returns_option = argument_of("Option", &next.output).is_some();
-        if flavor == Flavor::Entity && is_method && !next.only_reads && returns_option {
+        if commits_on_none(flavor, &next) {
             mistakes.extend(early_exit::check(&mut item.clone()).err());
         }
         let collides = |earlier: &&Function| {
@@ -212,6 +210,29 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
         functions.push(next);
     }
     Ok(Actor { flavor, ty, name, options, functions, mistakes })
+}
+
+/// Returns whether the rule of [`early_exit`] applies to `function`.
+fn commits_on_none(flavor: Flavor, function: &Function) -> bool {
+    flavor == Flavor::Entity
+        && matches!(function.role, Role::Method(_) | Role::Reply(_))
+        && !function.only_reads
+        && argument_of("Option", &function.output).is_some()
+}
+
+/// Keeps clippy from asking for the `?` that [`early_exit`] forbids.
+pub(crate) fn allow_let_else(actor: &Actor, block: &mut ItemImpl) {
+    for function in
+        actor.functions.iter().filter(|function| commits_on_none(actor.flavor, function))
+    {
+        for item in &mut block.items {
+            if let ImplItem::Fn(method) = item
+                && method.sig.ident == function.name
+            {
+                method.attrs.push(syn::parse_quote!(#[allow(clippy::question_mark)]));
+            }
+        }
+    }
 }
 
 fn check_role(flavor: Flavor, role: &Role, name: &Ident) -> Result<()> {

@@ -94,12 +94,13 @@ impl Holder {
     /// Reads the first value, and writes or appends a copy.
     async fn touch(&mut self, place: Place) -> Option<Value> {
         let value = match place {
-            Place::State | Place::Field | Place::SavedReply => self.field.clone()?,
-            Place::List => self.list.first()?.clone(),
-            Place::Entry => self.map.get(&0).await?,
-            Place::Log => self.log.read(None, 1).await.unwrap().pop()?.1,
-            Place::Key => self.keys.iter().next().await?.0,
+            Place::State | Place::Field | Place::SavedReply => self.field.clone(),
+            Place::List => self.list.first().cloned(),
+            Place::Entry => self.map.get(&0).await,
+            Place::Log => self.log.read(None, 1).await.unwrap().pop().map(|(_, value)| value),
+            Place::Key => self.keys.iter().next().await.map(|(key, _)| key),
         };
+        let Some(value) = value else { return None };
         self.writes += 1;
         self.put(place, value.clone()).await;
         assert!(self.keys.len() <= 1, "one key has two entries");

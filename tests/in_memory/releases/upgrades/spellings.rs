@@ -154,7 +154,7 @@ release! {
     Customer { card: Option<Secret> }
 
     fn set_card(&mut self, card: Secret) -> Option<u64> {
-        Some(self.card.replace(card)?.0)
+        self.card.replace(card).map(|old| old.0)
     }
 }
 
