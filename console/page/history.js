@@ -54,7 +54,7 @@ function cause({ sort, name, entity, idempotency_key: key }) {
   const role = name ? `job ${name}` : sort === "reply" ? "reply" : "message";
   const named = sort === "caller" && !name ? "the application's code" : `${sort} ${name ?? ""}`;
   const text = entity ? html`${role} of ${entityLink(entity)}` : named.trim();
-  const label = sort === "operator" ? "run or key" : "idempotency key";
+  const label = sort === "operator" ? "run or key" : "key";
   return key ? html`${text}, <span class="quiet">${label}</span> <code>${key}</code>` : text;
 }
 

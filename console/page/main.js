@@ -32,6 +32,10 @@ function sheet() {
 }
 
 onChange(() => {
+  // The page of an entity is about that entity alone, until the user searches or selects.
+  const isEntity = showsSheet() && Boolean(state.sheet.key);
+  document.body.classList.toggle("entity", isEntity);
+  document.body.classList.toggle("alone", isEntity && !state.selected && !state.query.trim());
   const parts = state.cluster ? { legend, panel, sheet, timeline } : {};
   const focused = document.activeElement;
   for (const [id, part] of Object.entries({ header, health, ...parts })) {

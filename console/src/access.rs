@@ -19,7 +19,8 @@ pub enum AccessLevel {
     /// key or quote an error. This suits Prometheus and dashboards.
     Monitor,
     /// Like `Monitor`, and also list, read and export entities and their histories, which often
-    /// hold personal data.
+    /// hold personal data. Values that are marked with `redact` or as `Redacted` stay
+    /// hidden. This suits support.
     Read,
     /// Call the methods and subscribe to the logs that have `#[ordu(expose)]`, for any key, but
     /// nothing else. This suits a web tier or a script.

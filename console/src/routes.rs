@@ -168,7 +168,7 @@ async fn plan(State(live): Shared, uri: Uri) -> HttpResult {
 async fn action(State(live): Shared, Extension(holder): Granted, request: Request) -> HttpResult {
     let action = body(request).await?;
     tracing::info!(?action, by = &*holder.name, "the console has received an action");
-    Ok(json(&live.act(action).await?))
+    Ok(json(&live.act(action, &holder.name).await?))
 }
 
 async fn unknown_route() -> ApiError {

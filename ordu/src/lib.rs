@@ -488,21 +488,24 @@ pub use ordu_macros::child;
 ///
 /// Each run of a method is a transaction. If the method returns `Err`, also through a type alias,
 /// its changes are rolled back, and the caller gets that error as the reply. Any other reply
-/// commits. [`Turn::commit_on_error`] keeps the changes despite an error. Since a `None` commits,
-/// a `?` on an `Option` does not compile after code that mentions `self` or the `Turn`. Its own
-/// operand is trusted, so `self.queue.pop().filter(..)?` can still commit a removal.
+/// commits. [`Turn::commit_on_error`] keeps the changes despite an error. A `None` commits too, so
+/// a method that can write and returns an `Option` must spell out each `return None`, and cannot
+/// use `?`. In a debug build, a method that only reads fails if it has changed the state anyway,
+/// for example through a `Mutex`.
 ///
 /// | option | meaning |
 /// |---|---|
 /// | `kind = "cart"` | The [name of the type](Actor::KIND) in the store. Required. |
 /// | `env = Shop` | The type of the [environment](Turn::env). Default: `()`. |
 /// | `history`, `history = 500` | Keeps a [history](admin::history) of 100 or 500 entries. |
-/// | `redact = ["card"]` | The history leaves out the values of these top-level fields. |
+/// | `redact = ["card"]` | Hides these top-level fields from the history and from support. |
 /// | `version`, `oldest`, `removed` | The [earlier forms](#versions) of the state. |
 ///
-/// `#[ordu(redact)]` on a parameter leaves its value out of the history. `#[ordu(expose)]` on a
-/// method or a log lets [clients](admin::EntityAdmin::client) of the console use it, such as a web
-/// tier with a `Call` token. Operators can also call each method with `pub` or `pub(..)`.
+/// `#[ordu(redact)]` does the same for a parameter, and [`Redacted`] for any value.
+///
+/// `#[ordu(expose)]` on a method or a log lets [clients](admin::EntityAdmin::client) of the console
+/// use it, such as a web tier with a `Call` token. Operators can also call each method with `pub`
+/// or `pub(..)`.
 ///
 /// These functions are hooks rather than messages. All are optional.
 ///
@@ -605,6 +608,8 @@ pub use crate::entity::collections;
 #[doc(inline)]
 #[cfg(feature = "entities")]
 pub use crate::entity::collections::{Log, Map, Position};
+#[cfg(feature = "entities")]
+pub use crate::entity::redaction::marker::Redacted;
 pub use crate::node::Node;
 pub use crate::process::context::{Clock, Context, Timer};
 pub use crate::process::handle::Handle;

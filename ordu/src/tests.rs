@@ -13,8 +13,8 @@ use ordu_core::{Blob, CallFailure, ChildSpec, Name, Restart, WallTime};
 use ordu_fixtures::golden::{Samples, assert_golden, read_golden};
 use ordu_shards::{
     Action, AttemptId, ClockReading, Control, EncodedCall, EntityCallId, EntityName, EntityRecord,
-    JobAttempt, JobId, JobReport, NewStep, Principal, Queue, Repair, Repeat, Request, Response,
-    RollbackCause, StepWork, Timer,
+    FinalError, JobAttempt, JobEnd, JobId, JobReport, NewStep, Principal, Queue, Repair, Repeat,
+    Request, Rerun, Response, RollbackCause, StepWork, Timer,
 };
 use serde::{Deserialize, Serialize};
 
@@ -146,10 +146,17 @@ fn requests_to_shards_match_their_golden_file() {
         ignores_error: false,
     };
     let step = |work| {
-        Action::Step(NewStep { job: JobId::new(1, 2), number: 3, name: "pay".into(), work }.into())
+        let (job, within) = (JobId::new(1, 2), Some("settle".into()));
+        let step = NewStep { job, number: 3, name: "pay".into(), work, position: Some(4), within };
+        Action::Step(step.into())
     };
     let receiver = EntityName { kind: "jar".into(), key: Key::new("7") };
-    let steps = [StepWork::Done("sum".into()), StepWork::Write(receiver, stored.clone())].map(step);
+    let steps = [
+        StepWork::Done("sum".into()),
+        StepWork::Write(receiver, stored.clone()),
+        StepWork::Sleep("end".into()),
+    ]
+    .map(step);
     let actions = [
         call,
         Action::Exists,
@@ -159,6 +166,7 @@ fn requests_to_shards_match_their_golden_file() {
         Action::Send { call: stored, idempotency_key: None },
         Action::SetPaused(true),
         Action::Repair("row".into(), Repair::Discard),
+        Action::Repair("row".into(), Repair::Correct { message: "new".into(), record: "n".into() }),
     ];
     let reports = [
         JobReport::Running,
@@ -170,6 +178,11 @@ fn requests_to_shards_match_their_golden_file() {
         JobReport::Broken("why".into()),
         JobReport::Postponed(Duration::from_secs(5), "why".into()),
         JobReport::Obsolete,
+        JobReport::FinishedWithError("why".into()),
+        JobReport::GaveUp(Box::new(FinalError {
+            cause: JobEnd::Deadline,
+            rerun: Rerun::Steps(vec![3]),
+        })),
     ];
     let reports = reports.map(|report| Action::Report(attempt.clone(), report));
     let others = [

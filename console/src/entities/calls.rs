@@ -43,10 +43,10 @@ pub(super) async fn call(
     let work = async |admin: EntityAdmin| {
         let call = read_call(method, request).await?;
         let method = &call.method;
-        Ok::<_, ApiError>(match run {
+        Ok::<_, ApiError>(match &run {
             Some(run) => (
                 format!("made sure that the run {run} has called {method} of"),
-                admin.call_in_run(&run, key.clone(), &call).await?,
+                admin.call_in_run(run, key.clone(), &call).await?,
             ),
             None => {
                 let reply = admin.call(key.clone(), &call, idempotency_key).await?;
@@ -55,7 +55,11 @@ pub(super) async fn call(
         })
     };
     let (text, reply) = if holder.access == AccessLevel::Operator {
-        gateway.change(&holder, Some(kind))?.run(&operation, Some(key), work).await?
+        gateway
+            .change(&holder, Some(kind))?
+            .in_run(run.clone())
+            .run(&operation, Some(key), work)
+            .await?
     } else {
         let _permit = gateway.admit_call()?;
         let (done, reply) = work(gateway.admin_for(&holder, &kind)).await?;

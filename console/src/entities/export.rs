@@ -2,6 +2,7 @@
 
 use std::mem;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use ordu::Name;
@@ -9,6 +10,7 @@ use ordu::admin::{CallRole, EntityAdmin, EntityFilter, StoredCall, StoredEntity,
 use ordu::internal::admin::{EntrySelection, StoredCollection};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::access::Granted;
 use crate::convert::text::key_text;
 use crate::entities::gateway::SharedGateway;
 use crate::entities::lines::{LineWriter, encode, respond};
@@ -28,11 +30,15 @@ const ENTITIES_AT_ONCE: usize = 32;
 const ATTEMPTS: usize = 10;
 const HELD_BYTES_MAX: usize = 8 << 20;
 
-pub(super) async fn export(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+pub(super) async fn export(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    uri: Uri,
+) -> HttpResult {
     let [kind, _, since, before] =
         parameters(&uri, ["kind", "where", "changed_since", "changed_before"])?;
     let filter = filter_of(&uri, since, before)?;
-    let admin = gateway.reader(kind).await?;
+    let admin = gateway.reader(&holder, kind).await?;
     let permit = gateway.open_stream()?;
     Ok(respond(|writer| {
         Export { admin, writer, held: Vec::new(), has_begun: false, entities: 0, failed: 0 }

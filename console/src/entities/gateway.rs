@@ -14,6 +14,7 @@ use crate::http::bad_request;
 use crate::live::Live;
 use crate::live::entities::kind_names;
 use crate::model::{ApiError, ErrorCode};
+use crate::timeline::OperatorAction;
 
 /// How many exports and followed logs run at once.
 const STREAMS_MAX: usize = 16;
@@ -47,6 +48,8 @@ pub(super) struct Change<A = EntityAdmin> {
     admin: A,
     kind: Option<String>,
     by: Arc<str>,
+    /// The name of the repair run that this change is a part of.
+    run: Option<String>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -67,25 +70,32 @@ impl Gateway {
         self.allows_private_timers
     }
 
-    /// Also serves a kind that no member has, if the store has an entity of it.
-    pub(super) async fn reader(&self, kind: Option<String>) -> Result<EntityAdmin, ApiError> {
+    /// Also serves a kind that no member has, if the store has an entity of it. Only an
+    /// operator gets its secrets.
+    pub(super) async fn reader(
+        &self,
+        holder: &Holder,
+        kind: Option<String>,
+    ) -> Result<EntityAdmin, ApiError> {
         let admin = self.live.node().admin().entities(&required(kind, "kind")?);
+        let admin = if holder.access == AccessLevel::Operator { admin } else { admin.redacting() };
         if admin.is_in_use() || !admin.keys(None, 1).await?.is_empty() {
             return Ok(admin);
         }
         Err(unknown_kind(&admin))
     }
 
-    /// Returns a reader for each kind that a member has.
+    /// Returns a reader without secrets for each kind that a member has.
     pub(super) fn readers(&self) -> Vec<EntityAdmin> {
         let node = self.live.node();
-        kind_names(node).iter().map(|kind| node.admin().entities(kind)).collect()
+        kind_names(node).iter().map(|kind| node.admin().entities(kind).redacting()).collect()
     }
 
     pub(super) fn change(&self, holder: &Holder, kind: Option<String>) -> Result<Change, ApiError> {
         let Change { live, by, _permit, .. } = self.change_all_kinds(holder)?;
         let kind = required(kind, "kind")?;
-        Ok(Change { live, admin: self.admin_for(holder, &kind), kind: Some(kind), by, _permit })
+        let admin = self.admin_for(holder, &kind);
+        Ok(Change { live, admin, kind: Some(kind), by, run: None, _permit })
     }
 
     /// Returns what acts in the name of `holder`, and calls only the methods that it may.
@@ -106,7 +116,7 @@ impl Gateway {
                 format!("{CHANGES_MAX} changes are running; retry"),
             )
         })?;
-        Ok(Change { live, admin, kind: None, by: Arc::clone(&holder.name), _permit })
+        Ok(Change { live, admin, kind: None, by: Arc::clone(&holder.name), run: None, _permit })
     }
 
     pub(super) fn admit_call(&self) -> Result<SemaphorePermit<'_>, ApiError> {
@@ -145,6 +155,10 @@ impl Change {
         &self.admin
     }
 
+    pub(super) fn in_run(self, run: Option<String>) -> Self {
+        Self { run, ..self }
+    }
+
     /// Fails unless a member has the kind.
     pub(super) fn check_in_use(&self) -> Result<(), ApiError> {
         if self.admin.is_in_use() { Ok(()) } else { Err(unknown_kind(&self.admin)) }
@@ -163,6 +177,7 @@ impl<A> Change<A> {
         work: impl FnOnce(A) -> F,
     ) -> Result<(String, T), ApiError> {
         let mut audit = Audit::begin(&self.live, &self.by, self.kind.as_deref(), operation, key);
+        audit.run = self.run.as_deref();
         let result = work(self.admin).await;
         audit.end(result.as_ref().map(|(done, _)| &**done));
         result.map(|(done, result)| (format!("{done} {}", audit.subject()), result))
@@ -176,6 +191,7 @@ struct Audit<'a> {
     kind: Option<&'a str>,
     operation: &'a str,
     key: Option<String>,
+    run: Option<&'a str>,
     has_ended: bool,
 }
 
@@ -188,7 +204,7 @@ impl<'a> Audit<'a> {
         key: Option<&Name>,
     ) -> Self {
         let key = key.map(|key| key_text(key.as_bytes()));
-        let audit = Self { live, by, kind, operation, key, has_ended: false };
+        let audit = Self { live, by, kind, operation, key, run: None, has_ended: false };
         audit.log("an operator begins a change", None);
         audit
     }
@@ -200,12 +216,20 @@ impl<'a> Audit<'a> {
             Ok(done) => {
                 let action = format!("{done} {}", self.subject());
                 self.log("the change is made", Some(&action));
-                self.live.note_action(action);
+                self.note(action, "calls");
             }
             Err(error) if error.code == ErrorCode::TimedOut || self.key.is_none() => return,
             Err(error) => self.log("the change is refused", Some(&format!("{:?}", error.code))),
         }
         self.has_ended = true;
+    }
+
+    /// A run can call thousands of entities, so the timeline only counts its `calls`.
+    fn note(&self, text: String, calls: &str) {
+        let Self { by, kind, .. } = self;
+        let run = self.run.zip(*kind);
+        let series = run.map(|(run, kind)| format!("{calls} of {kind} in {by}'s repair run {run}"));
+        self.live.note_action(OperatorAction { by: (*by).to_owned(), text, series });
     }
 
     fn subject(&self) -> String {
@@ -228,7 +252,7 @@ impl Drop for Audit<'_> {
             self.log("the change was interrupted, and may have had an effect", None);
             let text =
                 format!("may have changed {}: {} was interrupted", self.subject(), self.operation);
-            self.live.note_action(text);
+            self.note(text, "interrupted calls");
         }
     }
 }

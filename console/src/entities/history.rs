@@ -1,10 +1,12 @@
 //! The route that shows the history of an entity.
 
+use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use ordu::JobId;
 use ordu::admin::history::{self, Event, Value};
 
+use crate::access::Granted;
 use crate::entities::gateway::{SharedGateway, key_of};
 use crate::entities::reads::{PAGE_DEFAULT, PAGE_MAX};
 use crate::http::{HttpResult, bad_request, json, limit_of, parameters};
@@ -13,12 +15,16 @@ use crate::model::{
     Cause, Change, EndedJob, History, HistoryEntry, Json, Step, StepState, TurnAction,
 };
 
-pub(super) async fn history(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+pub(super) async fn history(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    uri: Uri,
+) -> HttpResult {
     let [kind, key, before, limit] = parameters(&uri, ["kind", "key", "before", "limit"])?;
     let before = before.map(|number| number.parse::<u64>()).transpose();
     let before = before.map_err(|_| bad_request("before must be the number of an entry"))?;
     let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
-    let entries = gateway.reader(kind).await?.history(key_of(key)?, before, limit).await?;
+    let entries = gateway.reader(&holder, kind).await?.history(key_of(key)?, before, limit).await?;
     Ok(json(&History { entries: entries.into_iter().map(entry).collect() }))
 }
 

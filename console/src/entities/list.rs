@@ -1,23 +1,29 @@
 //! The route that lists the entities of a kind, and the filter that exports share with it.
 
+use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use ordu::WallTime;
 use ordu::admin::{EntityFilter, StoredEntity};
 
+use crate::access::Granted;
 use crate::convert::text::{key_text, parse_key};
 use crate::entities::gateway::SharedGateway;
 use crate::entities::reads::{PAGE_DEFAULT, PAGE_MAX};
 use crate::http::{HttpResult, bad_request, json, limit_of, parameters, repeated_parameter};
 use crate::model::{ApiError, Json, List, ListedEntity};
 
-pub(super) async fn list(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+pub(super) async fn list(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    uri: Uri,
+) -> HttpResult {
     let [kind, after, limit, _, since, before] =
         parameters(&uri, ["kind", "after", "limit", "where", "changed_since", "changed_before"])?;
     let filter = filter_of(&uri, since, before)?;
     let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
     let after = after.as_deref().map(parse_key).transpose()?;
-    let admin = gateway.reader(kind).await?;
+    let admin = gateway.reader(&holder, kind).await?;
     let _turn = gateway.wait_to_scan().await;
     let page = admin.list(&filter, after.as_ref(), limit).await?;
     Ok(json(&List {

@@ -50,10 +50,14 @@ pub(super) async fn kinds(
     Ok(json(&kinds))
 }
 
-pub(super) async fn backlog(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+pub(super) async fn backlog(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    uri: Uri,
+) -> HttpResult {
     let [kind, limit] = parameters(&uri, ["kind", "limit"])?;
     let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
-    let admin = gateway.reader(kind).await?;
+    let admin = gateway.reader(&holder, kind).await?;
     let (messages, jobs) =
         tokio::try_join!(admin.backlog(BacklogQueue::Messages), admin.backlog(BacklogQueue::Jobs))?;
     let shown = |(key, count): &(Name, usize)| (key_text(key.as_bytes()), *count);
@@ -75,10 +79,14 @@ pub(super) async fn find(State(gateway): SharedGateway, uri: Uri) -> HttpResult 
     Ok(json(&Vec::from_iter(found.map(|(admin, _)| admin.kind()))))
 }
 
-pub(super) async fn entity(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+pub(super) async fn entity(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    uri: Uri,
+) -> HttpResult {
     let [kind, key] = parameters(&uri, ["kind", "key"])?;
     let key = key_of(key)?;
-    let admin = gateway.reader(kind).await?;
+    let admin = gateway.reader(&holder, kind).await?;
     let quick = admin.clone().timeout(OWNER_TIMEOUT);
     let locate = OptionFuture::from(admin.is_in_use().then(|| quick.locate(key.clone())));
     let (entity, location) = tokio::join!(admin.read(key.clone()), locate);
@@ -110,12 +118,16 @@ pub(super) async fn entity(State(gateway): SharedGateway, uri: Uri) -> HttpResul
 }
 
 /// Steps have a route of their own, because one job can hold megabytes of results.
-pub(super) async fn steps(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+pub(super) async fn steps(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    uri: Uri,
+) -> HttpResult {
     let [kind, key, id, last] = parameters(&uri, ["kind", "key", "id", "last"])?;
     let last = limit_of(last, PAGE_DEFAULT, STEPS_MAX)?;
     let key = key_of(key)?;
     let id = required(id, "id")?;
-    let admin = gateway.reader(kind).await?;
+    let admin = gateway.reader(&holder, kind).await?;
     let calls = admin.read(key.clone()).await?.calls;
     let job = calls.iter().find(|call| call.id == id && call.role == CallRole::Job);
     let job = job.and_then(|job| job.job_id);
@@ -129,14 +141,22 @@ pub(super) async fn steps(State(gateway): SharedGateway, uri: Uri) -> HttpResult
 }
 
 /// Returns the text for an editor. A parser in the client could reorder its fields.
-pub(super) async fn state(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+pub(super) async fn state(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    uri: Uri,
+) -> HttpResult {
     let [kind, key] = parameters(&uri, ["kind", "key"])?;
-    let state = read_state(&gateway.reader(kind).await?, &key_of(key)?).await?;
+    let state = read_state(&gateway.reader(&holder, kind).await?, &key_of(key)?).await?;
     let headers = [(CONTENT_TYPE, JSON.to_owned()), (ETAG, format!("\"{}\"", tag_of(&state)))];
     Ok((headers, format!("{:#}\n", Json::from_stored(state.value()))).into_response())
 }
 
-pub(super) async fn rows(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+pub(super) async fn rows(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    uri: Uri,
+) -> HttpResult {
     let [kind, key, path, after, limit, last] =
         parameters(&uri, ["kind", "key", "path", "after", "limit", "last"])?;
     let which = match (after.as_deref().map(from_hex), &last) {
@@ -146,7 +166,7 @@ pub(super) async fn rows(State(gateway): SharedGateway, uri: Uri) -> HttpResult 
         (Some(_), _) => return Err(bad_request("give `last`, or a page's `next` as `after`")),
     };
     let limit = limit_of(last.or(limit), PAGE_DEFAULT, PAGE_MAX)?;
-    let admin = gateway.reader(kind).await?;
+    let admin = gateway.reader(&holder, kind).await?;
     let key = key_of(key)?;
     let state = read_state(&admin, &key).await?;
     let collection = collection_at(&state, &required(path, "path")?)?;
@@ -158,11 +178,15 @@ pub(super) async fn rows(State(gateway): SharedGateway, uri: Uri) -> HttpResult 
     }))
 }
 
-pub(super) async fn follow(State(gateway): SharedGateway, uri: Uri) -> HttpResult {
+pub(super) async fn follow(
+    State(gateway): SharedGateway,
+    Extension(holder): Granted,
+    uri: Uri,
+) -> HttpResult {
     let [kind, key, path, after] = parameters(&uri, ["kind", "key", "path", "after"])?;
     let after = after.map(|number| number.parse::<u64>()).transpose();
     let after = after.map_err(|_| bad_request("after must be the number of an entry"))?;
-    let admin = gateway.reader(kind).await?;
+    let admin = gateway.reader(&holder, kind).await?;
     let key = key_of(key)?;
     let log = collection_at(&read_state(&admin, &key).await?, &required(path, "path")?)?;
     let numbers = log.numbers().ok_or_else(|| bad_request("only a log can be followed"))?;

@@ -93,7 +93,7 @@ pub(super) fn step(job: JobId, step: &StoredStep) -> Step {
         Some(Err(error)) => (StepState::Failed, error),
     };
     let receiver = step.receiver.as_ref().map(entity_name);
-    let key = receiver.is_none().then(|| job.step_key(&step.name).to_string());
+    let key = (receiver.is_none() && !step.is_sleep).then(|| job.step_key(&step.name).to_string());
     Step { name: step.name.clone(), state, receiver, key, result }
 }
 

@@ -30,6 +30,7 @@ use crate::model::{
     Plan, Snapshot,
 };
 use crate::prometheus;
+use crate::timeline::OperatorAction;
 
 /// The shortest and the longest interval between two comparisons of the children without a page.
 const RECORD_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,16 +94,16 @@ impl Live {
     }
 
     /// Shows in the timeline what an operator has done.
-    pub(crate) fn note_action(self: &Arc<Self>, text: String) {
+    pub(crate) fn note_action(self: &Arc<Self>, action: OperatorAction) {
         let live = Arc::clone(self);
         // A destructor can call this after the end of the runtime.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { live.record_action(&text).await });
+            runtime.spawn(async move { live.record_action(action).await });
         }
     }
 
-    async fn record_action(&self, text: &str) {
-        self.recording.lock().await.note_action(text);
+    async fn record_action(&self, action: OperatorAction) {
+        self.recording.lock().await.note_action(action);
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -296,9 +297,10 @@ impl Live {
         .await?
     }
 
-    pub(crate) async fn act(&self, action: Action) -> Result<Outcome, ApiError> {
+    pub(crate) async fn act(&self, action: Action, by: &str) -> Result<Outcome, ApiError> {
         let outcome = self.carry_out(action).await?;
-        self.record_action(&outcome.text).await;
+        let (by, text) = (by.to_owned(), outcome.text.clone());
+        self.record_action(OperatorAction { by, text, series: None }).await;
         Ok(outcome)
     }
 

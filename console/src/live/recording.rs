@@ -11,7 +11,7 @@ use ordu_core::Scope;
 use crate::convert::text::millis;
 use crate::convert::{ChildTable, Facts, ScopeNames, SeenChildren, seen_children};
 use crate::model::{ApiError, ErrorCode, Severity, Snapshot};
-use crate::timeline::Timeline;
+use crate::timeline::{OperatorAction, Timeline};
 
 /// How long the state machine may take to respond.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,9 +42,9 @@ impl Recording {
     }
 
     /// Records what an operator has done through this console.
-    pub(super) fn note_action(&mut self, text: &str) {
+    pub(super) fn note_action(&mut self, action: OperatorAction) {
         self.record_pending();
-        self.timeline.note(now_ms(), Severity::Info, "action", format!("an operator {text}"));
+        self.timeline.record_action(now_ms(), action);
     }
 
     /// Brings the timeline up to date. Reads the children only if the view has changed.

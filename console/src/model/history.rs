@@ -54,7 +54,7 @@ pub struct Cause {
     pub name: Option<String>,
     /// The sender of a message or a reply.
     pub entity: Option<EntityName>,
-    /// The idempotency key of the call, or the name of its repair run.
+    /// A short hash of the idempotency key of the call, or the name of its repair run.
     pub idempotency_key: Option<String>,
 }
 

@@ -34,6 +34,7 @@ const VERSION: i8 = b'V'.cast_signed();
 /// | a map with other keys than texts | `{"$map": [[1, "one"]]}` |
 /// | a `Versioned` value after its first version | `{"$version": [2, {"cents": 5}]}` |
 /// | `Some(None)`, `Some(())` | `{"$ext": [83, "01"]}` |
+/// | a secret that the token may not see | `{"$redacted": null}` |
 #[derive(Clone, Debug, PartialEq)]
 pub struct Json(Value);
 
@@ -103,12 +104,17 @@ fn cell(value: &Value) -> String {
         (Some(text), _) => text.to_owned(),
         (None, Some(1)) => "1 entry".to_owned(),
         (None, Some(length)) => format!("{length} entries"),
+        (None, None) if is_redacted(value) => "(redacted)".to_owned(),
         (None, None) => serde_json::to_string(&Shown(value)).unwrap_or_default(),
     };
     match text.char_indices().nth(CELL_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
     }
+}
+
+fn is_redacted(value: &Value) -> bool {
+    matches!(value.as_map().map(Vec::as_slice), Some([(key, _)]) if key.as_str() == Some("$redacted"))
 }
 
 /// Returns the number of entries if `value` stands for a map or a log.

@@ -21,6 +21,8 @@ const CHILD_EVENTS_MAX: usize = 32_768;
 const HISTORY_MAX: usize = 100;
 /// How long an entry accepts similar events.
 const GROUP_MS: u64 = 2_000;
+/// The kind of the events that operators cause.
+const ACTION: &str = "action";
 /// The maximum length of a text. Failures and refusals can contain text of any length.
 const TEXT_BYTES_MAX: usize = 512;
 
@@ -41,6 +43,16 @@ pub(crate) struct Timeline {
     recorded: u64,
     members: BTreeMap<NodeId, MemberView>,
     children: BTreeMap<ChildId, Track>,
+}
+
+/// What an operator has done through the console.
+pub(crate) struct OperatorAction {
+    /// The name of the token.
+    pub(crate) by: String,
+    /// A predicate, such as "restarted the child".
+    pub(crate) text: String,
+    /// Actions with the same series share one entry, in which this text follows their number.
+    pub(crate) series: Option<String>,
 }
 
 /// What the timeline remembers of a child.
@@ -65,7 +77,12 @@ impl Track {
 }
 
 impl Timeline {
-    /// Records an event that no node reports, such as an operator's action.
+    pub(crate) fn record_action(&mut self, time_ms: u64, action: OperatorAction) {
+        let occurrence = Occurrence::new(Severity::Info, format!("{} {}", action.by, action.text));
+        self.add(time_ms, ACTION, Occurrence { plural: action.series, ..occurrence });
+    }
+
+    /// Records an event that no node reports.
     pub(crate) fn note(&mut self, time_ms: u64, severity: Severity, kind: &str, text: String) {
         self.add(time_ms, kind, Occurrence::new(severity, text));
     }
@@ -196,9 +213,11 @@ impl Timeline {
             push_bounded(&mut self.child_events, (child, event.clone()), CHILD_EVENTS_MAX);
         }
         let plural = plural.map(shortened);
+        // A repair run can take hours.
+        let group_ms = if kind == ACTION { u64::MAX } else { GROUP_MS };
         let entries = self.entries.iter_mut().rev();
         let mut recent =
-            entries.take_while(|(earlier, _)| time_ms.abs_diff(earlier.time_ms) < GROUP_MS);
+            entries.take_while(|(earlier, _)| time_ms.abs_diff(earlier.time_ms) < group_ms);
         match recent.find(|(_, common)| plural.is_some() && *common == plural) {
             Some((entry, Some(common))) => {
                 entry.count += 1;

@@ -2,11 +2,13 @@
 
 use ordu::Turn;
 use ordu::store::MemoryStore;
+use ordu_console::model::Snapshot;
 use ordu_console::{AccessLevel, Console};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::{Cli, file_with};
 use crate::cluster::{builder, serve, started};
+use crate::http::Http;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Account {
@@ -98,6 +100,18 @@ async fn run_reports_each_failure_and_resumes_without_repeating_a_call() {
         assert!(errors.contains("2: ") && errors.contains("insufficient funds"), "{errors}");
         assert_eq!(support.text("keys account --where cents=90").await, "1\n");
     }
+
+    let snapshot = Http { url: operator.url.clone() };
+    let snapshot =
+        snapshot.send("GET", "api/snapshot", &["Authorization: Bearer token-of-support"], "").await;
+    let events = snapshot.json::<Snapshot>().events;
+    let texts = Vec::from_iter(
+        events.iter().filter(|event| event.kind == "action").map(|event| &event.text),
+    );
+    assert!(
+        texts.len() == 1 && texts[0].contains("calls of account in olga's repair run"),
+        "{texts:?}"
+    );
 
     // One bad line stops the run before its first call.
     let calls = r#"{"key":"1","arguments":{"cents":1}}

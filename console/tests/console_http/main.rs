@@ -12,6 +12,7 @@ mod http;
 mod rooms;
 #[cfg(all(feature = "cli", unix))]
 mod runbook;
+mod secrets;
 mod server;
 #[cfg(feature = "cli")]
 mod steps;

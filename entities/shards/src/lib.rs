@@ -155,7 +155,7 @@ pub use crate::shards::Shards;
 pub use crate::stored_calls::call::EncodedCall;
 pub use crate::stored_calls::entity_name::EntityName;
 pub use crate::stored_calls::job::{
-    AttemptId, JobAttempt, JobPolicy, JobReport, JobRun, JobVerdict, NewJob,
+    AttemptId, FinalError, JobAttempt, JobPolicy, JobReport, JobRun, JobVerdict, NewJob, Rerun,
 };
 pub use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
 pub use crate::stored_calls::message::{Argument, Delivery, Message};

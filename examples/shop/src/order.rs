@@ -89,10 +89,6 @@ impl Order {
         let stock = job.entity::<Stock>(&purchase.article);
         let reserved = stock.reserve(purchase.units).step("reserve").await;
         let cents = reserved.map_err(|error| error.map_final(|SoldOut| Status::SoldOut))?;
-        // Spare the customer a charge that would only be refunded.
-        if job.is_cancelled() {
-            return Err("the order is cancelled".into());
-        }
 
         job.handle().show_charging().every_attempt().await?;
         let charge = job.step("charge", |key| async move {

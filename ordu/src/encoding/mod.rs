@@ -47,7 +47,7 @@ use serde_path_to_error::Track;
 use crate::encoding::reader::ValueReader;
 use crate::encoding::scope::{Form, FormGuard};
 
-/// Limits the text of an error, which can quote the value.
+/// Limits the text of an error.
 const REASON_CHARS_MAX: usize = 400;
 
 /// A type that can be sent between nodes.
@@ -79,9 +79,23 @@ impl EncodingError {
     }
 
     fn named(type_name: &str, reason: impl fmt::Display) -> Self {
-        let reason: String = reason.to_string().chars().take(REASON_CHARS_MAX).collect();
+        let reason: String =
+            without_value(reason.to_string()).chars().take(REASON_CHARS_MAX).collect();
         Self(format!("type `{type_name}`: {reason}"))
     }
+}
+
+/// Serde quotes the value in an error such as `invalid type: string "4111", expected u64`. That
+/// value may be a secret, and the error goes to the log and the health report.
+fn without_value(mut reason: String) -> String {
+    let start = ["invalid type: ", "invalid value: "].iter().find_map(|words| reason.find(words));
+    let quote = start.and_then(|start| Some(start + reason[start..].find(['"', '`'])?));
+    if let Some((quote, end)) = quote.zip(reason.rfind(", expected"))
+        && quote < end
+    {
+        reason.replace_range(reason[..quote].trim_end().len()..end, "");
+    }
+    reason
 }
 
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, EncodingError> {

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `store`, `store_calls` | The trait `Store`, a store in memory, and calls with deadlines. |
 //! | `collections` | `Map` and `Log`. |
+//! | `redaction` | The marks of secrets, which the history and support do not get. |
 //! | `history` | The entries that record what has happened to an entity. |
 //! | `telemetry` | Gauges, rates, and stuck calls. |
 //! | `protocol` | The requests to shards, and their replies. |
@@ -87,6 +88,7 @@ mod layer;
 pub(crate) mod node_state;
 mod ownership;
 pub(crate) mod protocol;
+pub(crate) mod redaction;
 pub(crate) mod setup;
 pub mod store;
 mod store_calls;

@@ -7,6 +7,7 @@ use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::wire::PackedState;
 
 use crate::encoding::codec::Codec;
+use crate::encoding::field_names::written_names;
 use crate::encoding::loss::{Difference, Loss};
 use crate::encoding::preserved::{Origin, Preserved};
 use crate::encoding::scope::Form;
@@ -25,6 +26,7 @@ pub struct State<P: 'static> {
     encode: fn(Form, &P) -> Result<Vec<u8>, EncodingError>,
     decode: fn(&[u8]) -> Result<P, EncodingError>,
     codec: Codec,
+    pub(crate) written_names: fn(&P) -> Option<Vec<&'static str>>,
     pub(crate) merge: Option<fn(&mut P, P)>,
     versions: Versions<P>,
 }
@@ -41,6 +43,7 @@ impl<P: Actor> State<P> {
             encode: encode_as,
             decode,
             codec: Codec::of::<P>(),
+            written_names,
             merge: None,
             versions: Versions::only(P::VERSION),
         }
@@ -60,10 +63,6 @@ impl<P: Actor> State<P> {
     pub const fn with_versions(self, versions: Versions<P>) -> Self {
         assert!(versions.current() == P::VERSION, "each version needs exactly one conversion");
         Self { codec: self.codec.with_removed(versions.removed()), versions, ..self }
-    }
-
-    pub(crate) fn codec(&self) -> Codec {
-        self.codec
     }
 
     pub(crate) fn encode(&self, state: &P) -> Result<Vec<u8>, EncodingError> {

@@ -375,8 +375,8 @@ pub enum Problem {
     /// Timers, messages or jobs on this node keep failing, are paused because they kill their
     /// process, or are more than 10 s late, as in a backlog that keeps growing.
     #[error(
-        "stored calls are stuck ({count} in all{}): {first}; fix the cause, or repair the call {}",
-        backlog_text(*.backlog), .first.id
+        "stored calls are stuck ({count} in all{}): {first}; fix the cause, or repair {}",
+        backlog_text(*.backlog), repair_subject(.first)
     )]
     CallsStuck {
         /// The length of [`Admin::stuck_calls`](crate::admin::Admin::stuck_calls).
@@ -456,6 +456,14 @@ pub enum Problem {
         /// The members, sorted by name.
         nodes: Vec<NodeId>,
     },
+}
+
+/// The command line finds a timer or a job by its name. Other calls have only their ids.
+fn repair_subject(call: &StuckCall) -> String {
+    match call.role.as_str() {
+        "timer" | "job" => format!("the {}", call.role),
+        _ => format!("the call {}", call.id),
+    }
 }
 
 fn backlog_text(messages: usize) -> String {

@@ -1,5 +1,6 @@
 //! What a user's first tests of an entity show.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ordu::error::NotRunCause;
@@ -32,11 +33,11 @@ impl Share {
         (self.visits, cx.wall_time())
     }
 
-    /// The macro accepts each `?` here, because nothing can have changed before it.
+    /// Clippy must not ask for the `?` that the macro refuses.
     fn take_length(&mut self, text: Option<String>) -> Option<usize> {
-        let own = text?.find('x')?;
-        self.visits = self.visits.checked_sub(1)?;
-        Some(own)
+        let Some(text) = text else { return None };
+        self.visits += 1;
+        text.find('x')
     }
 }
 
@@ -81,4 +82,35 @@ async fn only_a_plain_read_can_be_stale() {
     ] {
         assert!(matches!(error, EntityError::NotRun(NotRunCause::Invalid { .. })), "{error}");
     }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Page {
+    views: AtomicU64,
+    #[serde(skip)]
+    cached_reads: AtomicU64,
+}
+
+#[ordu::entity(kind = "page")]
+impl Page {
+    fn view(&self) -> u64 {
+        self.views.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn views(&self) -> u64 {
+        self.cached_reads.fetch_add(1, Ordering::Relaxed);
+        self.views.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test(start_paused = true)]
+async fn read_that_changes_the_stored_state_is_refused_but_one_that_fills_a_cache_is_not() {
+    let page = ordu::test::entity_with::<Page>((), EntityConfig::new()).await;
+    let error = page.view().await.unwrap_err().to_string();
+    assert!(
+        error.contains("`view` takes `&self`") && error.contains("take `&mut self`"),
+        "{error}"
+    );
+    assert_eq!(page.views().await, Ok(0));
 }

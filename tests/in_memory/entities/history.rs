@@ -10,6 +10,8 @@ use ordu::{Entity, Job, JobOutcome, JobResult, Log, Node, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use crate::harness::pass;
+
 const MINUTE: Duration = Duration::from_secs(60);
 const SECRET: &str = "4111-1111";
 
@@ -99,7 +101,10 @@ async fn turn_records_its_arguments_and_changes_but_no_marked_value() {
     order.note("hi".into()).await.unwrap();
     let [placed, noted] = &history(&admin, "1").await[..] else { panic!("a retry is no turn") };
     assert_eq!(placed.event, turn("place"));
-    assert_eq!(placed.cause, Cause::Caller { name: None, idempotency_key: Some("cart 7".into()) });
+    assert_eq!(
+        placed.cause,
+        Cause::Caller { name: None, idempotency_key: Some("#1ba62758".into()) }
+    );
     assert_eq!(placed.arguments, [("cents".into(), whole(900)), ("card".into(), Value::Redacted)]);
     let card = field("card", Value::Redacted, Value::Redacted);
     assert_eq!(placed.changes, [field("cents", whole(0), whole(900)), card]);
@@ -281,4 +286,129 @@ async fn node_refuses_to_redact_a_name_that_is_not_stored() {
     let reason = std::error::Error::source(&error).unwrap().to_string();
     assert!(reason.contains(r#"stored as ["number"]"#), "{reason}");
     builder().entity::<next_release::Sparse>(()).start().await.unwrap();
+}
+
+mod customers {
+    use super::*;
+
+    #[derive(Default, Serialize, Deserialize)]
+    pub(super) struct Old {
+        card: String,
+        iban: String,
+    }
+
+    #[ordu::entity(kind = "order", history, redact = ["card", "iban"])]
+    impl Old {
+        pub(super) fn set(&mut self, #[ordu(redact)] number: String) {
+            *self = Self { card: number.clone(), iban: number };
+        }
+    }
+
+    /// Drops one secret, and keeps only the length of the other, under the same name.
+    #[derive(Default, Serialize, Deserialize)]
+    pub(super) struct New {
+        card: usize,
+        visits: u64,
+    }
+
+    #[ordu::entity(kind = "order", history, version = 2)]
+    impl New {
+        pub(super) fn visit(&mut self) {
+            self.visits += 1;
+        }
+    }
+
+    impl ordu::Upgrade for New {
+        type Previous = Old;
+
+        fn upgrade(previous: Old) -> Self {
+            Self { card: previous.card.len(), visits: 0 }
+        }
+
+        fn downgrade(&self) -> Option<Old> {
+            None
+        }
+    }
+
+    /// Skips its field while it is empty, and has a mark that names only its alias.
+    #[derive(Default, Serialize, Deserialize)]
+    pub(super) struct Aliased {
+        #[serde(default, alias = "card", skip_serializing_if = "Option::is_none")]
+        number: Option<String>,
+    }
+
+    #[ordu::entity(kind = "order", history, redact = ["card"])]
+    impl Aliased {}
+
+    #[derive(Default, Serialize, Deserialize)]
+    pub(super) struct Payout;
+
+    #[ordu::entity(kind = "order", history)]
+    impl Payout {
+        pub(super) fn begin(&mut self, to: String, cx: &mut Turn<Self>) {
+            cx.start_job("pay", cx.handle().pay(to, "1234".into()), None);
+        }
+
+        #[ordu(job)]
+        async fn pay(to: String, #[ordu(redact)] pin: String, _job: &Job<Self>) -> JobResult<()> {
+            if to == "alice" || pin.is_empty() { Err("no such account")? } else { Ok(()) }
+        }
+    }
+}
+
+fn has_secret(bytes: &[u8]) -> bool {
+    bytes.windows(SECRET.len()).any(|window| window == SECRET.as_bytes())
+}
+
+#[tokio::test(start_paused = true)]
+async fn secret_of_one_release_is_hidden_by_the_next() {
+    let store = MemoryStore::new();
+    let (old, _) = start::<customers::Old>(&store).await;
+    old.entity::<customers::Old>("1").set(SECRET.into()).await.unwrap();
+    old.abort().await;
+
+    let shown = async |admin: &EntityAdmin| {
+        let state = admin.read("1").await.unwrap().state.unwrap();
+        assert!(has_secret(state.value()));
+        let state = admin.clone().redacting().read("1").await.unwrap().state.unwrap();
+        rmp_serde::from_slice::<serde_json::Value>(state.value()).unwrap().to_string()
+    };
+    let (cardless, admin) = start::<next_release::Cardless>(&store).await;
+    assert_eq!(shown(&admin).await, r#"{"card":{"$redacted":null},"iban":{"$redacted":null}}"#);
+    cardless.abort().await;
+    let without_code =
+        Network::new().node("a").store(store.clone()).shards(2).start().await.unwrap();
+    assert_eq!(shown(&without_code.admin().entities("order")).await, r#"{"$redacted":null}"#);
+    without_code.abort().await;
+
+    let (node, admin) = start::<customers::New>(&store).await;
+    assert_eq!(shown(&admin).await, format!(r#"{{"card":{},"visits":0}}"#, SECRET.len()));
+    node.entity::<customers::New>("1").visit().await.unwrap();
+    let entries = history(&admin, "1").await;
+    assert_eq!(entries[1].changes, [field("visits", whole(0), whole(1))]);
+    assert!(!has_secret(&rmp_serde::to_vec(&entries).unwrap()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn mark_that_names_the_alias_of_a_skipped_field_is_refused() {
+    let builder = Network::new().node("a").store(MemoryStore::new());
+    let error = builder.entity::<customers::Aliased>(()).start().await.unwrap_err();
+    let reason = std::error::Error::source(&error).unwrap().to_string();
+    assert!(reason.contains(r#"stored as ["number"]"#), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_has_the_arguments_of_a_correction() {
+    let (node, admin) = start::<customers::Payout>(&MemoryStore::new()).await;
+    node.entity::<customers::Payout>("7").begin("alice".into()).await.unwrap();
+    pass(2).await;
+    let job = admin.read("7").await.unwrap().calls.remove(0);
+    let arguments = serde_json::json!({"pin": SECRET, "to": "oscar"});
+    let arguments = rmp_serde::to_vec(&arguments).unwrap().into();
+    assert_eq!(admin.correct_call("7", &job.id, arguments).await, Ok(true));
+    pass(5).await;
+
+    let entries = history(&admin, "7").await;
+    let entry = entries.iter().find(|entry| matches!(entry.event, Event::Corrected(_))).unwrap();
+    assert_eq!(entry.arguments, [("pin".into(), Value::Redacted), ("to".into(), whole("oscar"))]);
 }

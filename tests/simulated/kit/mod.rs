@@ -9,6 +9,7 @@ mod orders;
 mod ordinary;
 mod reports;
 mod rooms;
+mod sagas;
 mod scripts;
 
 use std::collections::{BTreeSet, HashSet};

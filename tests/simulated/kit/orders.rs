@@ -65,7 +65,7 @@ impl Order {
     async fn charge(seconds: u32, job: &Job<Self>) -> JobResult<()> {
         job.handle().count_attempt().every_attempt().await?;
         assert!(job.handle().forge().every_attempt().await?.is_err());
-        job.sleep(seconds * SECOND).await;
+        job.delay(seconds * SECOND).await;
         job.env().lock().expect("no job panics").insert(job.key().to_text());
         job.entity::<Stock>("all").deliver().step("deliver").await?;
         Ok(())

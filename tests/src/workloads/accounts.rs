@@ -135,7 +135,7 @@ impl Account {
     #[ordu(job)]
     async fn clear(id: u64, job: &Job<Self>) -> JobResult<u64, u64> {
         job.env().record(Event::Began(id));
-        job.sleep(Duration::from_millis(id % 3_001)).await;
+        job.delay(Duration::from_millis(id % 3_001)).await;
         if id.is_multiple_of(2) {
             job.handle().endorse(id).every_attempt().await?;
         }

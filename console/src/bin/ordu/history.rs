@@ -116,7 +116,7 @@ fn cause(Cause { sort, name, entity, idempotency_key, .. }: &Cause) -> String {
         (None, None | Some("")) => sort.clone(),
         (None, Some(name)) => format!("{sort} {name}"),
     };
-    let label = if sort == "operator" { "run or key" } else { "idempotency key" };
+    let label = if sort == "operator" { "run or key" } else { "key" };
     text + &String::from_iter(idempotency_key.iter().map(|key| format!(", {label} {key}")))
 }
 

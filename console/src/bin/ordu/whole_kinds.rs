@@ -28,6 +28,7 @@ impl Run<'_> {
         let mut entities = 0;
         let mut busy = 0;
         let mut failed = 0;
+        let mut has_gaps = false;
         self.client.stream("export", &self.filtered_kind(), None, |line, text| {
             if let Line::Entity(entity) = line {
                 entities += 1;
@@ -37,12 +38,17 @@ impl Run<'_> {
                 failed += 1;
                 progress.say(&format!("{key}: {reason}"));
             }
+            has_gaps |= String::from_utf8_lossy(text).contains(r#"{"$redacted":null}"#);
             Ok(output.write_all(text)?)
         })?;
         output.flush()?;
         if 0 < busy {
             progress
                 .say(&format!("{busy} with jobs, messages or asks, which an export cannot carry"));
+        }
+        if has_gaps {
+            progress
+                .say("secrets are redacted, so this is no backup; use an `Operator` token for one");
         }
         if 0 < failed {
             return Err(Failure::Unmet(format!("the export lacks {failed} of the entities")));

@@ -106,10 +106,16 @@ pub enum Action {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Repair {
     /// Ends a backoff or a pause, and drops a running attempt of a job. The attempts count from
-    /// zero again. A job keeps its id, and a timer never fires early.
+    /// zero again. A job keeps its id, and a timer never fires early. A job that has failed for
+    /// good follows its [`Rerun`](crate::Rerun).
     Restart,
     /// Like `Restart`, with another encoded method and arguments.
-    Correct(Blob),
+    Correct {
+        /// The new [message](EncodedCall::message).
+        message: Blob,
+        /// What the history keeps of it. The arguments themselves can be large or confidential.
+        record: Blob,
+    },
     /// Removes the call. A job is cancelled instead, so that its entity learns the outcome. If a
     /// message was an `ask`, that `ask` is paused on the entity that waits for the reply. A second
     /// discard of a job ends its wait for the replies to its writes.
@@ -125,10 +131,10 @@ impl Action {
                 Some((message, idempotency_key.as_ref()))
             }
             Self::Edit(bytes)
-            | Self::Report(_, JobReport::Finished(bytes))
-            | Self::Repair(_, Repair::Correct(bytes)) => Some((bytes, None)),
+            | Self::Report(_, JobReport::Finished(bytes) | JobReport::FinishedWithError(bytes))
+            | Self::Repair(_, Repair::Correct { message: bytes, .. }) => Some((bytes, None)),
             Self::Step(step) => match &step.work {
-                StepWork::Done(result) => Some((result, None)),
+                StepWork::Done(result) | StepWork::Sleep(result) => Some((result, None)),
                 StepWork::Write(_, call) => Some((&call.message, None)),
             },
             Self::Exists

@@ -406,6 +406,7 @@ impl<S: Shell> ShardEpoch<S> {
             work,
             value: activation.begin_turn(),
             state: activation.record().state().cloned(),
+            is_redacted: activation.record().is_redacted(),
             epoch,
             generation: activation.record().generation(),
             cause,

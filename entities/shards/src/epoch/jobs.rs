@@ -18,7 +18,9 @@ use crate::rollback::RollbackCause;
 use crate::rows::{DEADLINES, ENTRY_KEY_BYTES_MAX, EntityGeneration, JOBS, with_tag};
 use crate::store::{Due, DueRow, Key, Row};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
-use crate::stored_calls::job::{JobAttempt, JobReport, JobRun, JobVerdict, NewJob};
+use crate::stored_calls::job::{
+    JobAttempt, JobPolicy, JobRemains, JobReport, JobRun, JobVerdict, NewJob, Returned,
+};
 use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
 use crate::stored_calls::message::{Argument, Exchange, MessageHeader};
 use crate::stored_calls::note::{EndedJob, NotedEvent};
@@ -118,7 +120,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
     pub(super) fn add_step(
         &mut self,
         attempt: &JobAttempt,
-        NewStep { job, number, name, work }: NewStep,
+        NewStep { job, number, name, work, position, within }: NewStep,
     ) -> Result<Response, String> {
         let is_current = |call: &CallRow| {
             call.verdict(attempt.id) != JobVerdict::Superseded && call.identity.job_id() == job
@@ -128,20 +130,26 @@ impl<S: Shell> Transaction<'_, '_, S> {
         };
         let row = step_row(job, number);
         if let Some(bytes) = self.pinned.get(&self.entity.key, &row) {
-            return Ok(Response::Reply(encode(&Step::decode(bytes)?.state).into()));
+            let stored = Step::decode(bytes)?;
+            let reply = Response::Reply(encode(&stored.state).into());
+            if stored.position.is_none() && position.is_some() {
+                self.write(row, Some(Step { position, ..stored }.encode()));
+            }
+            return Ok(reply);
         }
-        let step = match work {
+        let (is_sleep, state) = (matches!(work, StepWork::Sleep(_)), StepState::Waiting);
+        let mut step = Step { number, name, receiver: None, state, is_sleep, position, within };
+        match work {
             // Even a full store takes this, because the work would otherwise be repeated.
-            StepWork::Done(result) => {
-                Step { number, name, receiver: None, state: StepState::Finished(result) }
+            StepWork::Done(result) | StepWork::Sleep(result) => {
+                step.state = StepState::Finished(result);
             }
             StepWork::Write(..) if self.cx.store.is_full() => {
                 return Ok(Response::RolledBack(RollbackCause::StoreFull));
             }
             StepWork::Write(to, call) => {
-                let identity = before.identity.derive(("step", &name));
-                let step =
-                    Step { number, name, receiver: Some(to.clone()), state: StepState::Waiting };
+                let identity = before.identity.derive(("step", &step.name));
+                step.receiver = Some(to.clone());
                 let write = StepWrite { job_row: attempt.job.clone(), job, step: step.clone() };
                 let (generation, job_name) = EntityGeneration::split(&attempt.job);
                 let envelope = MessageHeader {
@@ -150,20 +158,25 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 };
                 self.mark_as_growth();
                 self.post_from(Some(job_name), to, identity, call, envelope);
-                step
             }
-        };
+        }
         self.write(row, Some(step.encode()));
         let mut call = before.clone();
-        call.add_step(&step);
+        call.add_step(&step, &self.entity);
         if call != before {
             self.put(&attempt.job, &call);
         }
         Ok(Response::Reply(encode(&step.state).into()))
     }
 
-    /// Stores the reply to a write in its step. `call` is now in the row of its job.
-    pub(super) fn finish_write(&mut self, write: StepWrite, call: Option<CallRow>) {
+    /// Stores the reply to a write in its step. `call` is now in the row of its job, and the entity
+    /// has this `generation`, unless its record is damaged.
+    pub(super) fn finish_write(
+        &mut self,
+        write: StepWrite,
+        call: Option<CallRow>,
+        generation: Option<EntityGeneration>,
+    ) {
         let StepWrite { job_row, job, step } = write;
         // A job that has returned a result did not wait, and its steps are gone.
         let call = call.filter(|call| call.identity.job_id() == job);
@@ -171,8 +184,11 @@ impl<S: Shell> Transaction<'_, '_, S> {
         if !call.job_mut().steps.end_wait(step.number) {
             return;
         }
-        if step.state == StepState::Dropped {
-            call.job_mut().end.get_or_insert(JobEnd::Cancelled);
+        let is_deleted = generation.is_some_and(|now| now != EntityGeneration::split(&job_row).0);
+        match step.state {
+            StepState::Dropped if is_deleted => call.job_mut().lose_entity(),
+            StepState::Dropped => drop(call.job_mut().end.get_or_insert(JobEnd::Cancelled)),
+            StepState::Waiting | StepState::Finished(_) => call.note_progress(),
         }
         self.write(step_row(job, step.number), Some(step.encode()));
         if let Some(run) = call.run() {
@@ -183,7 +199,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
 
     /// Writes a job after a change, and does all that follows from it: stops its attempt, begins
     /// the next one, or ends the job.
-    pub(super) fn settle_job(&mut self, row: &Blob, mut call: CallRow, result: Option<Blob>) {
+    pub(super) fn settle_job(&mut self, row: &Blob, mut call: CallRow, result: Option<Returned>) {
         let end = call.check_limits(self.cx.wall);
         let run = call.run();
         let job = call.job_mut();
@@ -222,16 +238,26 @@ impl<S: Shell> Transaction<'_, '_, S> {
     }
 
     /// Posts the outcome of a job, and makes room for its successor.
-    fn end_job(&mut self, row: &Blob, mut call: CallRow, outcome: Result<Blob, JobEnd>) {
+    fn end_job(&mut self, row: &Blob, mut call: CallRow, outcome: Result<Returned, JobEnd>) {
         let (identity, id) = (call.identity, call.identity.job_id());
         let job = call.job_mut();
         let (has_begun, step_bound) = (job.has_begun, job.steps.bound);
         let successor = job.successor.take();
-        let reply_to = job.reply_to.clone();
         let place = EntityGeneration::split(row);
-        // A job without a result keeps its steps, for its reply method or for an operator.
         let end = outcome.as_ref().err();
-        let leaves_steps = end.is_some_and(|end| reply_to.is_some() || *end != JobEnd::Cancelled);
+        let reply_to = job.reply_to.clone().filter(|_| end != Some(&JobEnd::EntityDeleted));
+        // Without the outcome, nobody but an operator would learn of a failure.
+        let is_kept = match end {
+            None | Some(JobEnd::Cancelled) => false,
+            Some(JobEnd::EntityDeleted) => job.may_need_repair(),
+            Some(_) => reply_to.is_none(),
+        };
+        let has_succeeded = outcome.as_ref().is_ok_and(|returned| !returned.is_error);
+        let remains = (reply_to.is_some() && !has_succeeded && job.may_need_repair()).then(|| {
+            let (name, method) = (given_name(row, id), call.call.method.clone());
+            Box::new(JobRemains { identity, name, method, attempts: call.attempts, step_bound })
+        });
+        let leaves_steps = is_kept || remains.is_some() || reply_to.is_some() && end.is_some();
         if self.cx.kind.keeps_history() {
             // A job that was kept after its failure ends again, and both notes share a queue.
             let name = given_name(row, id);
@@ -253,19 +279,19 @@ impl<S: Shell> Transaction<'_, '_, S> {
             self.remove_steps(id, step_bound);
         }
         match (reply_to, outcome) {
-            (Some(reply_to), Ok(result)) => {
-                self.post_outcome(place, identity, reply_to, Argument::Encoded(result));
+            (Some(reply_to), outcome) => {
+                let argument = match outcome {
+                    Ok(returned) => Argument::Encoded(returned.outcome),
+                    // The reply method gets the steps, so they are removed with this message.
+                    Err(cause) => {
+                        Argument::Unfinished(UnfinishedJob { id, has_begun, cause, step_bound })
+                    }
+                };
+                self.post_outcome(place, identity, reply_to, argument, remains);
             }
-            // The reply method gets the steps, so they are removed with this message.
-            (Some(reply_to), Err(cause)) => {
-                let unfinished = UnfinishedJob { id, has_begun, cause, step_bound };
-                self.post_outcome(place, identity, reply_to, Argument::Unfinished(unfinished));
-            }
-            (None, Ok(_) | Err(JobEnd::Cancelled)) => (),
-            // Nobody else would learn of the failure. The job gets another name, so that it does
-            // not keep tomorrow's job from starting.
-            (None, Err(cause)) => {
-                let failed_row = place.0.row(JOBS, failed_name(row, id));
+            // The job gets another name, so that it does not keep tomorrow's job from starting.
+            (None, Err(cause)) if is_kept => {
+                let failed_row = place.0.row(JOBS, failed_name(given_name(row, id), id));
                 call.pause_failed_job(&cause);
                 self.report_pause(&failed_row, &call);
                 if failed_row == *row {
@@ -274,6 +300,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 }
                 self.put(&failed_row, &call);
             }
+            (None, _) => (),
         }
         match successor {
             Some((next, identity)) => {
@@ -283,9 +310,25 @@ impl<S: Shell> Transaction<'_, '_, S> {
         }
     }
 
+    /// Keeps a job for operators, because its entity of this `generation` was deleted before it got
+    /// the outcome.
+    pub(super) fn keep_remains(&mut self, generation: EntityGeneration, remains: &JobRemains) {
+        let JobRemains { identity, name, method, attempts, step_bound } = remains.clone();
+        let row = generation.row(JOBS, failed_name(name.clone(), identity.job_id()));
+        let call = EncodedCall { method, ..EncodedCall::default() };
+        let job = NewJob { name, call, reply_to: None, policy: JobPolicy::default() };
+        let mut call = CallRow { attempts, ..CallRow::new_job(self.cx.wall, identity, job) };
+        call.job_mut().steps.bound = step_bound;
+        call.pause_failed_job(&JobEnd::EntityDeleted);
+        self.report_pause(&row, &call);
+        self.put(&row, &call);
+    }
+
     /// Removes the steps that were kept for a message, if it is the outcome or the note of a job.
     pub(super) fn remove_steps_of_message(&mut self, message: &MessageHeader) {
-        if let Some(steps) = message.steps().filter(|steps| steps.is_last_use) {
+        if let Some(remains) = &message.remains {
+            self.remove_steps(remains.identity.job_id(), remains.step_bound);
+        } else if let Some(steps) = message.steps().filter(|steps| steps.is_last_use) {
             self.remove_steps(steps.job, steps.bound);
         }
     }
@@ -348,7 +391,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         let (id, cause) = (identity.job_id(), JobEnd::Cancelled);
         let end = UnfinishedJob { id, has_begun: false, cause, step_bound: 0 };
         let name = job.name.as_bytes();
-        self.post_outcome((generation, name), identity, reply_to, Argument::Unfinished(end));
+        self.post_outcome((generation, name), identity, reply_to, Argument::Unfinished(end), None);
     }
 
     fn post_outcome(
@@ -357,8 +400,10 @@ impl<S: Shell> Transaction<'_, '_, S> {
         job: CallIdentity,
         reply_to: EncodedCall,
         outcome: Argument,
+        remains: Option<Box<JobRemains>>,
     ) {
-        let envelope = MessageHeader { argument: Some(outcome), ..self.envelope(Some(generation)) };
+        let envelope =
+            MessageHeader { argument: Some(outcome), remains, ..self.envelope(Some(generation)) };
         self.post_from(Some(name), self.entity.clone(), job.derive("reply"), reply_to, envelope);
     }
 }
@@ -373,9 +418,9 @@ fn given_name(row: &Blob, job: JobId) -> String {
     name.strip_suffix(&failure_suffix(job)).unwrap_or(&name).into()
 }
 
-/// Returns the name under which the job in `row` is kept after it has failed.
-fn failed_name(row: &Blob, job: JobId) -> String {
-    let (mut name, suffix) = (given_name(row, job), failure_suffix(job));
+/// Returns the name under which a job is kept after it has failed.
+fn failed_name(mut name: String, job: JobId) -> String {
+    let suffix = failure_suffix(job);
     while ENTRY_KEY_BYTES_MAX < name.len() + suffix.len() {
         name.pop();
     }

@@ -21,12 +21,13 @@ use crate::rollback::RollbackCause;
 use crate::rows::{DEADLINES, EntityGeneration, SEND_IDS, decode_row, encode_row, with_tag};
 use crate::store::{Due, Key, Row};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
-use crate::stored_calls::job::{JobAttempt, JobVerdict};
+use crate::stored_calls::job::{Job, JobAttempt, JobVerdict, Rerun};
 use crate::stored_calls::job_outcome::JobEnd;
 use crate::stored_calls::message::{Exchange, MessageHeader, is_message};
 use crate::stored_calls::note::{NotedEvent, NotedRepair};
 use crate::stored_calls::queue::Queue;
 use crate::stored_calls::row::{CallRow, RoleData, Stage};
+use crate::stored_calls::step::step_row;
 use crate::stored_calls::suspects::Crashes;
 use crate::stored_calls::view::{CallRole, CallView};
 use crate::turns::context::Context;
@@ -254,7 +255,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 peer: view.peer,
                 repair: match repair {
                     Repair::Restart => NotedRepair::Restart,
-                    Repair::Correct(_) => NotedRepair::Correct,
+                    Repair::Correct { record, .. } => NotedRepair::Correct(record.clone()),
                     Repair::Discard => NotedRepair::Discard,
                 },
             };
@@ -297,7 +298,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 return Ok(invalid("this is a note for the history, which runs no code".into()));
             }
             (Repair::Discard, _) => self.discard(request, row, call),
-            (Repair::Correct(message), RoleData::Ask(_)) if call.stage == Stage::Paused => {
+            (Repair::Correct { message, .. }, RoleData::Ask(_)) if call.stage == Stage::Paused => {
                 // The operator supplies the reply that the receiver will never send.
                 let envelope = self.envelope(Some(EntityGeneration::split(row).0));
                 self.post(
@@ -314,12 +315,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
                      was discarded, correct the ask with a reply"
                 )));
             }
-            (_, RoleData::Job(job)) if job.end.is_some() => {
-                return Ok(invalid(
-                    "the job was cancelled or has timed out, so it cannot run again".into(),
-                ));
-            }
-            (Repair::Correct(_), RoleData::Message(message)) if message.steps().is_some() => {
+            (_, RoleData::Job(job)) if !may_restart(job) => return Ok(refuse_restart(job)),
+            (Repair::Correct { .. }, RoleData::Message(message)) if message.steps().is_some() => {
                 return Ok(invalid(
                     "this outcome brings the steps of its job, which a correction would lose; fix \
                      the reply method and restart the message, or discard it"
@@ -327,7 +324,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
                 ));
             }
             (Repair::Restart, _) => self.restart(row, call),
-            (Repair::Correct(message), role) => {
+            (Repair::Correct { message, .. }, role) => {
                 call.call.message = message;
                 // The new arguments of a reply include its value.
                 if let RoleData::Message(envelope) = role {
@@ -341,7 +338,12 @@ impl<S: Shell> Transaction<'_, '_, S> {
 
     fn restart(&mut self, row: &Blob, mut call: CallRow) {
         call.restart(self.cx.wall);
-        if let RoleData::Job(_) = call.role {
+        if let RoleData::Job(job) = &mut call.role {
+            if let Some(Rerun::Steps(failed)) = job.rerun.take() {
+                for number in failed {
+                    self.write(step_row(call.identity.job_id(), number), None);
+                }
+            }
             self.settle_job(row, call, None)
         } else {
             self.put(row, &call)
@@ -416,6 +418,19 @@ impl<S: Shell> Transaction<'_, '_, S> {
         self.write_own(self.own.encode());
         Response::Exists(true)
     }
+}
+
+fn may_restart(job: &Job) -> bool {
+    job.end.is_none() && !matches!(job.rerun, Some(Rerun::Refused(_)))
+}
+
+fn refuse_restart(job: &Job) -> Response {
+    invalid(match &job.rerun {
+        Some(Rerun::Refused(reason)) => format!("the job cannot run again: {reason}"),
+        Some(Rerun::Steps(_)) | None => {
+            "the job was cancelled or has timed out, so it cannot run again".into()
+        }
+    })
 }
 
 /// Returns what the dedup table `ids` and the row of the idempotency `key` know about a request.

@@ -554,7 +554,10 @@ impl<S: Shell> ShardEpoch<S> {
             transaction.remove_message(row, message.clone(), None);
         } else {
             transaction.write(row, None);
-            transaction.remove_steps_of_message(envelope);
+            match envelope.generation.zip(envelope.remains.as_ref()) {
+                Some((generation, remains)) => transaction.keep_remains(generation, remains),
+                None => transaction.remove_steps_of_message(envelope),
+            }
         }
         if !is_stale {
             transaction.pause_ask(&message);
@@ -689,6 +692,9 @@ fn update_record<S: Shell>(
         StateChange::State(state) if has_new_state => record.set_state(cx.wall, state.clone()),
         _ if needs_entity && !record.exists() => record.set_state(cx.wall, initial_state.clone()),
         StateChange::State(_) | StateChange::None => (),
+    }
+    if cx.kind.config().redacts {
+        record.mark_as_redacted();
     }
     has_new_state || has_rows
 }

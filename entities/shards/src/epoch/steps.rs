@@ -11,6 +11,7 @@ use ordu_core::internal::Map;
 use crate::commits::store_client::ReadPurpose;
 use crate::epoch::ShardEpoch;
 use crate::interface::Shell;
+use crate::records::entity_record::EntityRecord;
 use crate::rollback::RollbackCause;
 use crate::rows::Rows;
 use crate::store::{Key, RowRange, Selection};
@@ -164,10 +165,11 @@ impl<S: Shell> ShardEpoch<S> {
         }
         match job {
             Ok(job) => {
+                let generation = self.activation(key).sound_record().map(EntityRecord::generation);
                 let (row, message) = self.inboxes.pop(key, true, cx.inbox_bytes);
                 let mut transaction = self.transaction(cx, key);
                 transaction.remove_message(row, message, None);
-                transaction.finish_write(write, job);
+                transaction.finish_write(write, job, generation);
                 transaction.stage();
             }
             Err(reason) => {

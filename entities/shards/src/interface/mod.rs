@@ -138,6 +138,8 @@ pub struct KindConfig {
     /// How many entries each entity keeps in its [history](Finished::history). With 0, the default,
     /// turns get no [cause](Turn::cause), and no [`Note`] is posted.
     pub history_entries: u64,
+    /// Whether this release marks fields of the state as secret. Default: `false`.
+    pub redacts: bool,
 }
 
 impl KindConfig {
@@ -155,6 +157,7 @@ impl KindConfig {
             max_concurrent_jobs: 1_024,
             idempotency_retention: Duration::from_secs(86_400),
             history_entries: 0,
+            redacts: false,
         }
     }
 }
@@ -405,6 +408,8 @@ pub struct Turn<S: Shell> {
     pub value: Option<S::Value>,
     /// The encoded state after the previous turn; `None` if the entity does not exist.
     pub state: Option<Blob>,
+    /// See [`EntityRecord::is_redacted`](crate::EntityRecord::is_redacted).
+    pub is_redacted: bool,
     /// The epoch of the shard. An epoch never continues after the store has lost writes, so this
     /// number tells new entries of a log from lost ones.
     pub epoch: u64,

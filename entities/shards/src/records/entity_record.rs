@@ -31,6 +31,7 @@ pub struct EntityRecord {
     changed_at: WallTime,
     revision: u32,
     history: HistoryBounds,
+    is_redacted: bool,
 }
 
 /// The types of rows that this generation has ever written. Unused types need no reads or cleanup.
@@ -54,6 +55,7 @@ impl EntityRecord {
             changed_at: WallTime::default(),
             revision: 0,
             history: HistoryBounds::default(),
+            is_redacted: false,
         }
     }
 
@@ -99,6 +101,16 @@ impl EntityRecord {
     /// Returns the numbers of the entries in its [history](crate::HISTORY_COLLECTION).
     pub fn history(&self) -> Range<u64> {
         self.history.numbers()
+    }
+
+    /// Returns whether a release that [redacts](crate::KindConfig::redacts) has written the state.
+    /// Another release must then take each field that it does not know for a secret.
+    pub fn is_redacted(&self) -> bool {
+        self.is_redacted
+    }
+
+    pub(crate) fn mark_as_redacted(&mut self) {
+        self.is_redacted = self.exists();
     }
 
     /// Appends to the history, unless the entity does not exist. Returns the rows to write.
@@ -193,6 +205,7 @@ impl EntityRecord {
         }
         self.generation = self.generation.next();
         self.history = HistoryBounds::default();
+        self.is_redacted = false;
         self.state.take().is_some()
     }
 

@@ -10,6 +10,7 @@
 //! which work from any node. A report writes only the job's row, and therefore does not wait for a
 //! turn.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -47,7 +48,8 @@ pub struct JobAttempt {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobPolicy {
-    /// How many attempts may begin. Default: no limit.
+    /// How many attempts may begin since a step last finished, including the attempt that ran that
+    /// step. Default: no limit.
     pub max_attempts: Option<u32>,
     /// The backoff between failed attempts. Default: from 1 s to 60 s.
     pub backoff: Backoff,
@@ -92,6 +94,11 @@ pub enum JobReport {
     Running,
     /// The job has this encoded result.
     Finished(Blob),
+    /// Like `Finished`, for a final error. The entity may have to act on it, so the job stays for
+    /// operators if the entity is deleted first.
+    FinishedWithError(Blob),
+    /// The code has returned a final error that the entity does not get as its result.
+    GaveUp(Box<FinalError>),
     /// The attempt has failed for this reason.
     Failed(String),
     /// The attempt wants the next one to begin after this delay, for this reason.
@@ -103,10 +110,46 @@ pub enum JobReport {
     /// No code has run.
     Withdrawn,
     /// The entity has refused a call of the attempt. If it still waits for this attempt, it was
-    /// deleted, which cancels the job.
+    /// deleted, which ends the job.
     Obsolete,
     /// The job cannot deliver a result, for this reason. Another attempt would not help.
     Broken(String),
+}
+
+/// The content of [`JobReport::GaveUp`].
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct FinalError {
+    /// Why the job ends.
+    pub cause: JobEnd,
+    /// What a restart does.
+    pub rerun: Rerun,
+}
+
+/// What an operator's restart does about the recorded errors of a job that has failed for good.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Rerun {
+    /// It removes the steps with these numbers, so that they run again.
+    Steps(Vec<u16>),
+    /// It is refused, for this reason.
+    Refused(String),
+}
+
+/// The encoded outcome that an attempt has returned.
+pub(crate) struct Returned {
+    pub(crate) outcome: Blob,
+    pub(crate) is_error: bool,
+}
+
+/// Travels with the outcome of a job that has had effects, but no success. If the entity is deleted
+/// before it gets that outcome, this becomes a paused job, so that operators see its steps.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct JobRemains {
+    pub(crate) identity: CallIdentity,
+    pub(crate) name: String,
+    pub(crate) method: String,
+    pub(crate) attempts: u32,
+    /// All its steps have lower numbers. Their rows stay until the entity has the outcome.
+    pub(crate) step_bound: u16,
 }
 
 /// What an entity says to [`JobReport::Running`].
@@ -140,7 +183,7 @@ pub struct JobRun {
     /// The steps of the earlier attempts.
     pub steps: Vec<Step>,
     /// Whether the entity gets the outcome. If not, the shell reports a final error as
-    /// [`JobReport::Broken`].
+    /// [`JobReport::GaveUp`].
     pub has_reply_method: bool,
 }
 
@@ -162,11 +205,27 @@ pub(crate) struct Job {
     pub(crate) discarded_by: Option<(u64, u64)>,
     /// Why no further attempt begins.
     pub(crate) end: Option<JobEnd>,
+    /// Set from a final error until the restart.
+    pub(crate) rerun: Option<Rerun>,
     /// A new job with the same name, which waits for this one to end so that they never overlap.
     pub(crate) successor: Option<(NewJob, CallIdentity)>,
 }
 
 impl Job {
+    /// Ends the job because its entity is gone. Unless somebody wants to hear how it ends, an
+    /// earlier cancellation stands.
+    pub(crate) fn lose_entity(&mut self) {
+        let is_unwanted = self.end == Some(JobEnd::Cancelled) && self.reply_to.is_none();
+        if !is_unwanted {
+            self.end = Some(JobEnd::EntityDeleted);
+        }
+    }
+
+    /// Returns whether an operator must learn of the end of the job if its entity does not.
+    pub(crate) fn may_need_repair(&self) -> bool {
+        self.steps.has_effects && self.discarded_by.is_none()
+    }
+
     /// Returns whether only its writes keep the job from ending. Its outcome says which steps have
     /// finished, so that the entity can undo exactly those.
     pub(crate) fn awaits_writes(&self) -> bool {

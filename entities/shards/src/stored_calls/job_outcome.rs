@@ -106,6 +106,18 @@ pub enum JobEnd {
         /// Why the last attempt has ended.
         error: String,
     },
+    /// It has returned a final error, but its code has not received the result of a step that
+    /// may have taken effect. So it cannot have compensated for that step.
+    #[error("it has failed without the result of its step {step:?}: {error}")]
+    UnseenStep {
+        /// The name of one such step.
+        step: String,
+        /// A description of the final error.
+        error: String,
+    },
+    /// Its entity was deleted, so only operators see this.
+    #[error("its entity was deleted")]
+    EntityDeleted,
     /// Its result or one of its steps cannot be stored. Fix the type, or stay within the limit that
     /// the reason names.
     #[error("{reason}")]

@@ -14,6 +14,7 @@ use crate::rows::{EntityGeneration, MESSAGES};
 use crate::store::RowRange;
 use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::entity_name::EntityName;
+use crate::stored_calls::job::JobRemains;
 use crate::stored_calls::job_outcome::{JobId, UnfinishedJob};
 use crate::stored_calls::note::{Note, NotedEvent};
 use crate::stored_calls::step::{Step, StepWrite};
@@ -85,6 +86,8 @@ pub(crate) struct MessageHeader {
     pub(crate) exchange: Exchange,
     /// The last argument of a reply or an outcome.
     pub(crate) argument: Option<Argument>,
+    /// Set for an outcome that must not vanish with its entity.
+    pub(crate) remains: Option<Box<JobRemains>>,
     /// When the idempotency key of a message from outside expires. A send cannot write the record,
     /// so the turn that handles the message tells the entity's cleanup about the key.
     pub(crate) key_expiry: Option<WallTime>,

@@ -41,13 +41,13 @@ pub enum NotedEvent {
     },
 }
 
-/// A [`Repair`](crate::Repair) without the arguments of a correction, which can be large or
-/// confidential. The turn that runs the call records them.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+/// A [`Repair`](crate::Repair) as the history needs it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "see `Repair`")]
 pub enum NotedRepair {
     Restart,
-    Correct,
+    /// Has the [record](crate::Repair::Correct::record) of the new arguments.
+    Correct(Blob),
     Discard,
 }
 

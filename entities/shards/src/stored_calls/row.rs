@@ -24,7 +24,9 @@ use crate::rows::{ASKS, JOBS, MESSAGES, TIMERS, decode_row, encode_row};
 use crate::store::{Due, Row};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
 use crate::stored_calls::entity_name::EntityName;
-use crate::stored_calls::job::{AttemptId, BACKOFF, Job, JobReport, JobVerdict, NewJob};
+use crate::stored_calls::job::{
+    AttemptId, BACKOFF, Job, JobReport, JobVerdict, NewJob, Rerun, Returned,
+};
 use crate::stored_calls::job_outcome::JobEnd;
 use crate::stored_calls::message::{Delivery, MessageHeader};
 use crate::stored_calls::queue::Queue;
@@ -113,6 +115,7 @@ impl CallRow {
             is_restarting: false,
             discarded_by: None,
             end: None,
+            rerun: None,
             successor: None,
         };
         Self::new(now, identity, call, RoleData::Job(Box::new(job)))
@@ -244,6 +247,9 @@ impl CallRow {
         self.failures = 0;
         self.last_error = None;
         self.ready_at = now.max(self.earliest());
+        if let RoleData::Job(job) = &mut self.role {
+            job.steps.forgiven_attempts = 0;
+        }
         match (&mut self.role, self.stage) {
             (RoleData::Job(job), Stage::Running(_)) => job.is_restarting = true,
             _ => self.stage = Stage::Waiting,
@@ -266,21 +272,38 @@ impl CallRow {
         Delivery { id, call: self.call.clone(), argument, wants_reply, steps }
     }
 
-    /// Adds a step to a job. That is progress, so its earlier failures are forgotten. Its crashes
-    /// are not, because other steps can finish beside one that kills the process.
-    pub(crate) fn add_step(&mut self, step: &Step) {
-        self.job_mut().steps.add(step);
+    /// Adds a step to a job of the entity `own`.
+    pub(crate) fn add_step(&mut self, step: &Step, own: &EntityName) {
+        self.job_mut().steps.add(step, own);
+        // A job that sleeps before each of its failures makes no progress.
+        if !step.is_sleep {
+            self.note_progress();
+        }
+    }
+
+    /// Forgets the earlier failures of a job. Its crashes stay, because other steps can finish
+    /// beside one that kills the process.
+    pub(crate) fn note_progress(&mut self) {
         self.failures = 0;
+        self.job_mut().steps.forgiven_attempts = self.attempts.saturating_sub(1);
     }
 
     pub(crate) fn has_steps(&self) -> bool {
         matches!(&self.role, RoleData::Job(job) if 0 < job.steps.bound)
     }
 
-    /// Turns a job that has failed for good into one that an operator can restart.
+    /// Turns a job that has failed for good into one that waits for an operator.
     pub(crate) fn pause_failed_job(&mut self, cause: &JobEnd) {
-        self.pause(format!("it has no reply method, and has ended because {cause}"));
+        if *cause == JobEnd::EntityDeleted {
+            let reason = "its entity was deleted before it learned how the job ends; finish or \
+                          undo its steps by hand, and then discard it";
+            self.pause(reason.into());
+            self.job_mut().rerun = Some(Rerun::Refused(reason.into()));
+        } else {
+            self.pause(format!("it has no reply method, and has ended because {cause}"));
+        }
         let job = self.job_mut();
+        job.reply_to = None;
         job.end = None;
         job.policy.deadline = None;
         // A late report of that attempt would end the pause.
@@ -313,7 +336,7 @@ impl CallRow {
         random: &mut Random,
         attempt: AttemptId,
         report: JobReport,
-    ) -> Option<Blob> {
+    ) -> Option<Returned> {
         // A report from an attempt that was presumed lost shows that its node was only unreachable,
         // so the job did not crash it.
         if self.job_mut().lost.take_if(|lost| *lost == attempt).is_some() {
@@ -337,7 +360,10 @@ impl CallRow {
         }
         let is_restarting = core::mem::take(&mut self.job_mut().is_restarting);
         match report {
-            JobReport::Finished(result) => return Some(result),
+            JobReport::Finished(outcome) => return Some(Returned { outcome, is_error: false }),
+            JobReport::FinishedWithError(outcome) => {
+                return Some(Returned { outcome, is_error: true });
+            }
             _ if is_restarting => (),
             JobReport::Failed(error) | JobReport::Refused(error) => {
                 self.back_off(now, random, error)
@@ -351,10 +377,18 @@ impl CallRow {
                 self.last_error = Some(reason);
             }
             JobReport::Stopped => self.last_error = Some("its node has stopped it".into()),
-            JobReport::Obsolete => self.job_mut().end = Some(JobEnd::Cancelled),
-            // A job may well give up with an error when it is cancelled.
-            JobReport::Broken(_) if self.job_mut().end == Some(JobEnd::Cancelled) => (),
+            JobReport::Obsolete => self.job_mut().lose_entity(),
+            // A job may well give up with an error when it is told to stop.
+            JobReport::Broken(_) | JobReport::GaveUp(..)
+                if matches!(
+                    self.job_mut().end,
+                    Some(JobEnd::Cancelled | JobEnd::EntityDeleted)
+                ) => {}
             JobReport::Broken(reason) => self.job_mut().end = Some(JobEnd::Broken { reason }),
+            JobReport::GaveUp(error) => {
+                self.job_mut().end = Some(error.cause);
+                self.job_mut().rerun = Some(error.rerun);
+            }
             JobReport::Running | JobReport::Withdrawn => (),
         }
         None
@@ -366,7 +400,9 @@ impl CallRow {
         if policy.deadline.is_some_and(|deadline| deadline <= now) {
             self.job_mut().end.get_or_insert(JobEnd::Deadline);
         }
-        if self.run().is_none() && policy.max_attempts.is_some_and(|max| max <= self.attempts) {
+        let forgiven = self.job_mut().steps.forgiven_attempts;
+        let attempts = self.attempts.saturating_sub(forgiven);
+        if self.run().is_none() && policy.max_attempts.is_some_and(|max| max <= attempts) {
             let error = self.last_error.clone().unwrap_or_default();
             self.job_mut().end.get_or_insert(JobEnd::OutOfAttempts { error });
         }

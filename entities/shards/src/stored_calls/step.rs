@@ -6,7 +6,11 @@
 //!
 //! A **write** is a step that calls an entity. One commit stores its row and its message, and a
 //! second message brings the reply back into the row. So it takes effect once (rule 6), whichever
-//! attempt asks for its result.
+//! attempt asks for its result. A **sleep** is a step whose result is the time at which it ends.
+//!
+//! The code of a job can depend on which of two steps finishes first, so each result has a
+//! **position**. A write or a sleep is stored before it finishes. It gets its position with a
+//! second request, and only if another step has run beside it.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -35,6 +39,12 @@ pub struct Step {
     pub receiver: Option<EntityName>,
     /// How far it has got.
     pub state: StepState,
+    /// Whether it only waits until the time in its result.
+    pub is_sleep: bool,
+    /// See [`NewStep::position`].
+    pub position: Option<u32>,
+    /// See [`NewStep::within`].
+    pub within: Option<String>,
 }
 
 /// The reply to [`Action::Step`](crate::Action::Step).
@@ -49,7 +59,8 @@ pub enum StepState {
     Dropped,
 }
 
-/// A step as an attempt adds it. If the job already has a step with this number, that one stays.
+/// A step as an attempt adds it. If the job already has a step with this number, that one stays,
+/// and only takes the position if it has none.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct NewStep {
     /// The job.
@@ -60,6 +71,10 @@ pub struct NewStep {
     pub name: String,
     /// What it consists of.
     pub work: StepWork,
+    /// The code of the job receives results in the order of their positions, in each attempt.
+    pub position: Option<u32>,
+    /// The name of the outermost step whose work has begun this one.
+    pub within: Option<String>,
 }
 
 /// What a [`NewStep`] consists of.
@@ -69,6 +84,8 @@ pub enum StepWork {
     Done(Blob),
     /// This entity must run this call.
     Write(EntityName, EncodedCall),
+    /// The attempt waits until this encoded time.
+    Sleep(Blob),
 }
 
 impl Step {
@@ -107,12 +124,18 @@ pub(crate) struct StepSummary {
     pub(crate) waiting: Vec<u16>,
     /// Whether the latest attempt has added a step.
     pub(crate) has_grown: bool,
+    /// Whether a step may have changed something outside the job's own entity.
+    pub(crate) has_effects: bool,
+    /// How many attempts had ended when the last step finished. They no longer count towards
+    /// [`JobPolicy::max_attempts`](crate::JobPolicy::max_attempts).
+    pub(crate) forgiven_attempts: u32,
 }
 
 impl StepSummary {
-    pub(crate) fn add(&mut self, step: &Step) {
+    pub(crate) fn add(&mut self, step: &Step, own: &EntityName) {
         self.bound = self.bound.max(step.number.saturating_add(1).next_power_of_two());
-        self.has_grown = true;
+        self.has_grown |= !step.is_sleep;
+        self.has_effects |= !step.is_sleep && step.receiver.as_ref() != Some(own);
         if step.state == StepState::Waiting {
             self.waiting.push(step.number);
         }

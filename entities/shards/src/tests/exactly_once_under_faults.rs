@@ -18,7 +18,7 @@ use crate::bounds::Bounds;
 use crate::rows::SEND_IDS;
 use crate::store::Shard;
 use crate::tests::model::{Do, JobCode, StepCode, Transition, ask, carry, code, push, read, tell};
-use crate::tests::world::{self, Fate, World, action, config, key_of, keyed, ms};
+use crate::tests::world::{self, Fate, World, action, config, correct, key_of, keyed, ms};
 use crate::{
     Action, CallRole, CallState, CallView, Control, Input, JobPolicy, Repair, Repeat, Report,
     Response,
@@ -338,9 +338,7 @@ fn outside_token(call: u64, has_key: bool) -> u64 {
 
 fn correction(call: &CallView) -> Repair {
     let is_job = call.role == CallRole::Job;
-    Repair::Correct(
-        if is_job { encode(&JobCode::default()) } else { encode(&code([Do::Count])) }.into(),
-    )
+    correct(if is_job { encode(&JobCode::default()) } else { encode(&code([Do::Count])) }.into())
 }
 
 /// Returns the entity of a random stored call, and a request that repairs the call.

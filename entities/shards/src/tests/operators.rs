@@ -7,7 +7,7 @@ use ordu_core::wire::encode;
 
 use crate::store::{Operation, Selection};
 use crate::tests::model::{Code, Do, JobCode, ask, code, push, read, tell};
-use crate::tests::world::{Fate, World, reply};
+use crate::tests::world::{Fate, World, correct, reply};
 use crate::{Action, CallRole, CallState, Control, NotRunCause, Repair, Response};
 
 const CHANGED: Response = Response::Exists(true);
@@ -68,7 +68,7 @@ fn corrected_call_runs_with_its_new_arguments() {
     let mut world = World::simple();
     world.call(0, &code([tell(0, code([Do::Fail])), Do::Arm(0, 5_000, code([Do::Fail]))]));
     for (role, token) in [(CallRole::Timer, 2), (CallRole::Message, 1)] {
-        let correction = Repair::Correct(encode(&push(token)).into());
+        let correction = correct(encode(&push(token)).into());
         assert_eq!(world.repair(&world.view(role), correction), CHANGED);
     }
     assert_eq!(world.tokens(0), [1]);
@@ -85,7 +85,7 @@ fn restart_and_correction_replace_the_running_attempt_of_a_job() {
     let job = world.view(CallRole::Job);
     assert_eq!(world.repair(&job, Repair::Restart), CHANGED);
     assert_eq!((world.attempts.len(), world.running_jobs()), (2, 1));
-    assert_eq!(world.repair(&job, Repair::Correct(encode(&JobCode::default()).into())), CHANGED);
+    assert_eq!(world.repair(&job, correct(encode(&JobCode::default()).into())), CHANGED);
     assert_eq!((world.attempts.len(), world.tokens(0)), (3, [1].into()));
 }
 
@@ -119,7 +119,7 @@ fn discarded_question_pauses_its_ask_until_an_operator_supplies_the_reply() {
     let mut world = World::simple();
     world.call(0, &code([ask(1, code([Do::Fail]), push(1))]));
     let open = world.view(CallRole::Ask);
-    let answer = Repair::Correct(encode(&push(2)).into());
+    let answer = correct(encode(&push(2)).into());
     let early = world.repair(&open, answer.clone());
     assert!(matches!(early, Response::NotRun(NotRunCause::Invalid { .. })));
     assert_eq!(world.repair(&world.view(CallRole::Message), Repair::Discard), CHANGED);

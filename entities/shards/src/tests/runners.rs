@@ -115,7 +115,7 @@ impl World {
                     (0, StepWork::Write(to, call))
                 }
             };
-            let step = NewStep { job: run.id, number, name, work };
+            let step = NewStep { job: run.id, number, name, work, position: None, within: None };
             self.attempts[index].open_steps.insert(number, step);
             self.schedule(takes_ms, Step::AskForResult(index, number));
         }

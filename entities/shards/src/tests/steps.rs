@@ -8,7 +8,7 @@ use ordu_core::Blob;
 use crate::rows::{JOBS, STEPS};
 use crate::tests::model::{Do, JobCode, StepCode, code, push};
 use crate::tests::stored_calls::Ending;
-use crate::tests::world::{Fate, World, action};
+use crate::tests::world::{Fate, World, action, correct};
 use crate::{Action, CallRole, CallState, JobEnd, NotRunCause, Repair, Response, TurnCause};
 
 /// Starts a job that never finishes, with a step and a write to the paused entity 1.
@@ -64,7 +64,7 @@ fn outcome_keeps_its_steps_until_it_is_handled() {
     world.call(0, &code([Do::Cancel(0)]));
     world.pass(20_000);
     let Action::Call { message, .. } = action(&push(1)) else { unreachable!() };
-    let refusal = world.repair(&world.view(CallRole::Message), Repair::Correct(message));
+    let refusal = world.repair(&world.view(CallRole::Message), correct(message));
     assert!(matches!(refusal, Response::NotRun(NotRunCause::Invalid { .. })), "{refusal:?}");
 
     let sound = core::mem::take(first_step(&mut world));

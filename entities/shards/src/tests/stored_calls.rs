@@ -399,7 +399,7 @@ impl StoredCalls {
         let message = self.rows.get(&entity.shard.row_id(entity.key.clone(), row.clone()));
         match repair {
             Repair::Restart => return,
-            Repair::Correct(_) => self.corrected.extend(message),
+            Repair::Correct { .. } => self.corrected.extend(message),
             Repair::Discard => self.unwanted.extend(message),
         }
         if CallRole::of(row) == Some(CallRole::Job) && *repair == Repair::Discard {

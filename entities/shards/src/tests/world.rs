@@ -45,6 +45,10 @@ pub(super) fn action(code: &Code) -> Action {
     Action::Call { message: encode(code).into(), idempotency_key: None }
 }
 
+pub(super) fn correct(message: Blob) -> Repair {
+    Repair::Correct { message, record: Blob::default() }
+}
+
 pub(super) fn key_of(call: &CallView) -> u64 {
     call.entity.key.bytes().to_string().parse().unwrap()
 }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
-use ordu_core::internal::hash64;
-use ordu_core::{Blob, Name, NameError, WallTime};
+use ordu_core::{Blob, Name, NameError};
 use ordu_shards::{Action, EntityError, NotRunCause};
 
 use crate::encoding::message::pair_with;
@@ -17,6 +16,7 @@ use crate::entity::call::route;
 use crate::entity::call::subscriber::LogSubscriber;
 use crate::entity::collections::Position;
 use crate::entity::execution::kind::PublicMethod;
+use crate::entity::history::run_name;
 
 /// How far the clock of the node that has named a run may be ahead of this one.
 const RUN_CLOCK_SLACK: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ impl EntityAdmin {
     /// Returns the name for a [repair run](Self::call_in_run) that begins now: `label`, an `@`, the
     /// seconds since 1970, and a checksum.
     pub fn name_run(&self, label: &str) -> String {
-        with_checksum(&format!("{label}@{}", self.node.cluster_time().as_millis() / 1_000))
+        run_name::new(label, self.node.cluster_time())
     }
 
     /// Calls a method as a part of the repair run with [this name](Self::name_run). **The run takes
@@ -116,13 +116,10 @@ impl EntityAdmin {
     #[doc(hidden)]
     pub fn check_run(&self, run: &str) -> Result<()> {
         let invalid = |reason: &str| Err(EntityAdminError::invalid("run", reason));
-        let plain = run.rsplit_once('-').map_or(run, |(plain, _)| plain);
-        let seconds = plain.rsplit_once('@').and_then(|(_, seconds)| seconds.parse::<u64>().ok());
         // A mistyped name would be another run, and call each entity again.
-        let Some(seconds) = seconds.filter(|_| with_checksum(plain) == run) else {
+        let Some(began) = run_name::start_of(run) else {
             return invalid("no preview has given this name; copy it exactly, or get a new one");
         };
-        let began = WallTime::from_millis(seconds.saturating_mul(1_000));
         let now = self.node.cluster_time();
         // The keys of such a run could expire before the run does.
         if now.saturating_add(RUN_CLOCK_SLACK) < began {
@@ -171,8 +168,4 @@ impl EntityAdmin {
         checked.map_err(|reason| EntityAdminError::invalid("arguments", reason))?;
         Ok(method)
     }
-}
-
-fn with_checksum(plain: &str) -> String {
-    format!("{plain}-{:04x}", hash64(plain.as_bytes()) as u16)
 }

@@ -15,6 +15,9 @@ use crate::entity::collections::stored::{StoredCollection, collections_in};
 use crate::entity::execution::decoded::Decoded;
 use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Verdict, pack};
 use crate::entity::history::entry::Entry;
+use crate::entity::redaction::marker::has_placeholder;
+
+const INCOMPLETE: &str = "its secrets are redacted; export it again with an `Operator` token";
 
 /// A step leaves from this size on. With the largest entry beyond it, it fits into a message.
 const STEP_BYTES: usize = 256 << 10;
@@ -77,6 +80,10 @@ impl EntityImport {
         if STORED_BYTES_MAX < state.len() {
             return Err(invalid(format!("it has more than {STORED_BYTES_MAX} bytes")));
         }
+        if has_placeholder(&state) || timers.iter().any(|own| has_placeholder(&own.call.arguments))
+        {
+            return Err(invalid(INCOMPLETE.into()));
+        }
         let version = version.unwrap_or(kind.version());
         let packed = pack(&admin.kind, version, state.clone());
         let decoded = Decoded::new(&admin.node, &kind, EntityGeneration::default(), Some(&packed));
@@ -131,6 +138,8 @@ impl EntityImport {
             }
             self.step_bytes += ENTRY_BYTES + value.len();
             self.step.history.push(value);
+        } else if has_placeholder(&value) {
+            return Err(invalid(INCOMPLETE.into()));
         } else {
             let filling = self.collections.iter_mut().find(|found| found.collection.path() == path);
             let filling =

@@ -3,6 +3,7 @@
 use ordu_core::{Blob, Name, WallTime};
 
 use crate::encoding::parts::{NIL, Parts, describe, split, version_of};
+use crate::entity::admin::error::EntityAdminError;
 use crate::entity::admin::reads::{PAGE_MAX, RECORDS_AT_ONCE};
 use crate::entity::admin::stored::StoredEntity;
 use crate::entity::admin::{EntityAdmin, Result};
@@ -139,6 +140,11 @@ impl EntityAdmin {
         after: Option<&Name>,
         limit: usize,
     ) -> Result<EntityList> {
+        if let Some(field) = filter.fields.iter().find(|field| self.hides_field(&field.path)) {
+            let reason =
+                format!("`{}` is redacted, so only an operator can filter by it", field.path);
+            return Err(EntityAdminError::invalid("filter", reason));
+        }
         let limit = limit.clamp(1, PAGE_MAX);
         let wanted = if *filter == EntityFilter::new() { limit } else { PAGE_MAX };
         let keys = self.keys(after, wanted).await?;
@@ -150,7 +156,7 @@ impl EntityAdmin {
             let record_of = |key| self.read_of(key, Selection::One(Blob::default()));
             let reads = Vec::from_iter(keys.iter().map(record_of));
             for (key, page) in keys.iter().zip(self.limited(store.read(&reads)).await?) {
-                let entity = StoredEntity::new(key.clone(), page.into_bytes());
+                let entity = self.shown_entity(key.clone(), page.into_bytes());
                 list.scanned += 1;
                 if filter.matches(&entity, &mut list) {
                     bytes += entity.bytes;

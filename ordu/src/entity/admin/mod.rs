@@ -13,6 +13,7 @@ mod import;
 mod list;
 mod reads;
 mod stored;
+mod support;
 mod versions;
 
 use std::sync::Arc;
@@ -42,6 +43,7 @@ use crate::entity::execution::edit::{Edit, Verdict};
 use crate::entity::execution::kind::EntityKind;
 pub use crate::entity::execution::kind::PublicMethod;
 use crate::entity::execution::version_scan::VersionScan;
+use crate::entity::history::recorder::record_correction;
 use crate::entity::protocol::EntityLocation;
 use crate::entity::store::{Key, Shard, Store, StoreError};
 use crate::entity::store_calls;
@@ -93,12 +95,19 @@ pub struct EntityAdmin {
     kind: String,
     timeout: Duration,
     by: Principal,
+    is_redacting: bool,
 }
 
 impl EntityAdmin {
     pub(crate) fn new(node: &Node, kind: &str) -> Self {
         let by = Principal { name: String::new(), is_operator: true };
-        Self { node: node.clone(), kind: kind.to_owned(), timeout: TIMEOUT, by }
+        Self {
+            node: node.clone(),
+            kind: kind.to_owned(),
+            timeout: TIMEOUT,
+            by,
+            is_redacting: false,
+        }
     }
 
     /// Names the operator, for the [history](Self::history) of each entity that this changes. Only
@@ -210,6 +219,10 @@ impl EntityAdmin {
     /// drops the running attempt of a job. The attempts count from zero again. A job keeps its id,
     /// and a timer never fires before its due time. Returns whether there is such a call.
     ///
+    /// If a job has ended with the final error of a step, that step runs again under the same key,
+    /// and no other does. The restart is refused if steps began after that error, because they may
+    /// have compensated for it, and also if the job's entity was deleted.
+    ///
     /// A repair of a timer or a message waits while a turn runs for that very call.
     pub async fn restart_call(
         &self,
@@ -240,7 +253,9 @@ impl EntityAdmin {
             }
         };
         checked.map_err(|reason| EntityAdminError::invalid("arguments", reason))?;
-        self.repair(key, id, Repair::Correct(message)).await
+        let marks = kind.argument_marks(old.role == CallRole::Job, &call.method);
+        let record = record_correction(&call.arguments, marks);
+        self.repair(key, id, Repair::Correct { message, record }).await
     }
 
     /// Removes the stored call `id`, so that **it never takes effect**. Returns whether it was

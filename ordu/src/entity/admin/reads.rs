@@ -127,7 +127,7 @@ impl EntityAdmin {
             for key in keys {
                 let mut next = || pages.next().expect("a store answers each read");
                 let record = next().into_bytes();
-                let mut entity = StoredEntity::new(key.clone(), record);
+                let mut entity = self.shown_entity(key.clone(), record);
                 let mut page = Rows::from_page(&calls, next().rows);
                 if let Some(rest) = page.rest {
                     entity.has_more_calls = true;
@@ -181,6 +181,9 @@ impl EntityAdmin {
             steps.extend(page.found.iter().map(|(_, bytes)| StoredStep::decode(bytes)));
             rest = page.rest;
         }
+        for step in &mut steps {
+            step.result = step.result.take().map(|result| self.shown_value(result));
+        }
         Ok(steps)
     }
 
@@ -204,7 +207,7 @@ impl EntityAdmin {
 
     fn live_calls(&self, entity: &StoredEntity, rows: Vec<(Blob, Blob)>) -> Vec<StoredCall> {
         let views = rows.into_iter().map(|row| self.view(&entity.key, row));
-        views.filter(|view| entity.has_live(view)).map(StoredCall::new).collect()
+        views.filter(|view| entity.has_live(view)).map(|view| self.shown_call(view)).collect()
     }
 
     fn view(&self, key: &Name, (row, bytes): (Blob, Blob)) -> CallView {
@@ -257,7 +260,11 @@ impl EntityAdmin {
         };
         let entry = |(row, value)| {
             let raw_key = rows.key(&row);
-            StoredEntry { key: key_of(raw_key), raw_key: raw_key.into(), value }
+            StoredEntry {
+                key: key_of(raw_key),
+                raw_key: raw_key.into(),
+                value: self.shown_value(value),
+            }
         };
         let mut entries = Vec::from_iter(pages.into_iter().flat_map(|page| page.rows).map(entry));
         if is_reversed {
@@ -290,7 +297,7 @@ impl EntityAdmin {
         Ok(Backlog { entities, is_complete })
     }
 
-    fn decode(&self, state: &StoredState) -> std::result::Result<Decoded, String> {
+    pub(super) fn decode(&self, state: &StoredState) -> std::result::Result<Decoded, String> {
         let kind = self.code().map_err(|error| error.to_string())?;
         Decoded::new(&self.node, &kind, state.generation(), Some(state.packed()))
     }

@@ -1,5 +1,6 @@
 //! What the store has about an entity. All values of users are MessagePack.
 
+use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -47,7 +48,7 @@ pub struct StoredEntity {
 ///
 /// Two reads of an entity return equal states only if no turn has changed the state, a map or a log
 /// in between. To get a consistent copy, read the state, then the entries, and the state again.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Eq, PartialEq)]
 pub struct StoredState {
     version: u32,
     value: Blob,
@@ -55,6 +56,10 @@ pub struct StoredState {
     revision: u32,
     history: Range<u64>,
     packed: Blob,
+    /// See [`EntityRecord::is_redacted`].
+    is_redacted: bool,
+    /// Whether `value` lacks its secrets, which `packed` still has.
+    hides_secrets: bool,
 }
 
 /// A method or a job with its arguments.
@@ -129,6 +134,8 @@ pub struct StoredStep {
     pub result: Option<Blob>,
     /// The kind and the key of the entity that a write calls.
     pub receiver: Option<(String, Blob)>,
+    /// Whether it is a sleep, whose result says when it ends.
+    pub is_sleep: bool,
 }
 
 /// An entry of a map or a log.
@@ -190,6 +197,8 @@ impl StoredEntity {
             revision: record.revision(),
             history: record.history(),
             packed,
+            is_redacted: record.is_redacted(),
+            hides_secrets: false,
         });
         Ok(())
     }
@@ -210,7 +219,8 @@ impl StoredState {
     /// change.
     #[doc(hidden)]
     pub fn tag(&self) -> u64 {
-        tag_of(self.generation, &self.packed)
+        // With the hash, a reader could guess a short secret.
+        if self.hides_secrets { 0 } else { tag_of(self.generation, &self.packed) }
     }
 
     /// Returns its maps and logs.
@@ -232,6 +242,23 @@ impl StoredState {
 
     pub(super) fn packed(&self) -> &Blob {
         &self.packed
+    }
+
+    pub(super) fn is_redacted(&self) -> bool {
+        self.is_redacted
+    }
+
+    /// Replaces the value by one without secrets.
+    pub(super) fn redact(&mut self, version: u32, value: Blob) {
+        self.hides_secrets = value != self.value;
+        (self.version, self.value) = (version, value);
+    }
+}
+
+impl fmt::Debug for StoredState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("StoredState");
+        fields.field("version", &self.version).field("value", &self.value).finish_non_exhaustive()
     }
 }
 
@@ -306,14 +333,18 @@ impl StoredCall {
 impl StoredStep {
     pub(super) fn decode(bytes: &[u8]) -> Self {
         match Step::decode(bytes) {
-            Ok(Step { name, receiver, state, .. }) => Self {
+            Ok(Step { name, receiver, state, is_sleep, .. }) => Self {
                 name,
+                is_sleep,
                 result: if let StepState::Finished(result) = state { Some(result) } else { None },
                 receiver: receiver.map(|to| (to.kind.to_string(), to.key.bytes().clone())),
             },
-            Err(reason) => {
-                Self { name: format!("(damaged: {reason})"), result: None, receiver: None }
-            }
+            Err(reason) => Self {
+                name: format!("(damaged: {reason})"),
+                result: None,
+                receiver: None,
+                is_sleep: false,
+            },
         }
     }
 }

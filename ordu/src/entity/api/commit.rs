@@ -43,7 +43,12 @@ pub(crate) fn pack<E: Entity>(cx: &mut Turn<E>, value: &E) -> Result<Blob, Rollb
 
 /// Passes each collection in `value` through the encoder exactly once.
 pub(crate) fn visit<E: Entity>(value: &E) -> Result<(), RollbackCause> {
-    codec().encode_current(value).map(drop).map_err(unencodable)
+    encode_current(value).map(drop)
+}
+
+/// Encodes `value` in this release's version alone, without the fields that it does not know.
+pub(crate) fn encode_current<E: Entity>(value: &E) -> Result<Vec<u8>, RollbackCause> {
+    codec().encode_current(value).map_err(unencodable)
 }
 
 /// Decodes a second copy of a state.

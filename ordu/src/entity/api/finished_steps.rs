@@ -43,7 +43,10 @@ impl FinishedSteps {
             StepState::Finished(result) => Some((step.name.clone(), result.clone())),
             StepState::Waiting | StepState::Dropped => None,
         };
-        Self { results: steps.iter().filter_map(result).collect(), node: None }
+        Self {
+            results: steps.iter().filter(|step| !step.is_sleep).filter_map(result).collect(),
+            node: None,
+        }
     }
 
     /// Returns the names of the steps that have succeeded or failed for good, in the order in which

@@ -21,7 +21,7 @@ use crate::entity::api::handle::EntityHandle;
 use crate::entity::api::job_call::{JobCall, JobOutput};
 use crate::entity::call::fence::JobFence;
 use crate::entity::call::job_error::{JobError, JobResult};
-use crate::entity::call::journal::{Begun, Journal};
+use crate::entity::call::steps::{Begun, Steps};
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::decoder::take_on;
@@ -73,7 +73,7 @@ pub(crate) struct JobScope {
     pub(crate) key: Name,
     pub(crate) run: JobRun,
     pub(crate) fence: Arc<JobFence>,
-    pub(crate) journal: Arc<Journal>,
+    pub(crate) steps: Arc<Steps>,
     pub(crate) notices: Arc<JobNotices>,
 }
 
@@ -122,7 +122,8 @@ impl<E: Entity> Job<E> {
     /// It needs one, because a crash between the work and the record repeats the work.
     ///
     /// Steps are found by name, so they can run concurrently, and a release can add or reorder
-    /// them. To call an entity, use [`EntityCall::step`](crate::EntityCall::step) instead.
+    /// them. Steps that run concurrently finish in the same order in every attempt, so a race keeps
+    /// its winner. To call an entity, use [`EntityCall::step`](crate::EntityCall::step) instead.
     ///
     /// ```
     /// use ordu::{Job, JobId, JobResult, OrFail};
@@ -147,6 +148,8 @@ impl<E: Entity> Job<E> {
     /// }
     /// ```
     ///
+    /// Return a [`Redacted`](crate::Redacted) value to hide the result from support.
+    ///
     /// A step costs one read and one commit, and counts as [progress](Self::progress). A job can
     /// have 4,096 steps, with names of up to 256 bytes, results of up to 2 MiB each, and 16 MiB
     /// of results in all. Beyond that, it ends with [`JobEnd::Broken`](crate::JobEnd::Broken).
@@ -156,23 +159,27 @@ impl<E: Entity> Job<E> {
     /// Returns only [final](JobError::Final) errors, which are recorded like results. After any
     /// other error, the step does not return: the attempt lets its other running steps finish, and
     /// is then retried. The same happens if an attempt uses a name twice, or cannot decode a
-    /// recorded result. The job then counts as stuck until a release fixes that.
+    /// recorded result. The job then counts as stuck until a release fixes that. Once the job
+    /// [is cancelled](Self::is_cancelled), a new step ends the attempt instead of beginning.
     ///
     /// # Cancel safety
     ///
     /// A step that is dropped during its work is not recorded, and can be run again with the same
     /// key. If it is dropped after its work, its result may still be recorded, and using its name
     /// again fails the attempt. So put a timeout inside `work`, rather than around the step.
+    ///
+    /// A dropped step may have had its effect. If the job later returns a final error, its outcome
+    /// is therefore [`InDoubt`](crate::JobOutcome::InDoubt) instead of `Failed`.
     pub async fn step<T: Data, X: Data, F: Future<Output = JobResult<T, X>>>(
         &self,
         name: impl AsRef<str>,
         work: impl FnOnce(JobId) -> F,
     ) -> JobResult<T, X> {
         let name = name.as_ref();
-        let journal = &self.scope.journal;
+        let steps = &self.scope.steps;
         let result = async {
-            let mut step = match journal.begin(name)? {
-                Begun::Recorded(result) => return journal.decode(name, &result),
+            let mut step = match steps.begin(name).await? {
+                Begun::Recorded(result) => return steps.decode(name, &result),
                 Begun::New(step) => step,
             };
             let result = match step.run(pin!(work(self.id().step_key(name)))).await {
@@ -186,7 +193,7 @@ impl<E: Entity> Job<E> {
             Ok(result) => return result.map_err(JobError::Final),
             Err(report) => report,
         };
-        journal.park(report).await;
+        steps.park(report).await;
         pending().await
     }
 
@@ -238,13 +245,53 @@ impl<E: Entity> Job<E> {
         Clock::new(self.node())
     }
 
-    /// Waits for `duration`, which counts as [progress](Self::progress). The entity keeps handling
-    /// calls in the meantime.
+    /// Waits for `duration`, as the step `name`. The end is recorded first, so a later attempt only
+    /// waits for the rest, even after a crash or a deploy. The entity keeps handling calls, and the
+    /// wait counts as [progress](Self::progress).
+    ///
+    /// A sleep can race with steps, and has the rules for names and the limits of a
+    /// [step](Self::step). It costs one commit, and a second one if it ends in such a race. Its end
+    /// is a wall time, so an attempt on a node with another clock is off by that difference.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use ordu::{Job, JobResult};
+    /// # async fn is_converted() -> JobResult<bool> { Ok(true) }
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Video;
+    /// # #[ordu::entity(kind = "video")]
+    /// # impl Video {
+    /// #[ordu(job)]
+    /// async fn convert(job: &Job<Self>) -> JobResult<()> {
+    ///     for round in 0.. {
+    ///         if job.step(format!("poll {round}"), |_| is_converted()).await? {
+    ///             break;
+    ///         }
+    ///         job.sleep(format!("wait {round}"), Duration::from_secs(30)).await;
+    ///     }
+    ///     Ok(())
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future only ends the wait. A new call with the same name waits for the rest.
+    pub async fn sleep(&self, name: impl AsRef<str>, duration: Duration) {
+        let steps = &self.scope.steps;
+        if let Err(report) = steps.sleep(name.as_ref(), duration).await {
+            steps.park(report).await;
+            pending().await
+        }
+    }
+
+    /// Like [`sleep`](Self::sleep), but records nothing, so **each attempt waits again**. Use it
+    /// within the work of a step, or to pace a loop that has no steps.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future only ends the wait. A new call waits for the whole `duration` again.
-    pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+    pub fn delay(&self, duration: Duration) -> BoxFuture<()> {
         let clock = self.clock();
         let fence = Arc::clone(&self.scope.fence);
         let end = clock.now() + duration;
@@ -262,8 +309,8 @@ impl<E: Entity> Job<E> {
     }
 
     /// Returns whether the job has been cancelled or has passed its deadline. It will not be
-    /// retried, but if this attempt returns a result within its [grace period](JobCall::grace), the
-    /// entity still receives it.
+    /// retried, and begins no new step. But if this attempt returns a result within its
+    /// [grace period](JobCall::grace), the entity still receives it.
     pub fn is_cancelled(&self) -> bool {
         self.scope.notices.cancellation.initialized()
     }
@@ -337,7 +384,7 @@ impl<E: Entity> EntityHandle<E> {
 /// An attempt that has its arguments. Its result and its final error are both outcomes.
 pub(crate) type JobFuture<'a> = future::BoxFuture<'a, JobResult<AnyOutcome, AnyOutcome>>;
 
-type AnyOutcome = Box<dyn AnyData>;
+pub(crate) type AnyOutcome = Box<dyn AnyData>;
 
 type Begin<E> = for<'a> fn(Value, &'a Job<E>) -> Result<JobFuture<'a>, EncodingError>;
 

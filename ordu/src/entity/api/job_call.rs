@@ -37,13 +37,15 @@ impl<E> JobError<E> {
 pub enum JobOutcome<T, E = String> {
     /// The job returned this result, which can happen even after it was cancelled.
     Done(T),
-    /// The job has returned this [final](JobError::Final) error.
+    /// The job has returned this [final](JobError::Final) error. Its code had received the result
+    /// of every step that is recorded or that it had begun, so it has had the chance to undo them.
     Failed(E),
     /// No code of the job has run, and none will.
     NeverBegan(JobEnd),
-    /// The job was started, but no attempt returned a result, so **it may or may not have had an
-    /// effect.** A request that it sent may even arrive later. To compensate, start a job that
-    /// undoes its `steps`, or that cancels the payment with the job's or a step's idempotency key.
+    /// The job was started, but no attempt returned a result that accounts for all its steps, so
+    /// **it may or may not have had an effect.** A request that it sent may even arrive later. To
+    /// compensate, start a job that undoes its `steps`, or that cancels the payment with the job's
+    /// or a step's idempotency key.
     InDoubt {
         /// What [`Job::id`](crate::Job::id) has returned in each attempt.
         id: JobId,
@@ -110,8 +112,10 @@ impl<E, O> JobCall<E, O> {
         Self { key, message, policy: JobPolicy::default(), timeout: None, types: PhantomData }
     }
 
-    /// Limits the number of attempts. An attempt that is cut short by a crash or a shutdown counts
-    /// too, so with a limit of 1, the job runs at most once. Default: no limit.
+    /// Limits the number of attempts since a [step](crate::Job::step) last finished, including the
+    /// attempt that ran that step. So each step gets this many tries. An attempt that is cut short
+    /// by a crash or a shutdown counts too, so with a limit of 1, the job runs at most once.
+    /// Default: no limit.
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.policy.max_attempts = Some(attempts);
         self

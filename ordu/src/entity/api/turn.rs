@@ -314,9 +314,10 @@ impl<E: Entity> Turn<E> {
     }
 
     /// Cancels the job `name` when this turn commits, unless it has already ended. The job is not
-    /// retried any more. A running attempt [is notified](crate::Job::is_cancelled), and is dropped
-    /// after its [grace period](JobCall::grace). The [outcome](crate::JobOutcome) then says whether
-    /// the job never began, has finished, or may have had an effect.
+    /// retried any more. A running attempt [is notified](crate::Job::is_cancelled), begins no new
+    /// step, and is dropped after its [grace period](JobCall::grace). The
+    /// [outcome](crate::JobOutcome) then says whether the job never began, has finished, or may
+    /// have had an effect.
     pub fn cancel_job(&mut self, name: &str) {
         self.commands.push(CallCommand::CancelJob(name.to_owned()));
     }
@@ -372,8 +373,9 @@ impl<E: Entity> Turn<E> {
     /// Deletes this entity when the turn commits. The next call starts from the default value.
     ///
     /// The entity's timers, its messages to itself and the replies that it is waiting for are
-    /// dropped. Its messages to others still arrive, and its jobs keep running. Messages from other
-    /// senders are never dropped, so they can create the entity again.
+    /// dropped. Its messages to others still arrive, and its jobs keep running. A job that has
+    /// had an effect and does not succeed then stays as a paused call, for operators. Messages from
+    /// other senders are never dropped, so they can create the entity again.
     ///
     /// The state is removed from the store by the commit, the other rows shortly afterwards, and
     /// the replies to earlier calls after a minute. The ids of recent calls and sends are kept for

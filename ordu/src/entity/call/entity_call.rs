@@ -246,15 +246,17 @@ impl<E, T: Data, X: Data> EntityCall<E, Result<T, X>> {
     /// An `Err` of the method is recorded too, and is returned as [`JobError::Final`], so `?` ends
     /// the job. For a method that returns no `Result`, see [`PlainCall::step`].
     ///
-    /// The call is stored as a message, and costs four commits. It has no timeout: while the
-    /// receiver is paused or its turn keeps failing, the job waits, and health shows that message.
-    /// The rules for names and the limits are those of [`Job::step`](crate::Job::step).
+    /// The call is stored as a message, and costs four commits, or five if it runs beside another
+    /// step. It has no timeout: while the receiver is paused or its turn keeps failing, the job
+    /// waits, and health shows that message. The rules for names and the limits are those of
+    /// [`Job::step`](crate::Job::step).
     ///
     /// # Cancel safety
     ///
     /// A call that has begun may take effect even if its future is dropped. So dropping it fails
-    /// the attempt, and the next attempt gets the reply. Don't put it under a timeout or in
-    /// `select!`, and run concurrent writes with `join` instead of `try_join`.
+    /// the attempt, and the next attempt gets the reply. If the job returns a final error at once,
+    /// as after `try_join`, it ends [in doubt](crate::JobOutcome::InDoubt) instead. Don't put a
+    /// write under a timeout or in `select!`, and run concurrent writes with `join`.
     ///
     /// # Errors
     ///
@@ -278,18 +280,18 @@ impl<R: Data> PlainCall<R> {
     pub fn step(&self, name: impl AsRef<str>) -> BoxFuture<Result<R, EntityError>> {
         let name = name.as_ref().to_owned();
         let write = self.untyped.for_step(&name);
-        let journal = self.untyped.origin.journal();
+        let steps = self.untyped.origin.steps();
         Box::pin(async move {
             let reason = "only a job has steps; remove `.step(..)`".into();
-            let journal = journal.ok_or(NotRunCause::Invalid { reason })?;
+            let steps = steps.ok_or(NotRunCause::Invalid { reason })?;
             let reply = async {
                 let (to, call) = write?;
-                journal.decode(&name, &journal.write(&name, to, call).await?)
+                steps.decode(&name, &steps.write(&name, to, call).await?)
             };
             match reply.await {
                 Ok(reply) => Ok(reply),
                 Err(report) => {
-                    journal.park(report).await;
+                    steps.park(report).await;
                     Err(NotRunCause::JobSuperseded.into())
                 }
             }

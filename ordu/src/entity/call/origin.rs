@@ -10,9 +10,9 @@ use ordu_core::{Name, NameError, RequestError};
 use ordu_shards::{Action, EntityError, NotRunCause};
 
 use crate::encoding::{Data, decode_own};
-use crate::entity::call::journal::Journal;
 use crate::entity::call::route::{Query, perform};
 use crate::entity::call::shard::malformed;
+use crate::entity::call::steps::Steps;
 use crate::instance::current::{Aside, current_aside, current_gate};
 use crate::instance::gate::Gate;
 use crate::node::Node;
@@ -35,19 +35,19 @@ impl CallOrigin {
     pub(crate) fn or_current(&self) -> Self {
         match (current_gate(), current_aside()) {
             (Some(gate), _) => Self::Turn(Arc::downgrade(&gate)),
-            (None, Some(Aside::Job(journal))) => Self::Job(Arc::downgrade(&journal)),
+            (None, Some(Aside::Job(steps))) => Self::Job(Arc::downgrade(&steps)),
             (None, Some(Aside::LaterReply) | None) => self.clone(),
         }
     }
 
     /// Returns the steps of the job, while its attempt runs.
-    pub(crate) fn journal(&self) -> Option<Arc<Journal>> {
-        let Self::Job(journal) = self.or_current() else { return None };
-        journal.upgrade()?.downcast::<Journal>().ok().filter(|journal| !journal.has_ended())
+    pub(crate) fn steps(&self) -> Option<Arc<Steps>> {
+        let Self::Job(steps) = self.or_current() else { return None };
+        steps.upgrade()?.downcast::<Steps>().ok().filter(|steps| !steps.has_ended())
     }
 
     pub(crate) fn is_running_job(&self) -> bool {
-        self.journal().is_some()
+        self.steps().is_some()
     }
 }
 
@@ -73,9 +73,9 @@ pub(crate) fn check_write(
     if let Some(Aside::LaterReply) = current_aside() {
         return Err(in_turn());
     }
-    let Some(journal) = origin.journal().filter(|_| !is_marked) else { return Ok(()) };
+    let Some(steps) = origin.steps().filter(|_| !is_marked) else { return Ok(()) };
     let error = NotRunCause::UnmarkedWrite { kind: kind.into(), method: method.into() };
-    journal.abort(error.to_string());
+    steps.abort(error.to_string());
     Err(error.into())
 }
 

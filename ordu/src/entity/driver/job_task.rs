@@ -13,9 +13,10 @@ use tracing::Instrument;
 
 use crate::entity::api::job::{JobNotices, JobScope};
 use crate::entity::call::fence::JobFence;
-use crate::entity::call::journal::Journal;
 use crate::entity::call::route;
+use crate::entity::call::steps::Steps;
 use crate::entity::driver::ShardDriver;
+use crate::entity::execution::job::error_of;
 use crate::entity::execution::kind::EntityKind;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::log_limiter::counted;
@@ -50,10 +51,10 @@ pub(super) struct JobSignals {
     progressed_at: Mutex<Time>,
 }
 
-/// Ends a journal, however its attempt ends.
-struct EndsJournal(Arc<Journal>);
+/// Ends the steps of an attempt, however that attempt ends.
+struct EndsSteps(Arc<Steps>);
 
-impl Drop for EndsJournal {
+impl Drop for EndsSteps {
     fn drop(&mut self) {
         self.0.end();
     }
@@ -125,10 +126,8 @@ impl JobTask {
         let span =
             spans::job(self.kind.name(), &self.key, &run.call.method, run.attempt, run.call.trace);
         let report = self.attempt(driver, run).instrument(span.clone()).await;
-        if let JobReport::Failed(error) | JobReport::Refused(error) | JobReport::Broken(error) =
-            &report
-        {
-            spans::fail(&span, error);
+        if let Some(error) = error_of(&report) {
+            spans::fail(&span, &error);
         }
         report
     }
@@ -139,9 +138,8 @@ impl JobTask {
         let grace = run.grace;
         let job = run.name.clone();
         let fence = &self.signals.fence;
-        let journal =
-            Journal::new(node, (self.kind.name(), &self.key), &mut run, Arc::clone(fence));
-        let journal = EndsJournal(Arc::new(journal));
+        let steps = Steps::new(node, (self.kind.name(), &self.key), &mut run, Arc::clone(fence));
+        let steps = EndsSteps(Arc::new(steps));
         let timeout = run.timeout;
         let notices = Arc::new(JobNotices::default());
         let mut code = Contained::new(self.kind.run_job()(JobScope {
@@ -150,11 +148,12 @@ impl JobTask {
             key: self.key.clone(),
             run,
             fence: Arc::clone(fence),
-            journal: Arc::clone(&journal.0),
+            steps: Arc::clone(&steps.0),
             notices: Arc::clone(&notices),
         }));
         let cancellation = async {
             self.signals.stop.wait().await;
+            steps.0.cancel();
             notices.cancel();
             runtime.sleep_until(runtime.now() + grace).await;
         };
@@ -166,11 +165,11 @@ impl JobTask {
         let stall = async {
             // A step that the job no longer polls can keep a parked one waiting, even on purpose.
             while node.scheduler().until(runtime.now() + timeout, fence.progress()).await.is_some()
-                || fence.is_waiting() && journal.0.parked_report().is_none()
+                || fence.is_waiting() && steps.0.parked_report().is_none()
             {
                 *lock(&self.signals.progressed_at) = runtime.now();
             }
-            journal.0.parked_report().unwrap_or_else(|| JobReport::Failed(format!(
+            steps.0.parked_report().unwrap_or_else(|| JobReport::Failed(format!(
                 "it made no progress for {timeout:?}; if it needs longer, call `job.progress()` \
                  or set `attempt_timeout`"
             )))
@@ -209,9 +208,7 @@ impl JobTask {
         if is_stopping && matches!(report, JobReport::Failed(_)) {
             return JobReport::Stopped;
         }
-        if let JobReport::Failed(error) | JobReport::Refused(error) | JobReport::Broken(error) =
-            &report
-        {
+        if let Some(error) = error_of(&report) {
             let limiter = driver.node.reporter().log_limiter();
             let kind = self.kind.name();
             let key = &self.key;

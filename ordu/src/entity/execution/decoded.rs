@@ -44,6 +44,11 @@ impl Decoded {
         Ok(decoded)
     }
 
+    /// Returns the value in `packed` as this release would write it.
+    pub(crate) fn upgrade(&self, kind: &EntityKind, packed: &[u8]) -> Result<Vec<u8>, String> {
+        self.run(|| kind.upgrade(packed, &self.turn))
+    }
+
     pub(crate) fn listings(&self) -> &[Listing] {
         &self.listings
     }

@@ -9,12 +9,13 @@ use ordu_shards::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::encoding::field_names::Names;
 use crate::encoding::loss::Loss;
 use crate::encoding::preserved::field_paths;
 use crate::encoding::{EncodingError, decode_own, encode};
 use crate::entity::collections::stored::{headers_in, keeps_collections};
 use crate::entity::history::entry::Event;
-use crate::entity::history::recorder::{Recorder, Redacted};
+use crate::entity::history::recorder::Recorder;
 use crate::process::state::{UNFINISHED_IMPORT, fields_of};
 
 #[derive(Serialize, Deserialize)]
@@ -87,7 +88,7 @@ pub(crate) fn run<S: Shell>(
     turn: &Turn<S>,
     message: &[u8],
     rewrite: Rewrite<'_>,
-    (now, redacted): (WallTime, Redacted),
+    (now, redacted): (WallTime, Names),
 ) -> TurnOutcome<S> {
     let edit = match decode_edit(message) {
         Ok(edit) => edit,
@@ -123,7 +124,7 @@ struct Editor<'a, S: Shell> {
     turn: &'a Turn<S>,
     rewrite: Rewrite<'a>,
     now: WallTime,
-    redacted: Redacted,
+    redacted: Names,
     rows: RowChanges,
     commands: Vec<CallCommand>,
     history: Vec<Blob>,
@@ -180,7 +181,8 @@ impl<S: Shell> Editor<'_, S> {
         // This release's encoding has the names that `redact` knows. A state that it cannot read
         // may have a redacted value under any name, and an unknown field may be a redacted one.
         let readable = before.and_then(|before| fields_of(&before.packed));
-        let old = readable.or_else(|| self.redacted.is_empty().then(|| old.clone()));
+        let old = readable
+            .or_else(|| (self.redacted.is_empty() && !self.turn.is_redacted).then(|| old.clone()));
         let unknown = before.into_iter().chain([after]).flat_map(|state| &state.unknown_fields);
         let redacted = self.redacted.iter().copied().chain(unknown.map(String::as_str));
         if let Some((old, new)) = old.zip(fields_of(&after.packed)) {

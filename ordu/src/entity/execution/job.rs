@@ -5,13 +5,16 @@ use std::sync::Arc;
 
 use ordu_core::Blob;
 use ordu_core::transport::BoxFuture;
-use ordu_shards::{JobReport, REPLY_BYTES_MAX};
+use ordu_shards::{FinalError, JobEnd, JobReport, REPLY_BYTES_MAX};
 use tokio::select;
 
 use crate::encoding::message::{AnyData, Message};
-use crate::encoding::parts::{Parts, describe, split};
+use crate::encoding::parts::{NIL, Parts, describe, split};
 use crate::entity::api::Entity;
-use crate::entity::api::job::{Job, JobScope};
+use crate::entity::api::job::{AnyOutcome, Job, JobScope};
+use crate::entity::call::job_error::JobResult;
+use crate::entity::call::steps::Steps;
+use crate::entity::redaction::marker::without_secrets;
 use crate::instance::current::{Aside, Caller, run_as};
 use crate::node::Node;
 use crate::node::decoder::on_node;
@@ -44,18 +47,12 @@ fn run_observed(scope: JobScope, attempt: JobFn, kind: &str) -> BoxFuture<JobRep
     let attempt = watch.around(attempt(scope));
     Box::pin(async move {
         let report = attempt.await;
-        match &report {
-            JobReport::Finished(result) => watch.note(|| Fact::Returned(Ok(result.clone()))),
-            JobReport::Failed(error)
-            | JobReport::Postponed(_, error)
-            | JobReport::Refused(error)
-            | JobReport::Broken(error) => {
-                watch.note(|| Fact::Returned(Err(error.clone())));
-            }
-            JobReport::Running
-            | JobReport::Stopped
-            | JobReport::Obsolete
-            | JobReport::Withdrawn => (),
+        if let JobReport::Finished(result) | JobReport::FinishedWithError(result) = &report {
+            watch.note(|| Fact::Returned(Ok(result.clone())));
+        } else if let JobReport::Postponed(_, reason) = &report {
+            watch.note(|| Fact::Returned(Err(reason.clone())));
+        } else if let Some(error) = error_of(&report) {
+            watch.note(|| Fact::Returned(Err(error)));
         }
         report
     })
@@ -64,9 +61,9 @@ fn run_observed(scope: JobScope, attempt: JobFn, kind: &str) -> BoxFuture<JobRep
 fn attempt<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
     Box::pin(async move {
         let message = Message::Encoded(scope.run.call.message.clone().into());
-        let journal = Arc::clone(&scope.journal);
+        let steps = Arc::clone(&scope.steps);
         let has_reply_method = scope.run.has_reply_method;
-        let caller = Caller::aside(Aside::Job(Arc::clone(&journal) as _));
+        let caller = Caller::aside(Aside::Job(Arc::clone(&steps) as _));
         let (name, offset) = message.header().map_or(("", 0), |((_, name), at)| (name, at));
         let Some(handler) = E::JOBS.iter().find(|handler| handler.name == name) else {
             return JobReport::Refused(format!("this release has no job {name:?}"));
@@ -83,43 +80,88 @@ fn attempt<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
                     return JobReport::Refused(format!("cannot decode {what}"));
                 }
             };
-        let attempt = pin!(attempt);
-        // The code goes first, so that a step which follows another keeps the attempt running.
-        let result = select! {
-            biased;
-            result = run_as(caller, attempt) => result,
-            report = journal.interruption() => return report,
-        };
-        if let Some(report) = journal.mistake() {
-            return report;
-        }
-        match result.map_err(|error| error.into_final("")) {
-            Err(Err(report)) => report,
-            Ok(outcome) | Err(Ok(outcome)) if has_reply_method => {
-                encode_outcome(job.node(), &*outcome)
+        let mut driver = steps.driver();
+        let result = {
+            let mut attempt = attempt;
+            let running = pin!(driver.run(attempt.as_mut()));
+            // The code goes first, so that a step which follows another keeps the attempt running.
+            select! {
+                biased;
+                result = run_as(caller, running) => result,
+                report = steps.interruption() => return report,
             }
-            Ok(_) => JobReport::Finished(Blob::default()),
-            Err(Ok(failure)) => JobReport::Broken(shortened(&describe_failure(&*failure))),
+        };
+        match result {
+            Ok(result) => {
+                driver.finish().await;
+                conclude(job.node(), &steps, result, has_reply_method)
+            }
+            Err(error) => JobReport::Failed(error),
         }
     })
 }
 
-/// Describes a [`JobOutcome::Failed`](crate::JobOutcome::Failed), whose error need not have
-/// `Display`.
-fn describe_failure(outcome: &dyn AnyData) -> String {
-    let bytes = outcome.encode_after(Vec::new()).unwrap_or_default();
-    let Parts::Map(variant) = split(&bytes) else { return "it has failed".into() };
-    format!(
-        "it has failed: {}",
-        String::from_iter(variant.iter().map(|(_, error)| describe(error)))
-    )
+/// Returns what an attempt reports after its code has returned.
+fn conclude(
+    node: &Node,
+    steps: &Steps,
+    result: JobResult<AnyOutcome, AnyOutcome>,
+    has_reply_method: bool,
+) -> JobReport {
+    match result.map_err(|error| error.into_final("")) {
+        Err(Err(retry)) => steps.mistake().unwrap_or(retry),
+        Ok(outcome) => steps.mistake().unwrap_or_else(|| match has_reply_method {
+            true => encode_outcome(node, &*outcome, JobReport::Finished),
+            false => JobReport::Finished(Blob::default()),
+        }),
+        Err(Ok(failure)) => match (steps.mistake_before_failure(), steps.unseen()) {
+            (Some(report), _) => report,
+            (None, None) if has_reply_method => {
+                encode_outcome(node, &*failure, JobReport::FinishedWithError)
+            }
+            (None, unseen) => give_up(steps, &*failure, unseen),
+        },
+    }
 }
 
-fn encode_outcome(node: &Node, outcome: &dyn AnyData) -> JobReport {
+/// Reports a [`JobOutcome::Failed`](crate::JobOutcome::Failed) that the entity does not get. Its
+/// error need not have `Display`, so the text comes from its encoding.
+fn give_up(steps: &Steps, failure: &dyn AnyData, unseen: Option<String>) -> JobReport {
+    let bytes = failure.encode_after(Vec::new()).unwrap_or_default();
+    let encoded = match split(&bytes) {
+        Parts::Map(variant) => variant.first().map_or(NIL, |(_, error)| *error),
+        Parts::List(_) | Parts::Scalar => NIL,
+    };
+    let error = shortened(&describe(&without_secrets(encoded)));
+    let cause = match unseen {
+        Some(step) => JobEnd::UnseenStep { step, error },
+        None => JobEnd::Broken { reason: format!("it has failed: {error}") },
+    };
+    JobReport::GaveUp(Box::new(FinalError { cause, rerun: steps.rerun(encoded) }))
+}
+
+/// Returns the text for logs and spans if `report` is about a failure.
+pub(crate) fn error_of(report: &JobReport) -> Option<String> {
+    match report {
+        JobReport::Failed(error) | JobReport::Refused(error) | JobReport::Broken(error) => {
+            Some(error.clone())
+        }
+        JobReport::GaveUp(error) => Some(error.cause.to_string()),
+        JobReport::Running
+        | JobReport::Finished(_)
+        | JobReport::FinishedWithError(_)
+        | JobReport::Postponed(..)
+        | JobReport::Stopped
+        | JobReport::Withdrawn
+        | JobReport::Obsolete => None,
+    }
+}
+
+fn encode_outcome(node: &Node, outcome: &dyn AnyData, report: fn(Blob) -> JobReport) -> JobReport {
     let check =
         |bytes: Vec<u8>| on_node(node, || outcome.codec().check_written(&bytes)).map(|()| bytes);
     match outcome.encode_after(Vec::new()).and_then(check) {
-        Ok(bytes) if bytes.len() <= RESULT_BYTES_MAX => JobReport::Finished(bytes.into()),
+        Ok(bytes) if bytes.len() <= RESULT_BYTES_MAX => report(bytes.into()),
         Ok(bytes) => JobReport::Broken(format!(
             "its result has {} bytes, over the limit of {RESULT_BYTES_MAX}; let the job store it \
              in parts",

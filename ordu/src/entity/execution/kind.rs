@@ -16,10 +16,11 @@ use crate::entity::api::config::EntityConfig;
 use crate::entity::api::{Entity, commit};
 use crate::entity::collections::Cursor;
 use crate::entity::collections::listing::Listing;
-use crate::entity::collections::turn_rows::TurnRows;
+use crate::entity::collections::turn_rows::{Purpose, TurnRows};
 use crate::entity::execution::job::{self, JobFn};
 use crate::entity::execution::turn::{self, TurnFn};
-use crate::entity::history::redaction;
+use crate::entity::redaction::arguments::ArgumentMarks;
+use crate::entity::redaction::fields::FieldMarks;
 use crate::entity::telemetry::kind_meter::KindMeter;
 use crate::instance::kind::Kind;
 use crate::node::Node;
@@ -29,6 +30,8 @@ use crate::process::method::Handler;
 use crate::util::panics::catch;
 
 type ListFn = fn(&[u8], &TurnRows) -> Result<Vec<Listing>, RollbackCause>;
+
+type UpgradeFn = fn(&[u8], &TurnRows) -> Result<Vec<u8>, RollbackCause>;
 
 /// A method that [operators](crate::admin::EntityAdmin::call) can call, or an exposed log.
 #[derive(Clone, Copy, Debug)]
@@ -102,6 +105,9 @@ pub(crate) struct EntityKind {
     /// The decoder for the arguments of each method, also of a private one.
     argument_decoders: Vec<Codec>,
     job_decoders: Vec<(&'static str, Codec)>,
+    field_marks: FieldMarks,
+    /// The marks of each method and each job, by whether it is a job and by its name.
+    argument_marks: Vec<((bool, &'static str), ArgumentMarks)>,
     meter: Arc<KindMeter>,
     /// The methods and the environment.
     methods: Arc<Kind>,
@@ -110,6 +116,7 @@ pub(crate) struct EntityKind {
     has_start_hook: bool,
     run_job: JobFn,
     list_collections: ListFn,
+    upgrade: UpgradeFn,
     /// The encoding of the default value.
     default: Vec<u8>,
     machine_config: fn(&Self, &Node) -> KindConfig,
@@ -119,17 +126,23 @@ impl EntityKind {
     pub(crate) fn new<E: Entity>(env: E::Env, config: EntityConfig) -> Result<Self, EncodingError> {
         let advice = || EncodingError::of::<E>("an entity needs a state; set `Actor::STATE`");
         let state = E::STATE.ok_or_else(advice)?;
-        let default = state.encode(&E::default())?;
-        if !E::REDACTED.is_empty() {
-            redaction::check(E::REDACTED, state.codec(), &default)
-                .map_err(EncodingError::of::<E>)?;
-        }
+        let value = E::default();
+        let default = state.encode(&value)?;
+        let field_marks = FieldMarks::new(E::REDACTED, (state.written_names)(&value), &default)
+            .map_err(EncodingError::of::<E>)?;
+        let marks = |marked, codec: Codec| ArgumentMarks { marked, known: codec.field_names() };
+        let of_methods =
+            E::METHODS.iter().map(|own| ((false, own.name), marks(own.redacted, own.arguments)));
+        let of_jobs =
+            E::JOBS.iter().map(|own| ((true, own.name), marks(own.redacted, own.arguments)));
         Ok(Self {
             name: E::KIND,
             version: E::VERSION,
             public_methods: E::METHODS.iter().filter_map(PublicMethod::new).collect(),
             argument_decoders: E::METHODS.iter().map(|method| method.arguments).collect(),
             job_decoders: E::JOBS.iter().map(|job| (job.name, job.arguments)).collect(),
+            field_marks,
+            argument_marks: of_methods.chain(of_jobs).collect(),
             meter: Arc::default(),
             methods: kind_of::<E>(env).with_turn_timeout(config.turn_timeout),
             config,
@@ -139,6 +152,10 @@ impl EntityKind {
             list_collections: |state, rows| {
                 let value = commit::read::<E>(state, rows)?;
                 rows.list(|| commit::visit(&value))
+            },
+            upgrade: |state, rows| {
+                let value = commit::read::<E>(state, rows)?;
+                rows.with(Purpose::State, || commit::encode_current(&value))
             },
             default,
             machine_config: Self::machine_config_of::<E>,
@@ -212,6 +229,21 @@ impl EntityKind {
         (self.list_collections)(state, rows)
     }
 
+    /// Decodes a stored `state`, and returns its value as this release would write it.
+    pub(crate) fn upgrade(&self, state: &[u8], rows: &TurnRows) -> Result<Vec<u8>, RollbackCause> {
+        (self.upgrade)(state, rows)
+    }
+
+    pub(crate) fn field_marks(&self) -> &FieldMarks {
+        &self.field_marks
+    }
+
+    /// Returns the marks of the job or the method with this `name`.
+    pub(crate) fn argument_marks(&self, is_job: bool, name: &str) -> ArgumentMarks {
+        let found = self.argument_marks.iter().find(|(own, _)| *own == (is_job, name));
+        found.map_or(ArgumentMarks::UNKNOWN, |(_, marks)| *marks)
+    }
+
     pub(crate) fn turn_timeout(&self) -> Duration {
         self.config.turn_timeout
     }
@@ -257,6 +289,7 @@ impl EntityKind {
         config.max_concurrent_jobs = self.config.max_concurrent_jobs;
         config.idempotency_retention = self.config.idempotency_retention;
         config.history_entries = E::HISTORY;
+        config.redacts = !E::REDACTED.is_empty();
         config
     }
 }

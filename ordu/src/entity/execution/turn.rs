@@ -14,6 +14,7 @@ use ordu_shards::{
     Repeat, Reply, RollbackCause, RowChanges, Shell, StateChange, Step, Timer, TurnOutcome, Work,
 };
 
+use crate::encoding::field_names::Names;
 use crate::encoding::message::{AnyData, Message};
 use crate::encoding::preserved::Origin;
 use crate::encoding::{EncodingError, buffers, encode};
@@ -28,8 +29,9 @@ use crate::entity::execution::edit::{self, Rewritten};
 use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
 use crate::entity::history::entry::Event;
 use crate::entity::history::notes;
-use crate::entity::history::recorder::{Recorder, Redacted};
+use crate::entity::history::recorder::Recorder;
 use crate::entity::protocol::ShardCaller;
+use crate::entity::redaction::arguments::ArgumentMarks;
 use crate::instance::current::{Caller, Waiting, run_as};
 use crate::instance::gate::{Effect, Gate};
 use crate::instance::kind::Kind;
@@ -200,8 +202,13 @@ impl<E: Entity> Awake<E> {
             && let Some(recorder) = self.begin_recording(run, handler.name)?
         {
             let known = has_caller.then(|| handler.arguments.field_names()).flatten();
-            recorder.add_arguments(&message.bytes()[offset..], handler.redacted, known);
+            recorder.add_arguments(
+                &message.bytes()[offset..],
+                ArgumentMarks { marked: handler.redacted, known },
+            );
         }
+        // This costs two encodings of the state, which is too much for each read in production.
+        let before = (cfg!(debug_assertions) && handler.only_reads).then(|| self.snapshot(run));
         let arguments = message.into_arguments(offset);
         let reply = match checked
             .and_then(|()| (handler.begin)(arguments, &mut self.value, &mut self.cx))
@@ -209,6 +216,9 @@ impl<E: Entity> Awake<E> {
             Ok(method) => Ok(run_as(caller, run.watch.around(method).as_mut()).await),
             Err(error) => Err(error),
         };
+        if let Some(before) = before.flatten() {
+            self.check_unchanged(run, handler.name, &before)?;
+        }
         let wants_reply = matches!(&run.turn.work, Work::Message(sent) if sent.wants_reply);
         let mut error = None;
         let reply = match reply.map(|reply| reply.into_inner()) {
@@ -255,6 +265,30 @@ impl<E: Entity> Awake<E> {
         }
     }
 
+    fn snapshot(&self, run: &TurnRun<'_>) -> Option<Vec<u8>> {
+        run.rows.with(Purpose::State, || self.encode()).ok()
+    }
+
+    /// Fails if a `method` that only reads has changed the state, for example through an atomic.
+    /// Nothing would store that change, so it would be lost when the entity sleeps.
+    fn check_unchanged(
+        &self,
+        run: &TurnRun<'_>,
+        method: &str,
+        before: &[u8],
+    ) -> Result<(), RollbackCause> {
+        let after = self.snapshot(run);
+        // A value whose encoding differs each time says nothing about the method.
+        if after.as_deref() == Some(before) || after != self.snapshot(run) {
+            return Ok(());
+        }
+        let reason = format!(
+            "the method `{method}` takes `&self`, but has changed the stored state, and that would \
+             be lost; take `&mut self`, or put `#[serde(skip)]` on a field that is only a cache"
+        );
+        Err(RollbackCause::Failed { reason })
+    }
+
     async fn scan(&mut self, run: &mut TurnRun<'_>, scan: VersionScan) -> TurnResult {
         self.cx.begin(0);
         let mut counts = VersionCounts::default();
@@ -295,9 +329,10 @@ impl<E: Entity> Awake<E> {
         // Bytes from the store can differ from the value's own encoding, although no turn has
         // changed it: in the order of a hash set, or in the name of a field that is now redacted.
         // But an upgrade is a change, and a faulty one needs its old values. They are left out only
-        // if a redacted field could be among them, under its former name.
+        // if this release or an earlier one has marked a field, which could be any of them.
         let shows_upgrade = |state: &Blob| {
             E::REDACTED.is_empty()
+                && !run.turn.is_redacted
                 && PackedState::decode(state).is_ok_and(|packed| packed.own().0 != E::VERSION)
         };
         let before = match run.turn.state.clone().filter(|old| self.is_stored || shows_upgrade(old))
@@ -373,10 +408,11 @@ impl<E: Entity> Awake<E> {
                 StateChange::State(state)
             }
         };
-        let redacted_of = |name: &str| {
-            E::JOBS.iter().find(|job| job.name == name).map_or(&[][..], |job| job.redacted)
+        let marks_of = |name: &str| {
+            let job = E::JOBS.iter().find(|job| job.name == name);
+            ArgumentMarks { marked: job.map_or(&[], |job| job.redacted), known: None }
         };
-        let entry = run.finish_recording(&change, &rows, &commands, (E::REDACTED, &redacted_of));
+        let entry = run.finish_recording(&change, &rows, &commands, (E::REDACTED, &marks_of));
         Ok(TurnOutcome::Finished(Finished {
             change,
             rows,
@@ -454,7 +490,7 @@ impl<'a> TurnRun<'a> {
         change: &StateChange,
         rows: &RowChanges,
         commands: &[CallCommand],
-        (fields, of_job): (Redacted, &dyn Fn(&str) -> Redacted),
+        (fields, of_job): (Names, &dyn Fn(&str) -> ArgumentMarks),
     ) -> Option<Blob> {
         let Recording { mut recorder, before } = *self.recording.take()?;
         match change {

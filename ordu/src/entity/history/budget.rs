@@ -5,6 +5,7 @@ use ordu_shards::EntityName;
 
 use crate::encoding::parts::{Parts, describe, split};
 use crate::entity::history::entry::Value;
+use crate::entity::redaction::marker::{PLACEHOLDER, without_secrets};
 
 /// A larger value is abbreviated.
 const VALUE_BYTES_MAX: usize = 1 << 10;
@@ -42,6 +43,10 @@ impl Budget {
     }
 
     pub(super) fn value(&mut self, bytes: &[u8]) -> Value {
+        let bytes = &*without_secrets(bytes);
+        if bytes == PLACEHOLDER {
+            return Value::Redacted;
+        }
         if bytes.len() <= VALUE_BYTES_MAX {
             self.spend(bytes.len());
             return Value::Whole(bytes.into());

@@ -9,6 +9,7 @@ use crate::encoding::parts::{Entry, Parts, describe, name_of, split, version_of}
 use crate::entity::collections::stored::is_header;
 use crate::entity::history::budget::Budget;
 use crate::entity::history::entry::{Change, Value};
+use crate::entity::redaction::marker::{is_marked, without_secrets};
 
 /// The encoding does not tell a tuple from a list. In a tuple, the position is the meaning.
 const TUPLE_LENGTH_MAX: usize = 8;
@@ -46,7 +47,8 @@ impl<'a> Diff<'a> {
         if old == new || self.budget.is_exceeded() {
             return;
         }
-        let is_redacted = self.redacted.contains(&&*self.path);
+        let is_redacted =
+            self.redacted.contains(&&*self.path) || [old, new].into_iter().flatten().any(is_marked);
         let Some((before, after)) = old.zip(new).filter(|_| !is_redacted) else {
             return self.record(old, new, is_redacted);
         };
@@ -91,7 +93,7 @@ impl<'a> Diff<'a> {
         match name_of(key) {
             Some(name) => self.compare_at(name, old, new),
             None if version_of(key).is_some() => self.compare(old, new),
-            None => self.compare_at(&describe(key), old, new),
+            None => self.compare_at(&describe(&without_secrets(key)), old, new),
         }
     }
 

@@ -43,14 +43,14 @@ pub enum Cause {
     Caller {
         /// The name of a [client](crate::admin::EntityAdmin::client); `None` for your own code.
         name: Option<String>,
-        /// The idempotency key of the call.
+        /// A short hash of the idempotency key of the call, such as `#1f0c93ab`.
         idempotency_key: Option<String>,
     },
     /// A call or a repair of an [operator](crate::admin::EntityAdmin::operator).
     Operator {
         /// The name of the operator.
         name: String,
-        /// The idempotency key of the call, such as the name of a repair run.
+        /// The name of the repair run, or a short hash of another idempotency key.
         idempotency_key: Option<String>,
     },
     /// A message of an entity.
@@ -85,7 +85,8 @@ pub enum Event {
     Imported,
     /// An operator has restarted this stored call.
     Restarted(RepairedCall),
-    /// An operator has given this stored call other arguments, and restarted it.
+    /// An operator has given this stored call other [arguments](Entry::arguments), and restarted
+    /// it.
     Corrected(RepairedCall),
     /// An operator has discarded this stored call.
     Discarded(RepairedCall),
@@ -212,7 +213,7 @@ pub enum Value {
         /// The length of its encoding.
         bytes: usize,
     },
-    /// The code has marked the value with `redact`.
+    /// The code has marked the value with `redact`, or as [`Redacted`](crate::Redacted).
     Redacted,
 }
 

@@ -9,6 +9,6 @@ mod diff;
 pub(crate) mod entry;
 pub(crate) mod notes;
 pub(crate) mod recorder;
-pub(crate) mod redaction;
+pub(crate) mod run_name;
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,7 @@
 use ordu_core::Blob;
 use ordu_shards::{self as machine, CallRole, CallView, Note, NotedEvent, NotedRepair, StepState};
 
+use crate::encoding::decode_own;
 use crate::encoding::parts::{ERR, OK};
 use crate::entity::history::budget::{Budget, name_of};
 use crate::entity::history::entry::{Cause, EndedJob, Entry, Event, RepairedCall, Step};
@@ -14,8 +15,8 @@ pub(crate) fn encode(note: &Note, steps: &[machine::Step]) -> Blob {
         NotedEvent::JobEnded(job) => {
             let mut budget = Budget::new();
             // The last steps tell how the job has ended.
-            let mut steps =
-                Vec::from_iter(steps.iter().rev().map_while(|own| step(own, &mut budget)));
+            let last_first = steps.iter().rev().filter(|own| !own.is_sleep);
+            let mut steps = Vec::from_iter(last_first.map_while(|own| step(own, &mut budget)));
             steps.reverse();
             let event = Event::JobEnded(EndedJob {
                 method,
@@ -40,11 +41,15 @@ pub(crate) fn encode(note: &Note, steps: &[machine::Step]) -> Blob {
             let call = RepairedCall { role: role.into(), name, peer, method };
             let event = match repair {
                 NotedRepair::Restart => Event::Restarted(call),
-                NotedRepair::Correct => Event::Corrected(call),
+                NotedRepair::Correct(_) => Event::Corrected(call),
                 NotedRepair::Discard => Event::Discarded(call),
             };
             let cause = Cause::Operator { name: by.clone(), idempotency_key: None };
-            Entry::new(note.time, cause, event).encode()
+            let mut entry = Entry::new(note.time, cause, event);
+            if let NotedRepair::Correct(record) = repair {
+                (entry.arguments, entry.is_partial) = decode_own(record).unwrap_or((vec![], true));
+            }
+            entry.encode()
         }
     }
 }

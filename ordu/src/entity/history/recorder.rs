@@ -1,23 +1,17 @@
 //! Makes the entry of a turn.
 
-use ordu_core::internal::{Map, decode_first_text};
+use ordu_core::internal::{Map, decode_first_text, hash64};
 use ordu_core::{Blob, Name, WallTime};
 use ordu_shards::{CallCommand, EntityGeneration, Principal, RowChanges, TurnCause};
 
-use crate::encoding::field_names::Names;
+use crate::encoding::encode;
 use crate::encoding::parts::{Parts, describe, name_of, split};
 use crate::entity::collections::stored::{StoredCollection, collections_in};
 use crate::entity::history::budget::{self, Budget};
 use crate::entity::history::diff::Diff;
 use crate::entity::history::entry::{Action, Cause, Change, Entry, Event, Value};
-
-/// Stands for the last parameter of a reply method among the redacted ones.
-const REPLY: &str = "#reply";
-
-/// Stands for all parameters, if a flattened one is redacted.
-const ALL: &str = "..";
-
-pub(crate) type Redacted = &'static [&'static str];
+use crate::entity::history::run_name;
+use crate::entity::redaction::arguments::{ArgumentMarks, split_reply};
 
 /// Collects the parts of one entry.
 pub(crate) struct Recorder(Entry);
@@ -27,22 +21,11 @@ impl Recorder {
         Self(Entry::new(time, cause_of(cause), event))
     }
 
-    /// Adds the `encoded` arguments of the method. A caller of another release can send some that
-    /// are not among the `known` ones. That release may redact them, so their values are left out.
-    pub(crate) fn add_arguments(
-        &mut self,
-        encoded: &[u8],
-        redacted: Redacted,
-        known: Option<Names>,
-    ) {
+    /// Adds the `encoded` arguments of the method.
+    pub(crate) fn add_arguments(&mut self, encoded: &[u8], marks: ArgumentMarks) {
         let last = if matches!(self.0.cause, Cause::Job(_)) { "outcome" } else { "reply" };
         let mut budget = Budget::new();
-        self.0.arguments = arguments(encoded, redacted, last, &mut budget);
-        for (name, value) in &mut self.0.arguments {
-            if known.is_some_and(|known| !known.contains(&&**name)) {
-                *value = Value::Redacted;
-            }
-        }
+        self.0.arguments = arguments(encoded, marks, last, &mut budget);
         self.0.is_partial |= budget.is_exceeded();
     }
 
@@ -82,18 +65,19 @@ impl Recorder {
                 let path = after.path()[1..].replace('/', ".");
                 // Below a redacted field, even the path can have a confidential key.
                 let top = redacted.iter().find(|top| path.starts_with(&format!("{top}.")));
-                let path = budget.text(top.copied().unwrap_or(&path));
+                let path = path.split(".$redact.").next().unwrap_or_default();
+                let path = budget.text(top.copied().unwrap_or(path));
                 let new_len = after.entries();
                 self.0.changes.push(Change::Collection { path, written, old_len, new_len });
             }
         }
     }
 
-    /// `redacted_of` returns the redacted parameters of a job.
+    /// `marks_of` returns the marks of a job.
     pub(crate) fn add_actions(
         &mut self,
         commands: &[CallCommand],
-        redacted_of: &dyn Fn(&str) -> Redacted,
+        marks_of: &dyn Fn(&str) -> ArgumentMarks,
     ) {
         let mut budget = Budget::new();
         for command in commands {
@@ -113,12 +97,12 @@ impl Recorder {
                 },
                 CallCommand::CancelTimer(name) => Action::CancelledTimer(budget.text(name)),
                 CallCommand::StartJob(job) => {
-                    let redacted = redacted_of(&job.call.method);
+                    let marks = marks_of(&job.call.method);
                     let encoded = without_names(&job.call.message).unwrap_or_default();
                     Action::StartedJob {
                         name: budget.text(&job.name),
                         method: budget.text(&job.call.method),
-                        arguments: arguments(encoded, redacted, "", &mut budget),
+                        arguments: arguments(encoded, marks, "", &mut budget),
                     }
                 }
                 CallCommand::CancelJob(name) => Action::CancelledJob(budget.text(name)),
@@ -152,29 +136,31 @@ fn without_names(mut message: &[u8]) -> Option<&[u8]> {
     Some(message)
 }
 
-/// A reply method has a pair of its given arguments and its reply, which gets the name `last`.
+/// Returns the [record](ordu_shards::Repair::Correct::record) of the `encoded` arguments of a
+/// correction.
+pub(crate) fn record_correction(encoded: &[u8], marks: ArgumentMarks) -> Blob {
+    let mut budget = Budget::new();
+    let arguments = arguments(encoded, marks, "reply", &mut budget);
+    encode(&(arguments, budget.is_exceeded())).expect("values have only plain fields").into()
+}
+
+/// The reply that a reply method gets has the name `last`.
 fn arguments(
     encoded: &[u8],
-    redacted: Redacted,
+    marks: ArgumentMarks,
     last: &str,
     budget: &mut Budget,
 ) -> Vec<(String, Value)> {
-    let (given, reply) = match split(encoded) {
-        Parts::List(pair) if pair.len() == 2 && matches!(split(pair[0]), Parts::Map(_)) => {
-            (pair[0], Some(pair[1]))
-        }
-        Parts::List(_) | Parts::Map(_) | Parts::Scalar => (encoded, None),
-    };
+    let (given, reply) = split_reply(encoded);
     let mut named = match split(given) {
         Parts::Map(entries) => Vec::from_iter(entries.into_iter().map(|(key, value)| {
             let name = name_of(key).map_or_else(|| describe(key), str::to_owned);
-            let is_redacted = redacted.contains(&&*name) || redacted.contains(&ALL);
+            let is_redacted = marks.hides(Some(&name));
             (name, value, is_redacted)
         })),
-        // The arguments of a method that is written by hand can have any shape.
-        Parts::List(_) | Parts::Scalar => vec![(String::new(), given, !redacted.is_empty())],
+        Parts::List(_) | Parts::Scalar => vec![(String::new(), given, marks.hides(None))],
     };
-    named.extend(reply.map(|value| (last.to_owned(), value, redacted.contains(&REPLY))));
+    named.extend(reply.map(|value| (last.to_owned(), value, marks.hides_reply())));
     let record = |(name, value, is_redacted): (String, &[u8], bool)| {
         budget.admits_item().then(|| {
             (budget.text(&name), if is_redacted { Value::Redacted } else { budget.value(value) })
@@ -183,10 +169,20 @@ fn arguments(
     named.into_iter().map_while(record).collect()
 }
 
+/// Clients put anything into a key, even a session token. So the history only has a short hash,
+/// which shows whether two calls had the same key. The name of a repair run is Ordu's own.
+fn shown_key(key: &Name) -> String {
+    let text = key.to_text();
+    match run_name::start_of(&text) {
+        Some(_) => text,
+        None => format!("#{:08x}", hash64(key.as_bytes()) as u32),
+    }
+}
+
 fn cause_of(cause: &TurnCause) -> Cause {
     match cause.clone() {
         TurnCause::Caller { by, idempotency_key } => {
-            let idempotency_key = idempotency_key.as_ref().map(Name::to_text);
+            let idempotency_key = idempotency_key.as_ref().map(shown_key);
             match by {
                 Some(Principal { name, is_operator: true }) => {
                     Cause::Operator { name, idempotency_key }

@@ -76,7 +76,7 @@ impl Agent {
     async fn work(task: Task, job: &Job<Self>) -> JobResult<String> {
         job.env().0.lock().unwrap().push((job.id(), job.node().id().clone()));
         match task {
-            Task::Wait(time) => job.sleep(time).await,
+            Task::Wait(time) => job.delay(time).await,
             Task::WaitUntilTold => {
                 tokio::select! {
                     () = job.cancelled() => (),
@@ -85,7 +85,7 @@ impl Agent {
                 return Err("it was told to stop".into());
             }
             Task::HeedCancellation => {
-                job.sleep(5 * SECOND).await;
+                job.delay(5 * SECOND).await;
                 if job.is_cancelled() {
                     return Err(JobError::Final("cancelled".into()));
                 }
@@ -98,7 +98,7 @@ impl Agent {
             Task::Decline => return Err(JobError::Final("declined".into())),
             Task::Count(end) => {
                 for number in job.handle().numbers().await?.len()..end {
-                    job.sleep(SECOND).await;
+                    job.delay(SECOND).await;
                     job.handle().append(number).every_attempt().await?;
                 }
             }

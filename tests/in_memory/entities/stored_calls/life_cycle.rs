@@ -74,7 +74,7 @@ impl Site {
                     job.handle().events().await?;
                 }
             }
-            Plan::Sleep => job.sleep(40 * SECOND).await,
+            Plan::Sleep => job.delay(40 * SECOND).await,
             Plan::RetryAnyhow => connect()?,
             Plan::RetryOwnError => Err(Gone)?,
             Plan::Fail => Err(Gone).or_fail()?,

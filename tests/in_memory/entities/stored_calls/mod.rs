@@ -8,6 +8,7 @@ mod operators;
 mod order;
 mod refusals;
 mod restores;
+mod retries;
 mod rollbacks;
 mod schedules;
 mod steps;

@@ -151,7 +151,7 @@ impl Account {
             Plan::Starved => {
                 let part = |hours| {
                     job.step(format!("{hours} h"), async move |_| -> JobResult<()> {
-                        job.sleep(hours * HOUR).await;
+                        job.delay(hours * HOUR).await;
                         Ok(())
                     })
                 };
@@ -173,13 +173,13 @@ impl Account {
                 job.step("hotel", async |_| pending::<JobResult<()>>().await).await?;
             }
             Plan::CreditSelf => {
-                job.sleep(5 * SECOND).await;
+                job.delay(5 * SECOND).await;
                 request("before", 0).await?;
                 job.handle().credit(1, now).step("own").await?;
                 request("after", 1).await?;
             }
             Plan::ReadSelf => {
-                job.sleep(5 * SECOND).await;
+                job.delay(5 * SECOND).await;
                 job.handle().bookings().await?;
             }
             Plan::DuplicateName => {
@@ -203,7 +203,7 @@ impl Account {
                 for index in 0..count {
                     let is_down = job.attempt() <= index;
                     job.step(format!("part {index}"), async |_| {
-                        job.sleep(100 * SECOND).await;
+                        job.delay(100 * SECOND).await;
                         if is_down { Err("the service is down".into()) } else { Ok(()) }
                     })
                     .await?;
@@ -220,13 +220,13 @@ impl Account {
             }
             Plan::Throttled => (),
             Plan::Sleep => {
-                if let Either::Right(_) = select(job.sleep(HOUR), pin!(job.cancelled())).await {
+                if let Either::Right(_) = select(job.delay(HOUR), pin!(job.cancelled())).await {
                     return Err(JobError::Final("cancelled".into()));
                 }
                 sleep(60 * SECOND).await;
             }
             Plan::ImpatientWrite => {
-                job.sleep(SECOND).await;
+                job.delay(SECOND).await;
                 let credit = job.entity::<Self>("slow").credit(1, now).step("credit");
                 if timeout(SECOND, credit).await.is_err() {
                     job.entity::<Self>("ann").credit(1, now).step("refund").await?;
@@ -427,6 +427,10 @@ async fn write_to_the_own_entity_runs_once_and_never_revives_it() {
     deleted.as_handle().delete().await.unwrap();
     pass(15).await;
     assert_eq!(service.names(), ["before", "after", "after", "before"]);
+    // The job has had an effect, so it waits for an operator.
+    let job = node.admin().stuck_calls().remove(0);
+    node.admin().entities("account").discard_call("2", &job.id).await.unwrap();
+    pass(1).await;
     assert_eq!(
         (deleted.as_handle().exists().await, rig.rows_besides_records().await),
         (Ok(false), 0)
@@ -580,7 +584,7 @@ async fn job_without_a_reply_method_leaves_only_its_failure_and_frees_its_name()
     let failed = admin.read("1").await.unwrap().calls;
     assert_eq!(Vec::from_iter(failed.iter().map(|job| job.state)), [CallState::Paused; 2]);
 
-    // The refusal is recorded, so the restart fails again.
+    // The write runs again, and is refused again.
     admin.restart_call("1", &failed[0].id).await.unwrap();
     pass(1).await;
     assert_eq!(admin.read("1").await.unwrap().calls[0].id, failed[0].id);
