@@ -170,6 +170,8 @@ impl Adoption {
             let has_stopped = cluster.view.has_stopped(member_id);
             let is_adopted = has_stopped
                 && writer.orphans.is_empty()
+                // `orphans` covers only the entries that have arrived.
+                && !is_ahead_elsewhere(cluster, member_id)
                 && writer.is_adopted_everywhere(cluster)
                 // Keep the journal of `member_id` until the other members know that `member_id` has
                 // stopped.
@@ -268,6 +270,15 @@ impl InactiveWriter {
         }
         self.adopted_at.iter().all(|(journal, head)| cluster.is_everywhere(journal, *head))
     }
+}
+
+/// Returns whether another member has more of the journal of `writer` than this node.
+fn is_ahead_elsewhere(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
+    let replication = cluster.replication;
+    let head = replication.closed_head(writer);
+    cluster
+        .others()
+        .any(|peer| replication.is_held_by(writer, peer) && head < replication.acked(writer, peer))
 }
 
 /// Returns whether this node is a client, and no member has the journal of the stopped `writer`.
@@ -448,6 +459,9 @@ mod tests {
         assert!(deletes_journal(&mut node));
         let ack = Ack { heads: [(member(1, 1).key(), 1)].into(), answer: false };
         node.replication.handle_ack(node.now, &member(2, 1), &ack);
+        assert!(!deletes_journal(&mut node));
+        // It makes no difference that all members have the copies of what has arrived so far.
+        acknowledge_all(&mut node);
         assert!(!deletes_journal(&mut node));
     }
 
