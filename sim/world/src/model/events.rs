@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ordu_core::{ChildId, ConflictOutcome, Event, NodeId, ProcessId, StateLoss};
+use ordu_core::{ChildId, ClaimKey, ConflictOutcome, Event, NodeId, ProcessId, StateLoss};
 use ordu_sim::Host;
 use ordu_sim::internal::CheckResult;
 
@@ -73,6 +73,10 @@ pub(super) struct Events {
     allowed: Vec<(Host, Report)>,
     /// The children whose moves, conflicts and merges the model cannot predict.
     unpredictable: BTreeSet<ChildId>,
+    /// The processes that must lose a conflict.
+    losers: BTreeSet<ProcessId>,
+    /// Whether a node may claim a child, and lose before it has started a process.
+    may_claim_in_vain: bool,
     /// The processes that must learn of a gap in the publications to their groups.
     due_gaps: BTreeSet<ProcessId>,
     /// The processes that may learn of further gaps.
@@ -85,6 +89,9 @@ pub(super) struct Events {
 
 impl Events {
     pub(super) fn expect(&mut self, host: Host, report: Report) {
+        if let Report::Conflict { loser, .. } = &report {
+            self.losers.insert(loser.clone());
+        }
         self.due.push((Some(host), report));
     }
 
@@ -99,6 +106,11 @@ impl Events {
 
     pub(super) fn ignore_handovers_of(&mut self, child: ChildId) {
         self.unpredictable.insert(child);
+    }
+
+    /// Allows conflicts whose loser has not started yet, such as one that waits for its backoff.
+    pub(super) fn allow_claims_in_vain(&mut self) {
+        self.may_claim_in_vain = true;
     }
 
     pub(super) fn expect_gap(&mut self, process: &ProcessId) {
@@ -132,8 +144,22 @@ impl Events {
         is_merge && !self.unpredictable.is_empty()
     }
 
+    /// Returns whether `event` reports the loss of a claim without a process. The model expects a
+    /// conflict for each rival that has started, and notices if any other process stops.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "only two events concern conflicts")]
+    fn is_claim_in_vain(&self, event: &Event) -> bool {
+        let (claim_key, loser) = match event {
+            Event::Conflict(conflict) => (&conflict.claim_key, &conflict.loser.process),
+            Event::ConflictResolved {
+                claim_key, loser, outcome: ConflictOutcome::NoState, ..
+            } => (claim_key, loser),
+            _ => return false,
+        };
+        matches!(claim_key, ClaimKey::Child(..)) && !self.losers.contains(loser)
+    }
+
     pub(super) fn handle(&mut self, host: Host, event: Event) -> CheckResult {
-        if self.is_ignored(&event) {
+        if self.is_ignored(&event) || self.may_claim_in_vain && self.is_claim_in_vain(&event) {
             return Ok(());
         }
         let report = Report::of(event.clone());

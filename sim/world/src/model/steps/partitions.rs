@@ -178,6 +178,8 @@ impl<S: Subject> Trial<'_, S> {
 
         self.subject.inject(&Fault::Restore(split));
         self.expect_heal(node, &others, &before);
+        // A late rival, as in `expect_late_rival`, can lose before it has started.
+        self.events.allow_claims_in_vain();
         self.recover().await?;
         self.moves.is_healing = false;
         self.moves.reunited.clear();
