@@ -25,7 +25,6 @@ use crate::testing::network::{address, id, member};
 use crate::types::limits::HANDOVERS_MAX;
 use crate::types::{
     Blob, ChildId, ChildKey, Generation, HybridClock, Random, Scope, Stamp, TableSecret, Time,
-    WallTime,
 };
 use crate::wire::entry::{
     ClaimEntry, DeletionReason, EndedEntry, Entry as _, HandoverEntry, Key, MemberEntry, SpecEntry,
@@ -160,13 +159,14 @@ fn first_chunk() -> ChunkId {
 /// The node sees neither the claim of the member that ran the child meanwhile, nor its deletion.
 #[test]
 fn state_that_is_offered_after_an_expired_lease_makes_the_next_start_a_move() {
-    for (offered_at, reason) in [(0, StartReason::FailedOver), (1, StartReason::Moved)] {
+    for (ballot, reason) in [(1, StartReason::FailedOver), (3, StartReason::Moved)] {
         let mut scene = Scene::new();
-        let claim = scene.instance().claim;
+        let mut claim = scene.instance().claim;
+        claim.rank_inputs.ballot = Some(2);
         let offer = HandoverEntry {
             generation: claim.generation(),
-            stamp: Stamp::first_of(WallTime::from_millis(offered_at)),
-            ballot: Some(2),
+            stamp: claim.rank_inputs.stamp,
+            ballot: Some(ballot),
             bytes: 1,
             includes: <_>::default(),
             taken_over: None,
