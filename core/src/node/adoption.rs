@@ -146,7 +146,9 @@ impl Adoption {
             refusals.extend(reason.map(|reason| (member_id.clone(), reason)));
             let mut lacks_capacity = false;
             writer.add_due_stand_in(cluster);
-            if writer.stand_ins == STAND_INS_MAX && is_only_on_this_client(cluster, member_id) {
+            let is_given_up =
+                writer.stand_ins == STAND_INS_MAX && is_only_on_this_client(cluster, member_id);
+            if is_given_up {
                 writer.orphans.clear();
             }
             for key in &writer.orphans {
@@ -190,7 +192,7 @@ impl Adoption {
             let is_outdated = cluster.view.is_outdated(member_id);
             // Keep the journal of `member_id` while this node is joining. This node still needs it
             // to learn which children ran on that member.
-            if (is_adopted || is_unused) && !is_outdated && !is_joining {
+            if (is_adopted || is_unused || is_given_up) && !is_outdated && !is_joining {
                 let member_id = member_id.clone();
                 effects.push_back(Effect::DeleteJournal { member_id });
             }
@@ -284,10 +286,13 @@ fn is_ahead_elsewhere(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
 /// Returns whether this node is a client, and no member has the journal of the stopped `writer`.
 ///
 /// A client can fetch a journal just before the members delete it, when they have already cleaned
-/// up the tombstones that they had adopted from it. Nobody adopts these again.
+/// up the tombstones that they had adopted from it. Nobody adopts these again. It can also fetch
+/// later entries from an evicted writer, which the members ignore. Until the client deletes its
+/// copy, its view differs from theirs, so it does not wait for members that are down.
 fn is_only_on_this_client(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
     !cluster.config.role.counts()
         && cluster.view.has_stopped(writer)
+        && cluster.others().any(|peer| cluster.membership.table().is_visible(peer))
         && !cluster.others().any(|peer| cluster.replication.is_held_by(writer, peer))
 }
 
@@ -394,6 +399,9 @@ mod tests {
             node.config.role = role;
             acknowledge_all(&mut node);
             let others = Vec::from_iter(node.cluster().others().cloned());
+            // This member is down, and acknowledges nothing.
+            node.replication.admit(node.now, &member(3, 1), Duration::from_secs(60));
+            node.complete_input();
             let mut deletes_journal_in_the_end = |has_peer_it: bool| {
                 for peer in &others {
                     let listed =
