@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordu_core::Stamp;
 use ordu_core::StartReason::{FailedOver, Fresh, Moved};
 use ordu_core::placement::Exclusion::{Cordoned, Drained, Version};
 use ordu_core::ring::{Ring, Weight};
@@ -23,6 +24,8 @@ pub(crate) struct RingDecidesPlacement {
     /// The machines on which a failed child is in restart backoff. They claimed the child under an
     /// earlier ring.
     backing_off: BTreeSet<(Host, ChildId)>,
+    /// The claims under which a process has started. A further start under one places nothing.
+    claims: BTreeSet<(Host, ChildId, Stamp)>,
 }
 
 impl RingDecidesPlacement {
@@ -67,7 +70,9 @@ impl Invariant for RingDecidesPlacement {
             self.backing_off.insert((context.host, *child));
         }
         let Output::Start(start) = output else { return Ok(()) };
-        if self.backing_off.remove(&(context.host, start.child)) && start.reason == FailedOver {
+        let is_repeated = !self.claims.insert((context.host, start.child, start.claimed));
+        let has_backed_off = self.backing_off.remove(&(context.host, start.child));
+        if is_repeated || has_backed_off && start.reason == FailedOver {
             return Ok(());
         }
         // The members can change while the node fetches a state. A node

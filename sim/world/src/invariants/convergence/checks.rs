@@ -34,7 +34,7 @@ pub(super) const CHECKS: [(&str, ConvergenceCheck); 12] = [
     ("L5", operators_get_equal_answers),
 ];
 
-/// L9. Every node of the core sees exactly the nodes of the core as alive.
+/// L9. Every node of the core sees exactly the nodes of the core as alive, and suspects no other.
 pub(crate) fn members_are_live_nodes(world: &WorldState, core: &Core) -> CheckResult {
     for &host in &core.hosts {
         for &other in world.hosts.keys() {
@@ -49,7 +49,9 @@ pub(crate) fn members_are_live_nodes(world: &WorldState, core: &Core) -> CheckRe
             let late = flaps && status == Some(MemberStatus::Suspect);
             let is_outsider = status.is_some() && !core.hosts.contains(&other);
             world.timeline.count_if(is_outsider, Precondition::Outsider);
-            if alive == core.hosts.contains(&other) || itself || late {
+            // A suspected outsider still counts as a member that may answer.
+            let is_undecided = is_outsider && status == Some(MemberStatus::Suspect);
+            if alive == core.hosts.contains(&other) && !is_undecided || itself || late {
                 continue;
             }
             return Err(format!("{host} sees {other} as {status:?}"));
