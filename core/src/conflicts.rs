@@ -36,7 +36,7 @@ use crate::api::{Conflict, Event, NameConflict, StateLoss};
 use crate::claims::{ClaimIndex, Claimant};
 use crate::conflicts::merges::{Legacy, PendingMerge};
 use crate::effect::Effect;
-use crate::processes::Registry;
+use crate::registry::Registry;
 use crate::replication::Replication;
 use crate::resolution::Rule;
 use crate::supervisor::{Children, Instances, Transfers, send_chunk};

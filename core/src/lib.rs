@@ -68,9 +68,9 @@ pub mod messages;
 mod node;
 #[cfg(feature = "node")]
 pub mod placement;
-#[cfg(feature = "node")]
-mod processes;
 pub mod quorum;
+#[cfg(feature = "node")]
+mod registry;
 #[cfg(feature = "node")]
 mod relay;
 #[cfg(feature = "node")]

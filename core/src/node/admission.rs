@@ -23,7 +23,7 @@ use crate::supervisor::Creation;
 use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX, SPEC_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Address, Blob, ChildKey, Map, MemberId, Name, NodeId, ProcessId, Scope};
 use crate::wire::entry::{Entry as _, EvictionEntry, Key, MemberPhase, SharedKey};
-use crate::wire::message::{ClaimKey, Operation, Refusal};
+use crate::wire::message::{ClaimKey, Mutation, Refusal};
 
 /// What the node must do for a request.
 pub(super) enum RequestAction {
@@ -38,7 +38,7 @@ pub(super) enum RequestAction {
     Spawn(Precedence),
     /// Apply `operation` on the node of `process`. `name` is the affected name or group.
     Operate {
-        operation: Operation,
+        mutation: Mutation,
         name: Name,
         process: ProcessId,
         replicas: Replicas,
@@ -248,8 +248,8 @@ impl RequestValidator<'_> {
                 return Err(WriteError::NoProcess { process });
             }
         }
-        let operation = Operation::Register { scope, name: name.clone(), number, value };
-        Ok(RequestAction::Operate { operation, name, process, replicas })
+        let mutation = Mutation::Register { scope, name: name.clone(), number, value };
+        Ok(RequestAction::Operate { mutation, name, process, replicas })
     }
 
     fn unregister(&self, (scope, name): (Scope, Name), process: ProcessId) -> WriteOrder {
@@ -257,8 +257,8 @@ impl RequestValidator<'_> {
         if claim.is_none() {
             return Err(WriteError::NotHolder { name, process });
         }
-        let operation = Operation::Unregister { scope, name: name.clone(), number: process.number };
-        Ok(RequestAction::Operate { operation, name, process, replicas: Replicas::One })
+        let mutation = Mutation::Unregister { scope, name: name.clone(), number: process.number };
+        Ok(RequestAction::Operate { mutation, name, process, replicas: Replicas::One })
     }
 
     /// Replaces the value that is stored with a registered name. `process` must hold the name, and
@@ -280,8 +280,8 @@ impl RequestValidator<'_> {
         }
         let number = process.number;
         let of = name.clone();
-        let operation = Operation::Update { scope, name: of, number, expected, value };
-        Ok(RequestAction::Operate { operation, name, process, replicas: Replicas::One })
+        let mutation = Mutation::Update { scope, name: of, number, expected, value };
+        Ok(RequestAction::Operate { mutation, name, process, replicas: Replicas::One })
     }
 
     fn join_group(
@@ -297,8 +297,8 @@ impl RequestValidator<'_> {
             return Err(WriteError::NoProcess { process });
         }
         let number = process.number;
-        let operation = Operation::JoinGroup { scope, group: name.clone(), number, metadata };
-        Ok(RequestAction::Operate { operation, name, process, replicas })
+        let mutation = Mutation::JoinGroup { scope, group: name.clone(), number, metadata };
+        Ok(RequestAction::Operate { mutation, name, process, replicas })
     }
 
     fn leave_group(&self, (scope, name): (Scope, Name), process: ProcessId) -> WriteOrder {
@@ -307,8 +307,8 @@ impl RequestValidator<'_> {
         if entry.is_none() || !self.0.view.visible().contains(&process.member_id) {
             return Err(WriteError::NotHolder { name, process });
         }
-        let operation = Operation::LeaveGroup { scope, group: name.clone(), number };
-        Ok(RequestAction::Operate { operation, name, process, replicas: Replicas::One })
+        let mutation = Mutation::LeaveGroup { scope, group: name.clone(), number };
+        Ok(RequestAction::Operate { mutation, name, process, replicas: Replicas::One })
     }
 
     fn write_meta(

@@ -8,7 +8,7 @@ use crate::claims::ClaimIndex;
 use crate::crdt::{HeldWrite, SharedEntry, Write};
 use crate::node::cluster::Cluster;
 use crate::node::view::{claim, is_oversized_spec};
-use crate::processes::Registry;
+use crate::registry::Registry;
 use crate::types::{Blob, Map, Set, TableSecret};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry as _, HandoverEntry, Key,
@@ -182,7 +182,7 @@ mod tests {
     use crate::resolution::Precedence;
     use crate::spec::ChildSpec;
     use crate::types::{ChildId, Generation, MemberId, Name, ProcessId, Time};
-    use crate::wire::message::Operation;
+    use crate::wire::message::Mutation;
 
     /// Returns a consistent node, on which the process 1 holds a name.
     fn node() -> (Node, MemberId) {
@@ -203,8 +203,8 @@ mod tests {
     fn join_group(node: &mut Node, me: &MemberId, group: &str) {
         let group = Name::new(group).unwrap();
         let metadata = Blob::default();
-        let operation = Operation::JoinGroup { scope: scope(), group, number: 1, metadata };
-        node.registry.apply(me, node.view.claims(), operation, &mut node.effects).unwrap();
+        let mutation = Mutation::JoinGroup { scope: scope(), group, number: 1, metadata };
+        node.registry.apply(me, node.view.claims(), mutation, &mut node.effects).unwrap();
     }
 
     #[test]

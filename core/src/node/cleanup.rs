@@ -59,7 +59,7 @@ use crate::conflicts::MergedLoser;
 use crate::crdt::Version;
 use crate::node::cluster::Cluster;
 use crate::node::view::claim;
-use crate::processes::Registry;
+use crate::registry::Registry;
 use crate::replication::retention::RetentionMark;
 use crate::supervisor::{Child, Creation, End};
 use crate::types::limits::ENDED_CHILDREN_MAX;

@@ -20,7 +20,7 @@ use crate::spec::{ChildOutcome, ChildSpec, VoterChange};
 use crate::supervisor::Creation;
 use crate::types::{Address, Blob, ChildId, ChildKey, Map, MemberId, NodeId, ProcessId, Scope};
 use crate::wire::entry::{Entry as _, Key, MemberPhase, RankInputs, SharedKey};
-use crate::wire::message::{Forward, Message, Operation, Refusal};
+use crate::wire::message::{Forward, Message, Mutation, Refusal};
 
 impl Node {
     pub(super) fn handle_request(&mut self, request_id: u64, timeout: Duration, command: Command) {
@@ -67,12 +67,12 @@ impl Node {
                 self.replace_args(key, &current, args)
             }
             RequestAction::Restart(key, at) => {
-                let operation = Operation::RestartChild { scope: key.0, child: key.1 };
+                let mutation = Mutation::RestartChild { scope: key.0, child: key.1 };
                 let mut after = None;
                 if self.me.as_ref() == Some(&at) {
-                    after = self.apply_operation(operation).ok().map(|()| self.last_write().1);
+                    after = self.apply_operation(mutation).ok().map(|()| self.last_write().1);
                 } else {
-                    self.forward(request_id, &at, operation);
+                    self.forward(request_id, &at, mutation);
                 }
                 Err(Wait::Restarted { key, at: Some(at), after })
             }
@@ -84,12 +84,12 @@ impl Node {
                 let member_id = self.me.clone().expect("only a node that has joined is ready");
                 Ok(Reply::Spawn(Ok(ProcessId { member_id, number })))
             }
-            RequestAction::Operate { operation, name, process, replicas } => {
+            RequestAction::Operate { mutation, name, process, replicas } => {
                 if !self.cluster().is_own(&process) {
-                    self.forward(request_id, &process.member_id, operation);
+                    self.forward(request_id, &process.member_id, mutation);
                     return Err(Wait::Forwarded { name, process, replicas });
                 }
-                match self.apply_operation(operation) {
+                match self.apply_operation(mutation) {
                     Ok(()) => self.written(replicas, None),
                     Err(refusal) => Ok(Reply::Write(Err(write_error(refusal, name, process)))),
                 }
@@ -231,17 +231,17 @@ impl Node {
         }
     }
 
-    pub(super) fn apply_operation(&mut self, operation: Operation) -> Result<(), Refusal> {
-        let Operation::RestartChild { scope, child } = operation else {
+    pub(super) fn apply_operation(&mut self, mutation: Mutation) -> Result<(), Refusal> {
+        let Mutation::RestartChild { scope, child } = mutation else {
             let me = self.me.as_ref().expect("only a node that has joined runs processes");
-            return self.registry.apply(me, self.view.claims(), operation, &mut self.effects);
+            return self.registry.apply(me, self.view.claims(), mutation, &mut self.effects);
         };
         let restarts = self.with_runs(|runs, context| runs.restart_child(context, (scope, child)));
         if restarts { Ok(()) } else { Err(Refusal::NoProcess) }
     }
 
-    fn forward(&mut self, request_id: u64, to: &MemberId, operation: Operation) {
-        let message = Message::Forward(Forward { id: request_id, operation });
+    fn forward(&mut self, request_id: u64, to: &MemberId, mutation: Mutation) {
+        let message = Message::Forward(Forward { id: request_id, mutation });
         self.send_to_incarnation(to, message);
     }
 

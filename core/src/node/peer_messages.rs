@@ -16,7 +16,7 @@ use crate::spec::VoterSet;
 use crate::types::{MemberId, NodeId};
 use crate::wire::message::{
     Ack, ChunkRequest, Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Hello, Message,
-    Operation, Refusal, StateChunk, StateId,
+    Mutation, Refusal, StateChunk, StateId,
 };
 
 impl Node {
@@ -332,11 +332,11 @@ impl Node {
         }
         // Refuse to add entries once this node's journal has reached 1.5 times its size limit. A
         // correct peer already stops forwarding such requests when the journal reaches its limit.
-        let is_too_much = self.cluster().reserve_bytes() == 0 && is_addition(&forward.operation);
+        let is_too_much = self.cluster().reserve_bytes() == 0 && is_addition(&forward.mutation);
         let result = if self.me.is_none() || is_too_much {
             Err(Refusal::NoProcess)
         } else {
-            self.apply_operation(forward.operation)
+            self.apply_operation(forward.mutation)
         };
         self.carry_out_effects();
         self.answer_forward(from, forward.id, result.map(|()| self.replication.head()));
@@ -348,12 +348,12 @@ impl Node {
 }
 
 /// Returns whether `operation` makes the journal larger.
-fn is_addition(operation: &Operation) -> bool {
-    match operation {
-        Operation::Register { .. } | Operation::JoinGroup { .. } => true,
-        Operation::Update { expected, value, .. } => expected.len() < value.len(),
-        Operation::Unregister { .. }
-        | Operation::LeaveGroup { .. }
-        | Operation::RestartChild { .. } => false,
+fn is_addition(mutation: &Mutation) -> bool {
+    match mutation {
+        Mutation::Register { .. } | Mutation::JoinGroup { .. } => true,
+        Mutation::Update { expected, value, .. } => expected.len() < value.len(),
+        Mutation::Unregister { .. }
+        | Mutation::LeaveGroup { .. }
+        | Mutation::RestartChild { .. } => false,
     }
 }

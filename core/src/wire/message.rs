@@ -384,7 +384,7 @@ pub struct StateChunk {
 pub struct Forward {
     /// The id of the request, chosen by the sender.
     pub id: u64,
-    pub operation: Operation,
+    pub mutation: Mutation,
 }
 
 /// A change to a process or child. Only the node that runs the process or child can make the
@@ -392,7 +392,7 @@ pub struct Forward {
 ///
 /// A field `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub enum Operation {
+pub enum Mutation {
     /// Registers a name for a process of the receiver.
     Register { scope: Scope, name: Name, number: u64, value: Blob },
     /// Unregisters a name that a process on the receiving node holds.

@@ -10,7 +10,7 @@ use ordu_core::crdt::{Delta, DeltaEntry, Journal, Written};
 use ordu_core::internal::message::{
     Accepted, Ack, Ballot, CallFailure, ChunkId, ChunkRequest, ClaimKey, Condition, ConflictNotice,
     Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello,
-    LeaseReply, LeaseRequest, LinkStatus, LoserState, Message, Need, Operation, Probe, Proposal,
+    LeaseReply, LeaseRequest, LinkStatus, LoserState, Message, Mutation, Need, Probe, Proposal,
     Refusal, StateChunk, StateId, UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
 };
 use ordu_core::internal::{Arrival, Bundle, Peer, hash64, hash64_seeded, hash128};
@@ -60,7 +60,7 @@ fn messages(protocol: u16) -> Vec<Message> {
     let number = 2;
     let empty = Blob::default();
     let holder = ProcessId { member_id: member_id(), number: 4 };
-    let forward = |operation| Message::Forward(Forward { id: 1, operation });
+    let forward = |mutation| Message::Forward(Forward { id: 1, mutation });
     let forwarded = |result| Message::Forwarded(Forwarded { id: 1, result });
     vec![
         Message::Hello(Hello {
@@ -106,18 +106,18 @@ fn messages(protocol: u16) -> Vec<Message> {
             bytes: Some(4),
             names_bytes: 5,
         }),
-        forward(Operation::Register { scope, name: name(), number, value: blob() }),
-        forward(Operation::Unregister { scope, name: name(), number }),
+        forward(Mutation::Register { scope, name: name(), number, value: blob() }),
+        forward(Mutation::Unregister { scope, name: name(), number }),
         forwarded(Ok(7)),
         forwarded(Err(Refusal::NotHolder)),
         Message::RowRequest(vec![key]),
         Message::Rows(vec![heartbeat_row]),
         Message::Probe(Probe { id: 1 }),
         Message::Condition(Condition { id: 1, view: 2, pending: 3 }),
-        forward(Operation::Update { scope, name: name(), number, expected: blob(), value: empty }),
-        forward(Operation::JoinGroup { scope, group: name(), number, metadata: blob() }),
-        forward(Operation::LeaveGroup { scope, group: name(), number }),
-        forward(Operation::RestartChild { scope, child }),
+        forward(Mutation::Update { scope, name: name(), number, expected: blob(), value: empty }),
+        forward(Mutation::JoinGroup { scope, group: name(), number, metadata: blob() }),
+        forward(Mutation::LeaveGroup { scope, group: name(), number }),
+        forward(Mutation::RestartChild { scope, child }),
         forwarded(Err(Refusal::Changed { value: blob() })),
         forwarded(Err(Refusal::NameTaken { holder })),
         Message::Excluded(Excluded::NotListed),

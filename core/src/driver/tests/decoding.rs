@@ -68,8 +68,8 @@ const STRUCTURE: &[Row] = &[
     ("W-13", "an unknown registry, supervisor and group", Ignored, |c| {
         let scope = Scope::named("unknown");
         let child = child("unknown");
-        let operation = Operation::Unregister { scope, name: name("cart"), number: c.cart.number };
-        c.send(Message::Forward(Forward { id: 1, operation }));
+        let mutation = Mutation::Unregister { scope, name: name("cart"), number: c.cart.number };
+        c.send(Message::Forward(Forward { id: 1, mutation }));
         let id = ChunkId { state: StateId::Moved(scope, child, 1), index: u64::MAX };
         c.send(Message::ChunkRequest(ChunkRequest { id, head: u64::MAX }));
         c.send_data(67, &(c.a.key(), scope, name("room")), b"hello");

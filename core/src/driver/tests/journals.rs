@@ -73,8 +73,8 @@ const FORGERIES: &[Row] = &[
     ("C-16", "a request to an earlier incarnation of the victim", Ignored, |c| {
         let name = name("cart");
         let number = c.cart.number;
-        let operation = Operation::Unregister { scope: scope(), name, number };
-        let envelope = c.envelope(Message::Forward(Forward { id: 1, operation }));
+        let mutation = Mutation::Unregister { scope: scope(), name, number };
+        let envelope = c.envelope(Message::Forward(Forward { id: 1, mutation }));
         c.send_frame(encode_frame(&Envelope { to: Some(MemberKey(1)), ..envelope }));
     }),
     ("C-18", "a name for a process of the victim", Bounded, |c| {

@@ -164,8 +164,8 @@ impl Cluster {
     fn forward_name(&mut self, id: u64, value: Blob) {
         let name = name(&format!("forwarded/{id}"));
         let number = self.cart.number;
-        let operation = Operation::Register { scope: scope(), name, number, value };
-        self.send(Message::Forward(Forward { id, operation }));
+        let mutation = Mutation::Register { scope: scope(), name, number, value };
+        self.send(Message::Forward(Forward { id, mutation }));
     }
 
     /// Returns the command that registers a name for the process `cart` on node `a`.

@@ -18,12 +18,12 @@ use crate::util::locks::lock;
 const WALL_ORIGIN_MS: u64 = 1_893_456_000_000;
 
 /// Each test has a tokio runtime of its own.
-static WORLDS: Mutex<Vec<(Id, Weak<World>)>> = Mutex::new(Vec::new());
+static TIMELINES: Mutex<Vec<(Id, Weak<Timeline>)>> = Mutex::new(Vec::new());
 
-/// What all nodes of one test share, as real nodes share the world. A node that started with the
+/// What all nodes of one test share, as real nodes share the time. A node that started with the
 /// same time and seed as its predecessor would also get its ids, and its calls would count as
 /// retries.
-struct World {
+struct Timeline {
     /// The instant of [`Time::ZERO`].
     origin: Instant,
     /// Has a fixed seed, so each run of a test gets the same ids.
@@ -32,7 +32,7 @@ struct World {
     skipped: Mutex<Duration>,
 }
 
-impl World {
+impl Timeline {
     fn new() -> Arc<Self> {
         let random = Mutex::new(Random::new(7));
         Arc::new(Self { origin: Instant::now(), random, skipped: Mutex::default() })
@@ -40,38 +40,38 @@ impl World {
 
     fn of_test() -> Arc<Self> {
         let Ok(tokio) = Handle::try_current() else { return Self::new() };
-        let mut worlds = lock(&WORLDS);
-        worlds.retain(|(_, world)| world.strong_count() > 0);
-        let own = worlds.iter().find(|(id, _)| *id == tokio.id());
-        own.and_then(|(_, world)| world.upgrade()).unwrap_or_else(|| {
-            let world = Self::new();
-            worlds.push((tokio.id(), Arc::downgrade(&world)));
-            // This task keeps the world between two nodes, and ends with the test.
-            let kept = Arc::clone(&world);
+        let mut timelines = lock(&TIMELINES);
+        timelines.retain(|(_, timeline)| timeline.strong_count() > 0);
+        let own = timelines.iter().find(|(id, _)| *id == tokio.id());
+        own.and_then(|(_, timeline)| timeline.upgrade()).unwrap_or_else(|| {
+            let timeline = Self::new();
+            timelines.push((tokio.id(), Arc::downgrade(&timeline)));
+            // This task keeps the timeline between two nodes, and ends with the test.
+            let kept = Arc::clone(&timeline);
             tokio.spawn(async move { (pending::<()>().await, kept) });
-            world
+            timeline
         })
     }
 }
 
 /// Lets the later nodes of this test begin at `time`, to which a node has jumped.
 pub(crate) fn note_jump(time: WallTime) {
-    let clock = TokioClock { world: World::of_test(), skipped: Duration::ZERO };
-    let mut skipped = lock(&clock.world.skipped);
+    let clock = TokioClock { timeline: Timeline::of_test(), skipped: Duration::ZERO };
+    let mut skipped = lock(&clock.timeline.skipped);
     *skipped = time.since(clock.wall()).max(*skipped);
 }
 
 pub(super) struct TokioClock {
-    world: Arc<World>,
+    timeline: Arc<Timeline>,
     /// The jumps of earlier nodes.
     skipped: Duration,
 }
 
 impl TokioClock {
     pub(super) fn new() -> Self {
-        let world = World::of_test();
-        let skipped = *lock(&world.skipped);
-        Self { world, skipped }
+        let timeline = Timeline::of_test();
+        let skipped = *lock(&timeline.skipped);
+        Self { timeline, skipped }
     }
 }
 
@@ -81,7 +81,7 @@ impl Runtime for TokioClock {
     }
 
     fn now(&self) -> Time {
-        Time::ZERO + self.world.origin.elapsed()
+        Time::ZERO + self.timeline.origin.elapsed()
     }
 
     fn wall(&self) -> WallTime {
@@ -94,7 +94,7 @@ impl Runtime for TokioClock {
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
-        let mut random = lock(&self.world.random);
+        let mut random = lock(&self.timeline.random);
         bytes.fill_with(|| random.draw().to_le_bytes()[0]);
     }
 

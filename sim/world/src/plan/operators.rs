@@ -15,7 +15,7 @@ const LASTS_MS: (u64, u64) = (100, 15_000);
 
 /// What an operator does, and later undoes.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Operation {
+enum Mutation {
     Evict,
     Delist,
     Cordon,
@@ -32,21 +32,21 @@ pub(super) fn draw_operations(
     random: &mut Random,
 ) -> Vec<Step> {
     let mut operations =
-        vec![Operation::Cordon, Operation::PauseMoves, Operation::Rollout, Operation::Wait];
+        vec![Mutation::Cordon, Mutation::PauseMoves, Mutation::Rollout, Mutation::Wait];
     // To remove a node ends its sessions, and loses the frames in them.
     if !matches!(profile, Profile::NoFaults | Profile::PushOnly) {
-        operations.extend([Operation::Evict, Operation::Delist]);
+        operations.extend([Mutation::Evict, Mutation::Delist]);
     }
     let mut steps = Vec::new();
-    swarm(&operations, scale.fault_gap_ms, scale.faults_ms, random, |operation, at_ms, random| {
+    swarm(&operations, scale.fault_gap_ms, scale.faults_ms, random, |mutation, at_ms, random| {
         let node = host_below(hosts, random);
         let later_ms = at_ms + log_uniform(LASTS_MS, random);
-        let (first, second) = draw_pair(operation, hosts, node, random);
+        let (first, second) = draw_pair(mutation, hosts, node, random);
         for (at_ms, request) in [(at_ms, first), (later_ms, second)] {
             let host = host_below(hosts, random);
             steps.push(Step::request(at_ms, host, ClientRequest::Operator(request)));
         }
-        if matches!(operation, Operation::Evict | Operation::Delist) {
+        if matches!(mutation, Mutation::Evict | Mutation::Delist) {
             steps.push(Step::fault(later_ms + random.below(1_000), Fault::Boot(node)));
         }
     });
@@ -55,7 +55,7 @@ pub(super) fn draw_operations(
 
 /// Returns the request that begins `operation` on `node`, and the one that follows later.
 fn draw_pair(
-    operation: Operation,
+    mutation: Mutation,
     hosts: u16,
     node: Host,
     random: &mut Random,
@@ -63,19 +63,19 @@ fn draw_pair(
     use OperatorRequest::{
         AwaitMajority, CatchUp, Converged, Evict, Join, PauseMoves, Replicate, Rollout, SetMembers,
     };
-    match operation {
-        Operation::Evict => (Evict { node, at_once: happens(500, random) }, Join(node)),
-        Operation::Delist => {
+    match mutation {
+        Mutation::Evict => (Evict { node, at_once: happens(500, random) }, Join(node)),
+        Mutation::Delist => {
             let others = (1..=hosts).map(Host::new).filter(|host| *host != node);
             (SetMembers(Some(others.collect())), SetMembers(None))
         }
-        Operation::Cordon => {
+        Mutation::Cordon => {
             let cordon = one_of(&[Cordon::Closed, Cordon::Drained, Cordon::Drained], random);
             (OperatorRequest::Cordon(node, Some(cordon)), OperatorRequest::Cordon(node, None))
         }
-        Operation::PauseMoves => (PauseMoves(true), PauseMoves(false)),
-        Operation::Rollout => (Rollout(Some(one_of(&[0, 50, 100], random))), Rollout(None)),
-        Operation::Wait => {
+        Mutation::PauseMoves => (PauseMoves(true), PauseMoves(false)),
+        Mutation::Rollout => (Rollout(Some(one_of(&[0, 50, 100], random))), Rollout(None)),
+        Mutation::Wait => {
             let replicate = Replicate(draw_replicas(random));
             (one_of(&[replicate, CatchUp], random), one_of(&[AwaitMajority, Converged], random))
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::{Arc, Mutex};
 
-use ordu_core::internal::message::{ClaimKey, Message, Operation};
+use ordu_core::internal::message::{ClaimKey, Message, Mutation};
 use ordu_core::{ChildId, Command, Event, Input, Name, Output, ProcessEvent, Reply, ViewChange};
 use ordu_sim::Host;
 use ordu_sim::internal::locked;
@@ -139,12 +139,12 @@ impl DiagramWriter {
             return self.is_claim_of_subject(&given.claim_key).then(|| format!("{given:?}"));
         }
         let Message::Forward(forward) = message else { return None };
-        let about = match &forward.operation {
-            Operation::Register { name, .. }
-            | Operation::Unregister { name, .. }
-            | Operation::Update { name, .. } => self.is_name(name),
-            Operation::RestartChild { child, .. } => self.is_child(*child),
-            Operation::JoinGroup { .. } | Operation::LeaveGroup { .. } => false,
+        let about = match &forward.mutation {
+            Mutation::Register { name, .. }
+            | Mutation::Unregister { name, .. }
+            | Mutation::Update { name, .. } => self.is_name(name),
+            Mutation::RestartChild { child, .. } => self.is_child(*child),
+            Mutation::JoinGroup { .. } | Mutation::LeaveGroup { .. } => false,
         };
         about.then(|| format!("{forward:?}"))
     }

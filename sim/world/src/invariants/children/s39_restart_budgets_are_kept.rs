@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu_core::internal::message::{Message, Operation};
+use ordu_core::internal::message::{Message, Mutation};
 use ordu_core::{ChildId, Command, Input, Output, ProcessEvent, StartReason, Time};
 
 use crate::base::coverage::Precondition;
@@ -65,7 +65,7 @@ fn restarted_child(input: &Input) -> Option<ChildId> {
     }
     if let Input::Message { envelope, .. } = input
         && let Message::Forward(forward) = &envelope.message
-        && let Operation::RestartChild { child, .. } = forward.operation
+        && let Mutation::RestartChild { child, .. } = forward.mutation
     {
         return Some(child);
     }

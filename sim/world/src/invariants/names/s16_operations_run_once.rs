@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ordu_core::internal::hash64;
-use ordu_core::internal::message::{Forward, Message, Operation};
+use ordu_core::internal::message::{Forward, Message, Mutation};
 use ordu_core::{Input, Name, Output, Scope, ViewChange};
 
 use crate::base::coverage::Precondition;
@@ -14,10 +14,10 @@ use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 pub(crate) struct OperationsRunOnce {
     done: PerIncarnation<BTreeSet<u64>>,
     /// The operation in the current input, and a hash of its sender, its incarnation and its id.
-    current: Option<(Operation, u64)>,
+    current: Option<(Mutation, u64)>,
 }
 
-fn took_effect(operation: &Operation, change: &ViewChange, context: &NodeContext<'_>) -> bool {
+fn took_effect(mutation: &Mutation, change: &ViewChange, context: &NodeContext<'_>) -> bool {
     // Both closures return the process's new value, or `None` if the change is unrelated.
     let value_of = |of: &Scope, asked: &Name, number: &u64| {
         let ViewChange::Name { scope, name, holder, .. } = change else { return None };
@@ -29,23 +29,21 @@ fn took_effect(operation: &Operation, change: &ViewChange, context: &NodeContext
         let is_asked = (of, asked) == (scope, group) && context.is_local(*number, process);
         is_asked.then_some(metadata.as_ref())
     };
-    match operation {
-        Operation::Register { scope, name, number, .. } => {
+    match mutation {
+        Mutation::Register { scope, name, number, .. } => {
             value_of(scope, name, number).flatten().is_some()
         }
-        Operation::Unregister { scope, name, number } => {
-            value_of(scope, name, number) == Some(None)
-        }
-        Operation::Update { scope, name, number, value, .. } => {
+        Mutation::Unregister { scope, name, number } => value_of(scope, name, number) == Some(None),
+        Mutation::Update { scope, name, number, value, .. } => {
             value_of(scope, name, number) == Some(Some(value))
         }
-        Operation::JoinGroup { scope, group, number, metadata } => {
+        Mutation::JoinGroup { scope, group, number, metadata } => {
             metadata_of(scope, group, number) == Some(Some(metadata))
         }
-        Operation::LeaveGroup { scope, group, number } => {
+        Mutation::LeaveGroup { scope, group, number } => {
             metadata_of(scope, group, number) == Some(None)
         }
-        Operation::RestartChild { .. } => false,
+        Mutation::RestartChild { .. } => false,
     }
 }
 
@@ -53,24 +51,21 @@ impl Invariant for OperationsRunOnce {
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
         self.current = None;
         if let Input::Message { from, envelope } = input
-            && let Message::Forward(Forward { id, operation }) = &envelope.message
+            && let Message::Forward(Forward { id, mutation }) = &envelope.message
         {
             let id = hash64(&ordu_core::wire::encode(&(from, envelope.incarnation, id)));
             context.count_if(self.done.of(context).contains(&id), Precondition::RepeatedOperation);
-            self.current = Some((operation.clone(), id));
+            self.current = Some((mutation.clone(), id));
         }
         Ok(())
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
-        if let (Some((operation, id)), Output::View(change)) = (&self.current, output)
-            && took_effect(operation, change, context)
+        if let (Some((mutation, id)), Output::View(change)) = (&self.current, output)
+            && took_effect(mutation, change, context)
             && !self.done.of(context).insert(*id)
         {
-            return Err(format!(
-                "{} runs a forwarded operation twice: {operation:?}",
-                context.host
-            ));
+            return Err(format!("{} runs a forwarded mutation twice: {mutation:?}", context.host));
         }
         Ok(())
     }

@@ -11,11 +11,11 @@ use alloc::collections::VecDeque;
 
 use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
-use crate::processes::moves::PassedNames;
+use crate::registry::moves::PassedNames;
 use crate::types::limits::VALUE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Map, MemberId, Name, ProcessId, Scope, Set};
 use crate::wire::entry::{DeletionReason, KeptNameEntry, Key, NameEntry, RankInputs};
-use crate::wire::message::{ClaimKey, Operation, Refusal};
+use crate::wire::message::{ClaimKey, Mutation, Refusal};
 
 /// The names and groups of this node's processes.
 #[derive(Clone, Debug, Default)]
@@ -96,39 +96,39 @@ impl Registry {
         &mut self,
         me: &MemberId,
         claims: &ClaimIndex,
-        operation: Operation,
+        mutation: Mutation,
         effects: &mut VecDeque<Effect>,
     ) -> Result<(), Refusal> {
-        let effect = match operation {
-            Operation::RestartChild { .. } => return Err(Refusal::NoProcess),
-            Operation::Register { value: bytes, .. }
-            | Operation::Update { value: bytes, .. }
-            | Operation::JoinGroup { metadata: bytes, .. }
+        let effect = match mutation {
+            Mutation::RestartChild { .. } => return Err(Refusal::NoProcess),
+            Mutation::Register { value: bytes, .. }
+            | Mutation::Update { value: bytes, .. }
+            | Mutation::JoinGroup { metadata: bytes, .. }
                 if VALUE_BYTES_MAX < bytes.len() =>
             {
                 return Err(Refusal::NoProcess);
             }
             // The next process may already have copied the entry, and would undo the change.
-            Operation::Unregister { number, .. }
-            | Operation::Update { number, .. }
-            | Operation::LeaveGroup { number, .. }
+            Mutation::Unregister { number, .. }
+            | Mutation::Update { number, .. }
+            | Mutation::LeaveGroup { number, .. }
                 if self.processes.get(&number).is_some_and(|it| it.is_kept || it.is_sealed) =>
             {
                 return Err(Refusal::NoProcess);
             }
-            Operation::Register { scope, name, number, value } => {
+            Mutation::Register { scope, name, number, value } => {
                 let local = self.reachable(number).ok_or(Refusal::NoProcess)?;
                 local.add_name(claims, (scope, name.clone()))?;
                 local.put_name(scope, name, value)
             }
-            Operation::Unregister { scope, name, number } => {
+            Mutation::Unregister { scope, name, number } => {
                 let local = self.processes.get_mut(&number).ok_or(Refusal::NotHolder)?;
                 if !local.names.remove(&(scope, name.clone())) {
                     return Err(Refusal::NotHolder);
                 }
                 Effect::delete(&Key::Name(scope, name), DeletionReason::Unregistered)
             }
-            Operation::Update { scope, name, number, expected, value } => {
+            Mutation::Update { scope, name, number, expected, value } => {
                 // A lookup of `name` must return this process, with the value `expected`.
                 let process = ProcessId { member_id: me.clone(), number };
                 let holder = claims.visible_holder(&ClaimKey::Name(scope, name.clone()));
@@ -142,12 +142,12 @@ impl Registry {
                 assert!(is_held, "the visible holder holds the name");
                 local.put_name(scope, name, value)
             }
-            Operation::JoinGroup { scope, group, number, metadata } => {
+            Mutation::JoinGroup { scope, group, number, metadata } => {
                 let local = self.reachable(number).ok_or(Refusal::NoProcess)?;
                 local.groups.insert((scope, group.clone()));
                 Effect::put(&Key::Group(scope, group, number), &metadata)
             }
-            Operation::LeaveGroup { scope, group, number } => {
+            Mutation::LeaveGroup { scope, group, number } => {
                 let local = self.processes.get_mut(&number).ok_or(Refusal::NotHolder)?;
                 if !local.groups.remove(&(scope, group.clone())) {
                     return Err(Refusal::NotHolder);

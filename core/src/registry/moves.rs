@@ -25,7 +25,7 @@ use alloc::vec::Vec;
 
 use crate::crdt::Version;
 use crate::effect::Effect;
-use crate::processes::Registry;
+use crate::registry::Registry;
 use crate::replication::Replication;
 use crate::types::{Blob, ChildKey, Generation, Map, MemberId, Name, Scope, Set, Stamp};
 use crate::wire::entry::{DeletionReason, Entry as _, KeptNameEntry, Key, NameEntry};
