@@ -40,6 +40,7 @@ pub(crate) mod options;
 pub(crate) mod recipient;
 pub(crate) mod remote;
 pub(crate) mod route;
+pub(crate) mod simulation;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -47,21 +48,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future;
+use ordu_core::CallError;
 use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError};
 
-use crate::call::error::AnyCallError;
 use crate::call::options::CallOptions;
 use crate::call::route::Route;
+use crate::call::simulation::simulate;
+use crate::encoding::Data;
 use crate::encoding::message::{Message, Value};
-use crate::encoding::{Data, EncodingError, encode};
 use crate::instance::current::current_gate;
-use crate::node::Node;
-use crate::node::decoder::{decode_on, take_on};
+use crate::node::decoder::take_on;
 use crate::node::local::LocalProcess;
 use crate::telemetry::drops::Dropped;
-use crate::telemetry::observer::{Activity, Fact, FailedCall, Watch};
 use crate::telemetry::spans;
 
 /// How long a periodic timer waits for a busy process, before it sends the next message.
@@ -111,6 +110,32 @@ pub struct Call<R> {
     timeout: Option<Duration>,
     fails_fast: bool,
     reply: PhantomData<fn() -> R>,
+}
+
+impl<R: Data> IntoFuture for Call<R> {
+    type Output = Result<R, CallError>;
+    type IntoFuture = BoxFuture<Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.untyped().begin(false, |mut call| async move {
+            let options = call.options(Some(AnswerWhen::Handled));
+            let reply = if current_gate().is_none() {
+                call.route.transmit(&mut Some(call.message), &options).await
+            } else {
+                // The caller is a turn of an entity.
+                call.transmit_encoded(&options).await.map_err(Box::new)
+            };
+            let node = call.route.node();
+            let reply = match reply {
+                Ok(reply) => {
+                    take_on(node, reply).map_err(|error| call.route.report_malformed_reply(&error))
+                }
+                Err(error) => Err(*error),
+            };
+            options.count_call(node, reply.as_ref().err());
+            reply
+        })
+    }
 }
 
 impl<R: Data> Call<R> {
@@ -180,8 +205,27 @@ impl<R: Data> Call<R> {
 
 /// The code that does not depend on the type of the reply.
 impl Call<()> {
+    /// Returns the future that `run` makes of this call, inside the span of the call.
+    fn begin<T, F>(
+        mut self,
+        is_send: bool,
+        run: impl FnOnce(Self) -> F,
+    ) -> BoxFuture<Result<T, CallError>>
+    where
+        T: Data,
+        F: Future<Output = Result<T, CallError>> + Send + 'static,
+    {
+        let span = spans::are_enabled().then(|| self.span());
+        if !self.route.node().runtime().is_simulated() {
+            return spans::around_call(span, Box::pin(run(self)));
+        }
+        let node = self.route.node().clone();
+        let watch = self.begin_watch(is_send);
+        Box::pin(simulate(node, watch, spans::around_call(span, Box::pin(run(self)))))
+    }
+
     fn send_until(self, until: Option<AnswerWhen>) -> BoxFuture<Result<(), CallError>> {
-        self.on_machine(true, move |mut call| async move {
+        self.begin(true, move |mut call| async move {
             // The tasks that pass the messages on can wait behind a sender in a loop.
             tokio::task::coop::consume_budget().await;
             // A one-way message must be able to move with its child.
@@ -247,85 +291,9 @@ impl Call<()> {
         CallOptions { fails_fast: self.fails_fast, ..options }
     }
 
-    fn on_machine<T, F>(
-        mut self,
-        is_send: bool,
-        run: impl FnOnce(Self) -> F,
-    ) -> BoxFuture<Result<T, CallError>>
-    where
-        T: Data,
-        F: Future<Output = Result<T, CallError>> + Send + 'static,
-    {
-        let span = spans::are_enabled().then(|| self.span());
-        if !self.route.node().runtime().is_simulated() {
-            return spans::around_call(span, Box::pin(run(self)));
-        }
-        let node = self.route.node().clone();
-        let watch = self.watch(is_send);
-        let ((kind, method), _) = self.message.header().unwrap_or_default();
-        deployment::check_call(&node, &watch, kind, method);
-        self.timeout = watch.timeout(self.timeout);
-        Box::pin(simulate(node, watch, spans::around_call(span, Box::pin(run(self)))))
-    }
-
     fn span(&self) -> tracing::Span {
         let ((kind, method), _) = self.message.header().unwrap_or_default();
         spans::call(kind, self.route.to().key(), method)
-    }
-
-    fn watch(&self, is_send: bool) -> Watch {
-        self.route.node().watch(|| {
-            let to = self.route.to().describe();
-            let message = self.message.observed()?;
-            Some(Activity::Call { to, entity: None, message, id: None, is_send })
-        })
-    }
-}
-
-/// Runs `call` on the simulated machine of `node`, unless the observer has an outcome for it.
-pub(crate) async fn simulate<T: Data, E: AnyCallError>(
-    node: Node,
-    watch: Watch,
-    call: BoxFuture<Result<T, E>>,
-) -> Result<T, E> {
-    if let Some(outcome) = watch.substitute() {
-        let malformed =
-            |error: EncodingError| CallError::MalformedReply { reason: error.to_string() };
-        // A replay that has taken another path can get the error of another sort of call.
-        let typed = |failed: FailedCall| {
-            failed.error.downcast_ref::<E>().cloned().unwrap_or(E::from(CallError::NotFound))
-        };
-        let reply = outcome.await.map_err(typed)?;
-        return decode_on(&node, &reply).map_err(|error| E::from(malformed(error)));
-    }
-    let outcome = node.scheduler().on_machine(watch.around(call)).await;
-    let encoded = |reply: &T| Blob::from(encode(reply).unwrap_or_default());
-    watch.note(|| Fact::Outcome(outcome.as_ref().map(encoded).map_err(E::observed)));
-    outcome
-}
-
-impl<R: Data> IntoFuture for Call<R> {
-    type Output = Result<R, CallError>;
-    type IntoFuture = BoxFuture<Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        self.untyped().on_machine(false, |mut call| async move {
-            let options = call.options(Some(AnswerWhen::Handled));
-            let reply = if current_gate().is_some() {
-                call.transmit_encoded(&options).await.map_err(Box::new)
-            } else {
-                call.route.transmit(&mut Some(call.message), &options).await
-            };
-            let node = call.route.node();
-            let reply = match reply {
-                Ok(reply) => {
-                    take_on(node, reply).map_err(|error| call.route.report_malformed_reply(&error))
-                }
-                Err(error) => Err(*error),
-            };
-            options.count_call(node, reply.as_ref().err());
-            reply
-        })
     }
 }
 

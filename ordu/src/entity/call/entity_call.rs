@@ -14,8 +14,9 @@ use ordu_shards::{
     UnknownCause,
 };
 
+use crate::call::deployment;
 use crate::call::options::CallOptions;
-use crate::call::{deployment, simulate};
+use crate::call::simulation::simulate;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
 use crate::entity::call::fence::JobFence;
@@ -155,7 +156,7 @@ impl<E, R> EntityCall<E, R> {
     ///
     /// The call fails with [`NotRunCause::Invalid`] if the method can write, or if the call is
     /// stored or has an idempotency key. Through [`Job::handle`](crate::Job::handle), and in the
-    /// simulation kit, the read stays linearizable.
+    /// simulation, the read stays linearizable.
     pub fn max_staleness(mut self, staleness: Duration) -> Self {
         self.call.untyped.max_staleness = Some(staleness);
         self
