@@ -45,9 +45,8 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup toolchain install
       - run: cargo run --locked -p tour
-      - run: cargo test --locked --no-fail-fast --workspace --exclude ordu-sim --exclude ordu-tests --exclude recipes
-        if: ${{ !cancelled() }}
-      - run: cargo test --locked -p ordu-tests --test in_memory
+      # madsim does not compile for Windows.
+      - run: cargo test --locked --no-fail-fast --workspace --exclude ordu-sim --exclude recipes --exclude entity-recipes
         if: ${{ !cancelled() }}
 
   long:
@@ -66,7 +65,7 @@ jobs:
       - name: Let git read the checkout, which belongs to another user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install
-      - name: Install what examples/deploy/check does not install itself
+      - name: Install what entities/examples/deploy/check does not install itself
         run: apt-get update && apt-get install --yes --no-install-recommends python3-venv systemd
       - uses: mamba-org/setup-micromamba@v2
         with:

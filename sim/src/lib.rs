@@ -112,13 +112,13 @@
     allow(rustdoc::broken_intra_doc_links, reason = "the text also describes those features")
 )]
 
-#[cfg(all(feature = "kit", not(unix)))]
+#[cfg(all(feature = "simulator", not(unix)))]
 compile_error!(
     "`ordu-sim` needs Linux or macOS; on Windows, run the simulations in WSL, or move \
      `ordu-sim` to [target.'cfg(unix)'.dev-dependencies] and mark them with #[cfg(unix)]"
 );
 
-#[cfg(all(feature = "kit", not(madsim), unix))]
+#[cfg(all(feature = "simulator", not(madsim), unix))]
 compile_error!(
     "`ordu-sim` needs `--cfg madsim`; add it to `build.rustflags` in .cargo/config.toml, and also \
      to the variable RUSTFLAGS if you set that, because it replaces those flags"
@@ -127,10 +127,10 @@ compile_error!(
 mod base;
 #[cfg(all(feature = "embedding", madsim, unix))]
 pub mod embedding;
-#[cfg(all(feature = "kit", madsim, unix))]
+#[cfg(all(feature = "simulator", madsim, unix))]
 mod kit;
 pub mod plan;
-#[cfg(all(feature = "kit", madsim, unix))]
+#[cfg(all(feature = "simulator", madsim, unix))]
 mod shell;
 
 pub use crate::base::host::{Host, N1, N2, N3, N4, N5};
@@ -138,7 +138,7 @@ pub use crate::base::network::topology::Topology;
 pub use crate::base::network::{Network, Preset};
 pub use crate::base::seeds::{SEED_BASE_VARIABLE, SEED_FACTOR_VARIABLE, SEED_VARIABLE, seeds};
 pub use crate::base::verdict::{Class, Violation};
-#[cfg(all(feature = "kit", madsim, unix))]
+#[cfg(all(feature = "simulator", madsim, unix))]
 pub use crate::kit::{
     Client, Cluster, Counterexample, Expectation, Fake, FakeError, Moment, RandomFault, Service,
     Simulation, Summary, Testbed, always, at_most_one, at_most_one_per_side, calls_recover,
@@ -146,7 +146,7 @@ pub use crate::kit::{
     exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive, retries_back_off,
 };
 pub use crate::plan::{Fault, ServiceCondition, StoreCondition};
-#[cfg(all(feature = "kit", madsim, unix))]
+#[cfg(all(feature = "simulator", madsim, unix))]
 pub use crate::shell::Medium;
 #[cfg(all(feature = "entities", madsim, unix))]
 pub use crate::shell::{MemoryStorage, Storage};
@@ -171,7 +171,7 @@ pub mod internal {
     pub use crate::plan::setup::{Ending, Fate, ZONE, ZONES, zone_label};
     pub use crate::plan::shrink::{FailedRun, Shrinkable, Simplification, shrink_with};
     pub use crate::plan::tuning::Tuning;
-    #[cfg(all(feature = "kit", madsim, unix))]
+    #[cfg(all(feature = "simulator", madsim, unix))]
     pub use crate::shell::{
         BareCluster, Lab, Log, Machine, MadsimRuntime, replay, simulate, spawn,
     };

@@ -7,8 +7,6 @@
 
 mod children;
 mod conflicts;
-mod entities;
-mod harness;
 mod leases;
 mod membership;
 mod messages;
@@ -17,3 +15,5 @@ mod names;
 mod releases;
 mod runtime;
 mod security;
+
+use ordu_tests::harness::in_memory as harness;

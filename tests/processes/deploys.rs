@@ -17,7 +17,7 @@ use ordu::{CallError, Context, Node, Restart, StopReason, Supervisor, Supervisor
 use ordu_launcher::{NodeProcess, this_test, wait_for};
 use serde::{Deserialize, Serialize};
 
-use crate::common::{TIMEOUT, free_address, runtime, secret};
+use crate::harness::{TIMEOUT, free_address, runtime, secret};
 
 const SUPERVISORS: [&str; 3] = ["eventual", "quorum", "exclusive"];
 const ACCOUNTS: u32 = 3_000;

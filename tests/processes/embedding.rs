@@ -5,7 +5,7 @@ use std::sync::mpsc;
 
 use ordu_launcher::wait_for;
 
-use crate::common::{NAMES, TIMEOUT, start_examples};
+use crate::harness::{NAMES, TIMEOUT, start_examples};
 
 /// Each node calls three children, which run on any nodes.
 fn run(example: &str) {

@@ -5,13 +5,12 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 #![allow(clippy::disallowed_methods, reason = "real processes and sockets take real time")]
 
-mod common;
 #[cfg(target_os = "linux")]
 mod deploys;
 mod embedding;
-#[cfg(target_os = "linux")]
-mod entities;
 mod leases;
 #[cfg(target_os = "linux")]
 mod networks;
 mod releases;
+
+use ordu_tests::harness::processes as harness;

@@ -11,7 +11,8 @@ use ordu_tests::{root, sources};
 
 const BEHAVIOURS: u16 = 155;
 
-const TESTS: [&str; 5] = ["core/src", "core/tests", "ordu/src", "sim/world/tests", "tests"];
+const TESTS: [&str; 6] =
+    ["core/src", "core/tests", "entities/tests", "ordu/", "sim/world/tests", "tests"];
 
 #[test]
 fn behaviour_table_matches_tests() {

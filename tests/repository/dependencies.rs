@@ -69,6 +69,20 @@ fn kit_is_light() {
     }
 }
 
+/// The two commands of the README run the supervisor and the registry, so they need no entities.
+#[test]
+fn tour_plain_tests_and_examples_build_no_entity_code() {
+    let examples = "--package=tour --package=recipes --package=embedding --package=ordu-quic";
+    for selection in ["--edges=normal,dev", examples] {
+        let mut command = cargo();
+        command.args(["tree", "--locked", "--prefix=none"]).args(selection.split(' '));
+        let output = command.current_dir(root()).output().unwrap();
+        let packages = String::from_utf8(output.stdout).unwrap();
+        assert!(packages.contains("ordu-sim "), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(!packages.contains("ordu-shards "), "`cargo tree {selection}` lists entities");
+    }
+}
+
 /// One feature more or less in a crate below Ordu would make `cargo test` build all of Ordu again.
 #[test]
 fn tests_reuse_the_build_of_the_tour() {
@@ -84,8 +98,8 @@ fn tests_reuse_the_build_of_the_tour() {
         };
         BTreeMap::from_iter(str::from_utf8(&output.stdout).unwrap().lines().filter_map(features))
     });
-    assert!(tests.keys().any(|package| package.starts_with("ordu-store-raft ")), "{tests:?}");
-    let not_below_ordu = ["clap ", "clap_builder ", "memchr ", "serde_json "];
+    assert!(tests.keys().any(|package| package.starts_with("ordu-sim ")), "{tests:?}");
+    let not_below_ordu = ["clap ", "clap_builder ", "memchr ", "serde_json ", "smallvec "];
     for (package, features) in tour {
         assert!(
             tests.get(&package).is_none_or(|in_tests| *in_tests == features)

@@ -1,15 +1,15 @@
-//! Checks that the files in `examples/deploy/` fit the program that they run.
-//! `examples/deploy/check` checks that their tools accept them.
+//! Checks that the files in `entities/examples/deploy/` fit the program that they run.
+//! `entities/examples/deploy/check` checks that their tools accept them.
 
 use std::collections::BTreeSet;
 use std::fs;
 
 use ordu_tests::{root, sources};
 
-const MANIFEST: &str = "examples/deploy/kubernetes.yaml";
-const COMPOSE: &str = "examples/deploy/compose.yaml";
-const UNIT: &str = "examples/deploy/ordu-shop.service";
-const PROGRAM: &str = "examples/service.rs";
+const MANIFEST: &str = "entities/examples/deploy/kubernetes.yaml";
+const COMPOSE: &str = "entities/examples/deploy/compose.yaml";
+const UNIT: &str = "entities/examples/deploy/ordu-shop.service";
+const PROGRAM: &str = "entities/examples/service.rs";
 
 #[test]
 fn pods_start_together_and_are_published_before_they_are_ready() {

@@ -134,9 +134,10 @@ fn hidden_items_are_in_the_module_internal() {
     }
 }
 
-/// Returns the names in the first column of the table in a section of `ARCHITECTURE.md`.
+/// Returns the names in the first column of the table in a section of either `ARCHITECTURE.md`.
 fn first_column(heading: &str) -> Vec<String> {
-    let document = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let read = |page| fs::read_to_string(root().join(page)).unwrap();
+    let document = ["ARCHITECTURE.md", "entities/ARCHITECTURE.md"].map(read).join("\n## ");
     let section = document.split(&format!("## {heading}")).nth(1).expect("the section exists");
     let rows = section.split("\n## ").next().unwrap().lines();
     rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next()).map(String::from).collect()

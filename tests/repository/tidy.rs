@@ -154,7 +154,7 @@ fn crates_reexport_only_their_own_items() {
 #[test]
 fn pages_quote_the_tested_code() {
     let words = |text: &str| String::from_iter(text.split_whitespace());
-    let files = ["tests/simulated", "examples", "ordu/macros/tests", "console/tests"]
+    let files = ["tests/simulated", "examples", "entities", "ordu/macros/tests", "console/tests"]
         .map(|folder| sources(folder, &["rs"]));
     let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
     let mut pages = sources("docs/src", &["md"]);

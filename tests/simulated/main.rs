@@ -1,8 +1,9 @@
-//! Whole nodes on simulated machines, with either store, under scripted and random faults.
+//! Whole nodes on simulated machines, on both transports, under scripted and random faults.
 //!
 //! The tests that use `transports::on_all_transports` also run once on real sockets, which shows
 //! that the simulation agrees with them.
 
+#![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 #![allow(clippy::print_stdout, reason = "a soak prints its sums")]
 
@@ -10,9 +11,6 @@ mod children;
 mod conflicts;
 mod counter;
 mod deploys;
-mod disks;
-mod entities;
-mod harness;
 mod kept_seeds;
 mod kit;
 mod membership;
@@ -23,5 +21,8 @@ mod names;
 mod releases;
 mod runtime;
 mod simulator;
+mod soak;
 mod stress;
 mod transports;
+
+use ordu_tests::harness::simulated as harness;

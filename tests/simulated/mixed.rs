@@ -1,25 +1,20 @@
 //! Two ordinary nodes in one cluster with the shell of `examples/embedding`.
 
-use std::sync::mpsc::TryRecvError;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use embedding::Network;
-use embedding::greeter::{self, Greeter, Greeters};
-use embedding::shell::Shell;
+use embedding::greeter::{self, Greeter};
 use futures_util::future::join_all;
-use ordu::{CallError, Event, Name, Secret};
+use ordu::{CallError, Secret};
 use ordu_core::driver::{Access, Request, Response};
 use ordu_core::messages::MethodCall;
-use ordu_core::{Address, CallFailure, Command, Replicas, Reply, Scope, Target};
-use ordu_sim::embedding::{EmbeddedNode, Machine};
-use ordu_sim::{Cluster, Fault, Host, Medium, N1, N2, N3, Simulation};
-use ordu_tests::mixed::{self, Answer, Ask, EMBEDDED, MixedCluster};
+use ordu_core::{CallFailure, Command, Replicas, Reply, Target};
+use ordu_sim::{Medium, N1, N2, Simulation};
+use ordu_tests::harness::simulated_mix::{HOSTS, Mix, name, scope};
+use ordu_tests::mixed::{self, Ask, EMBEDDED, MixedCluster};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{nodes, script};
 
-const HOSTS: [Host; 3] = [N1, N2, N3];
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -36,152 +31,9 @@ impl Slow {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct Tally(u64);
-
-#[ordu::entity(kind = "tally")]
-impl Tally {
-    fn raise(&mut self) -> u64 {
-        self.0 += 1;
-        self.0
-    }
-}
-
-struct Sockets(Machine);
-
-impl Network for Sockets {
-    fn dial(&mut self, address: Address, timeout: Duration) {
-        self.0.dial(address, timeout);
-    }
-
-    fn send(&mut self, connection: u64, bytes: Vec<u8>) {
-        self.0.send(connection, bytes);
-    }
-
-    fn disconnect(&mut self, connection: u64) {
-        self.0.disconnect(connection);
-    }
-}
-
-struct Mix {
-    cluster: Cluster,
-    embedded: EmbeddedNode,
-}
-
 /// Returns a simulation of the two ordinary nodes.
 fn ordinary() -> Simulation {
     nodes(2, |node| mixed::describe_ordinary(node).child::<Slow>(())).medium(Medium::Tcp)
-}
-
-fn ordinary_with_entities() -> Simulation {
-    let simulation = nodes(2, |node| mixed::describe_ordinary(node).shards(4));
-    simulation.entity::<Tally>(|_| ()).medium(Medium::Tcp)
-}
-
-/// The events of the embedded node.
-type Events = Mutex<Vec<Event>>;
-
-impl Mix {
-    /// Adds the embedded node, which uses `other_access` if there is one.
-    async fn boot(cluster: Cluster, other_access: Option<Access>) -> Self {
-        let events = cluster.shared::<Events>();
-        let embedded = EmbeddedNode::boot(&cluster, N3, move |mut config, access, machine| {
-            mixed::describe_embedded(&mut config);
-            let events = Arc::clone(&events);
-            let log = move |event| {
-                assert!(!matches!(event, Event::DutyMissed { .. }), "{event:?}");
-                events.lock().unwrap().push(event);
-            };
-            let app = Greeters { node: N3.to_string(), log };
-            let access = other_access.clone().unwrap_or(access);
-            let mut shell = Shell::new(config, access, machine.seed(), app).unwrap();
-            async move {
-                machine.listen();
-                let mut sockets = Sockets(machine);
-                while let Ok(timeout) = shell.run(&mut sockets) {
-                    shell.handle(sockets.0.next_input(timeout).await);
-                }
-            }
-        });
-        cluster.sleep(2 * SECOND).await;
-        Self { cluster, embedded }
-    }
-
-    /// Returns the events of all three nodes so far, each as a line that begins with its node.
-    fn take_events(&self) -> Vec<String> {
-        let own = std::mem::take(&mut *self.cluster.shared::<Events>().lock().unwrap());
-        let all = self.cluster.take_events().into_iter().chain(own.into_iter().map(|it| (N3, it)));
-        all.map(|(host, event)| format!("{host} {event:?}")).collect()
-    }
-
-    async fn request(&self, request: Request) -> Response {
-        let response = self.embedded.request(request);
-        loop {
-            match response.try_recv() {
-                Err(TryRecvError::Empty) => self.cluster.sleep(MS).await,
-                result => return result.unwrap(),
-            }
-        }
-    }
-
-    async fn command(&self, command: Command) -> Reply {
-        let response = self.request(Request::Command { command, timeout: 10 * SECOND }).await;
-        let Response::Command(reply) = response else { panic!("{response:?}") };
-        reply
-    }
-
-    /// Lets the embedded node start a greeter, which runs on `host`.
-    async fn start_on(&self, host: usize, child: &str) -> ordu::ProcessId {
-        self.ask(0, &Ask::RunOn(vec![host])).await.unwrap();
-        self.cluster.wait_converged().await;
-        let reply =
-            self.command(Command::Start { scope: scope(), spec: greeter::spec(name(child)) }).await;
-        let Reply::Start(Ok(started)) = reply else { panic!("{reply:?}") };
-        assert_eq!(*started.process.node(), HOSTS[host].id());
-        started.process
-    }
-}
-
-impl MixedCluster for Mix {
-    async fn ask(&self, node: usize, ask: &Ask) -> Answer {
-        // A restarted machine needs a moment to have a node.
-        self.cluster.sleep(10 * MS).await;
-        let answer = match node {
-            EMBEDDED => ask.on_embedded(async |request| self.request(request).await).await,
-            _ => ask.on_ordinary(&self.cluster.node(HOSTS[node])).await,
-        };
-        self.cluster.note(format_args!("{ask:?} on {}: {answer:?}", HOSTS[node]));
-        answer
-    }
-
-    async fn sleep(&self, duration: Duration) {
-        self.cluster.sleep(duration).await;
-    }
-
-    fn kill(&mut self, node: usize) {
-        self.cluster.kill(HOSTS[node]);
-    }
-
-    fn restart(&mut self, node: usize) {
-        self.cluster.kill(HOSTS[node]);
-        self.cluster.inject(Fault::Boot(HOSTS[node]));
-    }
-
-    fn cut(&mut self, one: usize, other: usize) {
-        self.cluster.partition(&[HOSTS[one]], &[HOSTS[other]]);
-    }
-
-    fn heal(&mut self) {
-        self.cluster.heal();
-    }
-}
-
-fn scope() -> Scope {
-    Scope::named("default")
-}
-
-fn name(text: &str) -> Name {
-    Name::new(text).unwrap()
 }
 
 #[test]
@@ -359,43 +211,6 @@ fn slow_ordinary_process_gets_each_message_that_the_embedded_node_has_accepted()
         mix.cluster.sleep(10 * SECOND).await;
         assert!(1_000 < accepted, "the credits return: {accepted}");
         assert_eq!(slow.count().await, Ok(accepted as u64 + 1));
-    });
-}
-
-#[test]
-fn no_call_to_an_entity_fails_while_the_embedded_node_carries_their_link() {
-    script(ordinary_with_entities(), 8, async |cluster| {
-        let mut mix = Mix::boot(cluster, None).await;
-        for round in 1..=400 {
-            match round {
-                10 => mix.cut(0, 1),
-                100 => mix.heal(),
-                _ => mix.cluster.sleep(20 * MS).await,
-            }
-            for (key, host) in [N1, N2].repeat(4).into_iter().enumerate() {
-                let tally = mix.cluster.node(host).entity::<Tally>(key.to_string());
-                assert_eq!(tally.raise().await, Ok(round));
-            }
-        }
-        mix.ask(0, &Ask::BrokenLinks(0)).await.unwrap();
-    });
-}
-
-#[test]
-fn embedded_node_counts_in_surveys_and_in_the_comparison_of_clocks() {
-    script(ordinary_with_entities(), 8, async |cluster| {
-        let mix = Mix::boot(cluster, None).await;
-        let node = mix.cluster.node(N1);
-        let reports = node.admin().survey().await;
-        assert!(reports[&N3.id()].as_ref().is_some_and(|report| report.is_ready), "{reports:?}");
-
-        // The two other clocks now outvote that of the embedded node.
-        mix.cluster.inject(Fault::WallOffset(N1, 60_000));
-        mix.cluster.inject(Fault::WallOffset(N2, 60_000));
-        mix.cluster.sleep(5 * SECOND).await;
-        let findings = node.health().await.findings();
-        let names_n3 = |text: &str| text.contains("n3") && text.contains("clock");
-        assert!(findings.iter().any(|finding| names_n3(&finding.text)), "{findings:?}");
     });
 }
 

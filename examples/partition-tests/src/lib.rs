@@ -1,4 +1,4 @@
-//! An entity and a child. Replace them with your own processes.
+//! A child. Replace it with your own processes.
 
 use std::collections::BTreeSet;
 
@@ -8,22 +8,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(unix)]
 mod partitions;
 
-/// The items of one customer. As an entity, it never loses what it has answered.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Cart {
-    items: Vec<u64>,
-}
-
-#[ordu::entity(kind = "cart")]
-impl Cart {
-    /// Returns the number of items in the cart.
-    pub fn add(&mut self, item: u64) -> usize {
-        self.items.push(item);
-        self.items.len()
-    }
-}
-
-/// The users that have seen a page. As a child, it runs on both sides of a split.
+/// The users that have seen a page. As a child, it runs on both sides of a partition.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Viewers {
     users: BTreeSet<u64>,
@@ -37,7 +22,7 @@ impl Viewers {
         self.users.len()
     }
 
-    /// Adds the viewers that the other side of a split has seen.
+    /// Adds the viewers that the other side of a partition has seen.
     #[ordu(merge)]
     fn merge_users(&mut self, other: Self) {
         self.users.extend(other.users);

@@ -1,4 +1,4 @@
-//! Simulations of the processes, and checks of their merge and their encodings.
+//! Simulations of the child, and checks of its merge and its encodings.
 
 use std::time::Duration;
 
@@ -7,24 +7,9 @@ use ordu_sim::Simulation;
 use proptest::collection::btree_set;
 use proptest::strategy::Strategy;
 
-use crate::{Cart, Viewers};
+use crate::Viewers;
 
 const SECOND: Duration = Duration::from_secs(1);
-
-#[test]
-fn cart_survives_all_faults() {
-    Simulation::new(3)
-        .entity::<Cart>(|_| ())
-        .client(SECOND / 2, async |client| {
-            let cart = client.node().entity::<Cart>("7");
-            let item = client.below(1_000);
-            while cart.add(item).idempotency_key(client.id()).await.is_err() {
-                client.sleep(SECOND).await;
-            }
-            Ok(())
-        })
-        .run();
-}
 
 #[test]
 fn viewers_of_both_sides_of_a_partition_are_merged() {
@@ -66,9 +51,9 @@ fn merge_keeps_its_laws() -> Result<(), BrokenLaw> {
 }
 
 #[test]
-fn released_carts_stay_readable() -> Result<(), SampleError> {
-    Samples::of_entity("samples/cart.txt")
-        .state(Cart { items: vec![1, 2] })
-        .entity_call(|cart| cart.add(3), &3)
+fn released_viewers_stay_readable() -> Result<(), SampleError> {
+    Samples::new("samples/viewers.txt")
+        .state(Viewers { users: [1, 2].into() })
+        .call(|viewers| viewers.add(3), &3)
         .check()
 }

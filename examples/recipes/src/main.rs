@@ -1,23 +1,15 @@
-//! Runs one recipe of the guide: `cargo run -p recipes -- transfer`.
+//! Runs one recipe of the guide: `cargo run -p recipes -- lobby`.
 //!
 //! Each module is a complete program with its test, and has a page in `docs/src/recipes`. The
 //! modules share one binary, so that the build links Ordu once.
 
 #![allow(clippy::print_stdout, reason = "the pages show the output")]
 
-mod agent;
-mod approval;
-mod daily_job;
 mod existing_code;
-mod fan_out;
-mod index_entity;
+#[allow(clippy::wildcard_enum_match_arm, reason = "`NameEvent` is not exhaustive")]
+mod lobby;
 mod pool;
-mod provider_limit;
-mod room;
-mod saga;
 mod singleton;
-mod sql_table;
-mod transfer;
 mod worker_per_device;
 
 use std::error::Error;
@@ -25,21 +17,12 @@ use std::process::ExitCode;
 
 type Main = fn() -> Result<(), Box<dyn Error>>;
 
-const RECIPES: [(&str, Main); 14] = [
+const RECIPES: [(&str, Main); 5] = [
+    ("lobby", lobby::main),
     ("existing-code", existing_code::main),
     ("singleton", singleton::main),
     ("worker-per-device", worker_per_device::main),
     ("pool", pool::main),
-    ("transfer", transfer::main),
-    ("saga", saga::main),
-    ("approval", approval::main),
-    ("fan-out", fan_out::main),
-    ("provider-limit", provider_limit::main),
-    ("room", room::main),
-    ("agent", agent::main),
-    ("daily-job", daily_job::main),
-    ("index-entity", index_entity::main),
-    ("sql-table", sql_table::main),
 ];
 
 fn main() -> ExitCode {

@@ -15,7 +15,7 @@ use crate::{Failure, NODES};
 const KILLED: usize = 1;
 /// The node that is frozen for a while.
 const FROZEN: usize = 2;
-/// The larger side of the network partition. It has the store.
+/// The larger side of the network partition. It has the bank's store.
 const LEFT: [usize; 3] = [0, 1, 2];
 /// The smaller side of the network partition.
 const RIGHT: [usize; 2] = [3, 4];
@@ -71,7 +71,7 @@ pub(crate) async fn play(cluster: &mut Cluster, fault: Fault) -> Result<Act, Fai
     let census = cluster.census().await?;
     let (calls, sum) = cluster.calls_and_sum().await?;
     cluster.transfer(&cluster.live()).await?;
-    let (transfers, books) = cluster.transfers_and_books().await?;
+    let audit = cluster.audit().await?;
     Ok(Act {
         name,
         affected: measurements.affected,
@@ -80,9 +80,7 @@ pub(crate) async fn play(cluster: &mut Cluster, fault: Fault) -> Result<Act, Fai
         resolved: measurements.duplicates.difference(&census.double).count(),
         calls,
         sum,
-        transfers,
-        arrived: books.arrived,
-        total: books.total,
+        audit,
         detect_ms: measurements.detected.as_millis(),
         recover_ms: measurements.recovered.as_millis(),
     })

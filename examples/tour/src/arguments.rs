@@ -8,7 +8,7 @@ use clap::{Command, arg, value_parser};
 use crate::NODES;
 
 const ABOUT: &str = "\
-Keeps children and entities on five processes through a kill, a restart, a freeze, a cut, a leave
+Keeps children running on five processes through a kill, a restart, a freeze, a cut, a leave
 and a kill of all processes.";
 
 const EXIT_STATUS: &str = "Exit status: 0 if nothing was lost or duplicated, 1 if something was, 2 if the input is invalid";

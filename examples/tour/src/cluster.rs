@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::progress::Progress;
-use crate::protocol::{ACCOUNTS, Books, Convergence, Replies, Request, Setup};
+use crate::protocol::{ACCOUNTS, Books, Convergence, HAS_BANK, Replies, Request, Setup};
+use crate::report::Audit;
 use crate::{Failure, NODES};
 
 /// The maximum duration of a request, after which the tour fails.
@@ -207,18 +208,25 @@ impl Cluster {
         Ok((self.answered.get(), self.sum(&self.children()).await?))
     }
 
-    /// Lets each of `callers` start a transfer from each account.
+    /// Lets each of `callers` start a transfer from each account, if there is a bank.
     pub(crate) async fn transfer(&self, callers: &[usize]) -> Result<(), Failure> {
+        if !HAS_BANK {
+            return Ok(());
+        }
         self.round.set(self.round.get() + 1);
         self.ask_each::<()>(callers, Request::Transfer { round: self.round.get() }).await?;
         self.transfers.set(self.transfers.get() + ACCOUNTS * callers.len() as u64);
         Ok(())
     }
 
-    /// Returns the number of answered transfers so far, and the books after their arrival.
-    pub(crate) async fn transfers_and_books(&self) -> Result<(u64, Books), Failure> {
+    /// Waits for the answered transfers to arrive, and counts the money, if there is a bank.
+    pub(crate) async fn audit(&self) -> Result<Option<Audit>, Failure> {
+        if !HAS_BANK {
+            return Ok(None);
+        }
         let transfers = self.transfers.get();
-        Ok((transfers, self.ask(0, &Request::Audit { transfers }).await?))
+        let Books { arrived, total } = self.ask(0, &Request::Audit { transfers }).await?;
+        Ok(Some(Audit { transfers, arrived, total }))
     }
 
     /// Stops expecting the calls that `children` have counted, because they are about to crash.

@@ -1,23 +1,24 @@
-//! The tour: five processes keep children and entities through various faults.
+//! The tour: five processes keep supervised children running through various faults.
 //!
 //! It starts five node processes, which use TCP on loopback, and a supervised child for each of
-//! 500 names, or of 5,000 with `--release`. Three nodes keep 100 entities on their disks. Six acts
-//! follow: one process is killed, it restarts under the same name, another is frozen for a while,
-//! the network is partitioned and heals, a node leaves, and all processes are killed at once. On
-//! Windows, the tour freezes no process.
+//! 500 names, or of 5,000 with `--release`. Six acts follow: one process is killed, it restarts
+//! under the same name, another is frozen for a while, the network is partitioned and heals, a node
+//! leaves, and all processes are killed at once. On Windows, the tour freezes no process.
 //!
 //! After each act, every node calls every child by name, and every process counts the children that
 //! run in it. Each child counts its calls in its state, and the sum of all counters must match the
 //! calls. The children of a killed process start from their arguments, so their earlier calls are
 //! left out. All other acts keep each state, or merge it.
 //!
-//! The entities are accounts, which send money to each other during and after each act. Each
-//! answered transfer must arrive once, and the total must stay the same, without an exception.
+//! The feature `bank` adds 100 entities, which three nodes keep on their disks. They are accounts,
+//! and send money to each other during and after each act. Each answered transfer must arrive once,
+//! and the total must stay the same, without an exception.
 //!
 //! The tour prints the address of a web page, on which the first node shows the cluster.
 //!
 //! ```sh
 //! cargo run -p tour
+//! cargo run -p tour --features bank
 //! cargo run --release -p tour -- --json my-names.txt
 //! ```
 //!
@@ -28,6 +29,8 @@
 
 mod acts;
 mod arguments;
+#[cfg(feature = "bank")]
+mod bank;
 mod cluster;
 mod names;
 mod node;
@@ -43,7 +46,7 @@ use crate::acts::Fault;
 use crate::arguments::Arguments;
 use crate::cluster::Cluster;
 use crate::progress::Progress;
-use crate::protocol::Request;
+use crate::protocol::{HAS_BANK, Request};
 use crate::report::{Act, Report};
 
 const NODES: usize = 5;
@@ -116,7 +119,7 @@ async fn tour(
     cluster.wait_until_converged().await?;
 
     if !arguments.json {
-        progress.print(Act::HEADINGS);
+        progress.print(&Act::headings(HAS_BANK));
     }
     progress.begin("playing");
     let is_watched = io::stdout().is_terminal() && !arguments.json && !arguments.fast;

@@ -4,16 +4,14 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ordu::error::WaitError;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
-use ordu::{Context, Node, NodeId, Secret, Turn};
+use ordu::{Context, Node, NodeId, Secret};
 use ordu_console::{AccessLevel, Console};
-use ordu_store_raft::Raft;
 use ordu_transport_mem::{FaultControl, Faulty};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};
 use serde::{Deserialize, Serialize};
@@ -21,17 +19,13 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::Failure;
-use crate::protocol::{
-    ACCOUNTS, Books, Called, Convergence, OPENING_BALANCE, Replies, Request, Setup,
-};
+#[cfg(feature = "bank")]
+use crate::bank;
+use crate::protocol::{Called, Convergence, RETRY_DELAY, ROUND_TIMEOUT, Replies, Request, Setup};
 
 const CLUSTER: &str = "tour";
 const MAX_CONCURRENT: usize = 32;
-/// The timeout of a call, and the delay before the next attempt.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-const RETRY_DELAY: Duration = Duration::from_millis(5);
-/// How long a child may take to answer, or a transfer to arrive, before it counts as lost.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node waits for convergence before it reports its progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -83,37 +77,6 @@ impl Child {
     }
 }
 
-/// An entity. A message that is lost or repeated changes the total of all balances.
-#[derive(Clone, Serialize, Deserialize)]
-struct Account {
-    balance: i64,
-    /// Shows a repeated transfer, which would keep the total.
-    deposits: u64,
-}
-
-impl Default for Account {
-    fn default() -> Self {
-        Self { balance: OPENING_BALANCE, deposits: 0 }
-    }
-}
-
-#[ordu::entity(kind = "tour/account")]
-impl Account {
-    fn transfer(&mut self, to: String, amount: i64, cx: &mut Turn<Self>) {
-        self.balance -= amount;
-        cx.send(cx.entity::<Self>(to).deposit(amount));
-    }
-
-    fn deposit(&mut self, amount: i64) {
-        self.balance += amount;
-        self.deposits += 1;
-    }
-
-    fn statement(&self) -> Self {
-        self.clone()
-    }
-}
-
 /// The places of the children in this process. An entry dies with the child that has added it. This
 /// detects duplicates independently of the cluster's own reports.
 type Instances = Arc<Mutex<Vec<Weak<u32>>>>;
@@ -157,12 +120,12 @@ async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultContro
     let builder = Node::builder(name)
         .cluster(CLUSTER)
         .child::<Child>(instances)
-        .entity::<Account>(())
-        .store(Raft::new(setup.data.join(name)).replicas(["n1", "n2", "n3"]))
         .rebalance(Rebalance::Active { stable_for: Duration::from_secs(1) })
         .seeds(setup.seeds.clone())
         .transport(Arc::new(transport))
         .runtime(net);
+    #[cfg(feature = "bank")]
+    let builder = bank::describe(builder, setup);
     Ok((builder.start().await?, cut))
 }
 
@@ -178,10 +141,16 @@ impl NodeService {
         match request {
             Request::Start { from, to } => self.start_children(from, to).await?,
             Request::Call { names, round } => return Ok(json!(self.call_all(names, round).await)),
-            Request::Transfer { round } => {
-                join_all((0..ACCOUNTS).map(|from| self.transfer(from, round))).await;
+            #[cfg(feature = "bank")]
+            Request::Transfer { round } => bank::transfer_from_all(&self.node, round).await,
+            #[cfg(feature = "bank")]
+            Request::Audit { transfers } => {
+                return Ok(json!(bank::audit(&self.node, transfers).await));
             }
-            Request::Audit { transfers } => return Ok(json!(self.audit(transfers).await)),
+            #[cfg(not(feature = "bank"))]
+            Request::Transfer { .. } | Request::Audit { .. } => {
+                return Err("this tour was built without the feature `bank`".into());
+            }
             Request::Running => {
                 let instances = self.instances.lock().expect("the lock is not poisoned");
                 return Ok(instances
@@ -245,40 +214,6 @@ impl NodeService {
             (place, self.call_until_answered(&self.names[place], round).await)
         });
         calls.buffer_unordered(MAX_CONCURRENT).take_until(sleep(ROUND_TIMEOUT)).collect().await
-    }
-
-    /// Repeats the call until it is answered. The key makes it take effect only once.
-    async fn transfer(&self, from: u64, round: u64) {
-        let account = self.node.entity::<Account>(from.to_string());
-        let to = (from + 1 + round % (ACCOUNTS - 1)) % ACCOUNTS;
-        let amount = 1 + (from % 10) as i64;
-        let key = format!("{} {round}", self.node.id());
-        while account.transfer(to.to_string(), amount).idempotency_key(&key).await.is_err() {
-            sleep(RETRY_DELAY).await;
-        }
-    }
-
-    async fn audit(&self, transfers: u64) -> Books {
-        let began = Instant::now();
-        loop {
-            let accounts = join_all((0..ACCOUNTS).map(|key| self.statement(key))).await;
-            let arrived = accounts.iter().map(|account| account.deposits).sum();
-            let total = accounts.iter().map(|account| account.balance).sum();
-            if transfers <= arrived || ROUND_TIMEOUT < began.elapsed() {
-                return Books { arrived, total };
-            }
-            sleep(RETRY_DELAY).await;
-        }
-    }
-
-    /// Reads the account `key` until it answers.
-    async fn statement(&self, key: u64) -> Account {
-        loop {
-            match self.node.entity::<Account>(key.to_string()).statement().await {
-                Ok(account) => return account,
-                Err(_) => sleep(RETRY_DELAY).await,
-            }
-        }
     }
 
     /// Calls the child `name` until it answers, on any node.

@@ -2,10 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ordu::NodeId;
 use serde::{Deserialize, Serialize};
 
+/// The delay before the next attempt of a call.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// How long a child may take to answer, or a transfer to arrive, before it counts as lost.
+pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whether the nodes also keep accounts as entities.
+pub(crate) const HAS_BANK: bool = cfg!(feature = "bank");
 /// The number of entities.
 pub(crate) const ACCOUNTS: u64 = 100;
 /// The money of a new account.

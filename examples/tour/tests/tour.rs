@@ -47,8 +47,14 @@ fn tour_loses_and_duplicates_nothing() {
         assert!(act["recover_ms"].as_u64().unwrap() > 0, "{act}");
     }
     assert!(acts.iter().all(|act| act["sum"] == act["calls"] && act["sum"] != 0), "{report}");
-    assert!(acts.iter().all(|act| act["arrived"] == act["transfers"] && act["arrived"] != 0));
-    assert!(acts.iter().all(|act| act["total"] == 100_000), "{report}");
+    for act in acts {
+        if cfg!(feature = "bank") {
+            assert!(act["arrived"] == act["transfers"] && act["arrived"] != 0, "{act}");
+            assert_eq!(act["total"], 100_000, "{act}");
+        } else {
+            assert_eq!(act["total"], Value::Null, "{act}");
+        }
+    }
     let cut = acts.iter().find(|act| act["name"] == "cut").unwrap();
     assert_eq!(cut["resolved"], CHILDREN, "both sides of the partition ran all children");
 }

@@ -74,8 +74,8 @@ const WRITTEN: &[Written] = &[
         file: "ordu/src/entity/store/memory.rs",
         old: "if !fence.advance(commit) {",
         new: "if !fence.advance(commit) && (!BUG || fence.epoch() <= commit.epoch) {",
-        program: "simulated",
-        killer: "entities::histories::entities_keep_their_promise_under_random_faults",
+        program: "entities_simulated",
+        killer: "histories::entities_keep_their_promise_under_random_faults",
     },
     Written {
         name: "postgres-ignores-the-epoch",
@@ -91,16 +91,16 @@ const WRITTEN: &[Written] = &[
         file: "entities/store-raft/src/log/segments.rs",
         old: "file.write_at(offset, &bytes)?;\n        file.sync()?;",
         new: "file.write_at(offset, &bytes)?;\n        if !BUG { file.sync()?; }",
-        program: "simulated",
-        killer: "entities::histories::entities_keep_their_promise_on_their_own_disks",
+        program: "entities_simulated",
+        killer: "histories::entities_keep_their_promise_on_their_own_disks",
     },
     Written {
         name: "empty-disk-founds-a-store",
         file: "entities/store-raft/src/bootstrap.rs",
         old: "!missing.is_empty()",
         new: "(!BUG && !missing.is_empty())",
-        program: "simulated",
-        killer: "entities::histories::node_with_an_empty_disk_waits_for_the_other_replicas",
+        program: "entities_simulated",
+        killer: "histories::node_with_an_empty_disk_waits_for_the_other_replicas",
     },
 ];
 

@@ -10,7 +10,7 @@ pub(crate) mod interpreter;
 pub(crate) mod references;
 pub(crate) mod setup;
 pub(crate) mod shrink;
-#[cfg(feature = "kit")]
+#[cfg(feature = "simulator")]
 pub(crate) mod stress;
 pub(crate) mod tuning;
 mod words;
@@ -183,7 +183,7 @@ pub enum ServiceCondition {
 /// How the store of entities works.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum StoreCondition {
-    /// Each operation succeeds. In the default store of the kit, it takes 4 ms.
+    /// Each operation succeeds. In the default store of a simulation, it takes 4 ms.
     Fine,
     /// Each operation fails without an effect.
     Down,

@@ -48,7 +48,7 @@ pub struct Tuning {
     /// membership must be stable first. `None` if children do not move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<(usize, u64)>,
-    /// The seed from which the kit draws tiny internal bounds for its nodes, if it does.
+    /// The seed from which a simulation draws tiny internal bounds for its nodes, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiny_bounds: Option<u64>,
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::harness::{codes, node_id, pass, waiter};
-use crate::monitoring::logs::Log;
+use ordu_tests::harness::telemetry::Log;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 

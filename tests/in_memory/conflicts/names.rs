@@ -8,7 +8,7 @@ use ordu::{Context, Node};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::pass;
-use crate::monitoring::logs::Log;
+use ordu_tests::harness::telemetry::Log;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Home {

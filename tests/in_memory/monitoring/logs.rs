@@ -1,49 +1,17 @@
 //! Lines that repeat in the log are counted, and dropped work has a line.
 
-use std::fs;
 use std::future::pending;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::test::Network;
-use ordu::{Context, Event, Job, JobOutcome, JobResult, Later, Node, Turn};
-use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
-use tracing::Dispatch;
-use tracing::subscriber::{DefaultGuard, NoSubscriber, set_default};
+use ordu::{Context, Event, Later, Node};
 
 use crate::harness::{Counter, Puppet, lone_node, pass};
-use crate::monitoring::stats::check;
+use ordu_tests::harness::telemetry::{Log, check};
 
 const CONFLICT: &str = "two processes claim one child or name";
 const FAILURE: &str = "a child failed and will be restarted";
-
-/// What the tasks of this thread log.
-pub(crate) struct Log {
-    file: NamedTempFile,
-    _guard: DefaultGuard,
-    /// While only one subscriber exists, a thread without one can disable a line for all threads.
-    _second: Dispatch,
-}
-
-impl Log {
-    pub(crate) fn capture() -> Self {
-        let file = NamedTempFile::new().unwrap();
-        let subscriber = tracing_subscriber::fmt().with_ansi(false);
-        let _second = Dispatch::new(NoSubscriber::new());
-        let _guard = set_default(subscriber.with_writer(file.reopen().unwrap()).finish());
-        Self { file, _guard, _second }
-    }
-
-    /// Returns for each line with `text` how many lines it stands for.
-    pub(crate) fn counts(&self, text: &str) -> Vec<u64> {
-        let count = |line: &str| {
-            line.split_once(" omitted=").map_or(1, |(_, count)| count.parse().unwrap())
-        };
-        let log = fs::read_to_string(&self.file).unwrap();
-        log.lines().filter(|line| line.contains(text)).map(count).collect()
-    }
-}
 
 async fn fail_children(node: &Node, count: usize) {
     for number in 0..count {
@@ -195,34 +163,4 @@ async fn drops_of_a_hundred_keys_have_their_own_lines() {
     pass(12).await;
     assert_eq!(log.counts("cause=the method \"panic\" panicked: on demand"), [1; 100]);
     assert_eq!(log.counts("dropped an unfinished turn")[100..], [2]);
-}
-
-#[derive(Default, Serialize, Deserialize)]
-struct Mailer;
-
-#[ordu::entity(kind = "mailer")]
-impl Mailer {
-    fn welcome(&mut self, cx: &mut Turn<Self>) {
-        cx.start_job("greeting", cx.handle().deliver(), cx.handle().delivered());
-    }
-
-    #[ordu(job)]
-    async fn deliver(_job: &Job<Self>) -> JobResult<()> {
-        Err(std::io::Error::other("no route").into())
-    }
-
-    #[ordu(reply)]
-    fn delivered(&mut self, _outcome: JobOutcome<()>) {}
-}
-
-#[tokio::test(start_paused = true)]
-async fn failed_attempt_has_kind_key_job_and_error() {
-    let log = Log::capture();
-    let store = ordu::store::MemoryStore::new();
-    let [node] =
-        Network::new().cluster(["a"], |node| node.store(store.clone()).entity::<Mailer>(())).await;
-    node.entity::<Mailer>("ida").welcome().await.unwrap();
-    pass(1).await;
-    let line = r#"has failed kind="mailer" key=ida job="greeting" error="no route""#;
-    assert!(!log.counts(line).is_empty());
 }

@@ -2,6 +2,5 @@
 
 mod health;
 mod inspection;
-pub(crate) mod logs;
-pub(crate) mod stats;
-mod traces;
+mod logs;
+mod stats;

@@ -10,6 +10,7 @@ use metrics::{Counter, Gauge, Histogram, Key, KeyName, Recorder, SharedString, U
 use ordu::internal::inspect::Problem;
 use ordu::placement::{Candidate, Choice, Placement, PlacementStrategy};
 use ordu::{Node, NodeBuilder, SupervisorConfig};
+use ordu_tests::harness::telemetry::{check, value};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tracing::field::Field;
@@ -17,24 +18,6 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Dispatch, Event, Metadata, Subscriber};
 
 use crate::harness::{Puppet, Rig, pass, problems, started};
-
-/// Returns the value of a series, given as its name without `ordu_` and the values of its labels.
-async fn value(node: &Node, series: &str) -> f64 {
-    let metrics = node.fresh_stats().await.metrics();
-    let mut samples = metrics.into_iter().flat_map(|metric| metric.samples);
-    let found = samples.find(|sample| {
-        assert_eq!(sample.labels[0], ("node", node.id().to_string()));
-        let labels = sample.labels[1..].iter().map(|(_, value)| value.as_str());
-        series.split(' ').eq([&sample.name["ordu_".len()..]].into_iter().chain(labels))
-    });
-    found.unwrap_or_else(|| panic!("{series} does not exist")).value
-}
-
-pub(crate) async fn check(node: &Node, expected: &[(&str, u32)]) {
-    for (series, expected) in expected {
-        assert_eq!(value(node, series).await, f64::from(*expected), "{series}");
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn guide_lists_all_metrics() {

@@ -1,4 +1,3 @@
 //! Clusters in which nodes run different releases.
 
 mod supervisors;
-mod upgrades;

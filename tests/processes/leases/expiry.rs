@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Builder;
 
-use crate::common::{NAMES, TIMEOUT, runtime};
+use crate::harness::{NAMES, TIMEOUT, runtime};
 
 const LEASE: Duration = Duration::from_millis(600);
 

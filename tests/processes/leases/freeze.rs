@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ordu_launcher::{Signal, wait_for};
 
-use crate::common::{LedgerWrite, TIMEOUT, assert_exclusive, start_examples};
+use crate::harness::{LedgerWrite, TIMEOUT, assert_exclusive, start_examples};
 
 const LEASE: Duration = Duration::from_millis(600);
 

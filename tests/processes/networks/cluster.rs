@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use ordu_launcher::NodeProcess;
 use serde::de::DeserializeOwned;
 
-use crate::common::{LedgerWrite, NAMES, TIMEOUT, assert_exclusive, now};
+use crate::harness::{LedgerWrite, NAMES, TIMEOUT, assert_exclusive, now};
 use crate::networks::HOSTS;
-use crate::networks::network::Network;
-use crate::networks::node::{PORT, Request, Status};
+use crate::networks::node::{Request, Status};
+use ordu_tests::harness::namespaces::Network;
+use ordu_tests::harness::namespaces::PORT;
 
 const PAUSE: Duration = Duration::from_millis(100);
 

@@ -14,8 +14,8 @@ use ordu_core::{Address, Config, NodeId};
 use ordu_launcher::{NodeProcess, requests, setup};
 use ordu_tests::mixed::{self, Answer, Ask, EMBEDDED, MixedCluster, NODES};
 
-use crate::common::{TIMEOUT, builder, runtime, secret};
-use crate::networks::network::Network;
+use crate::harness::{TIMEOUT, builder, runtime, secret};
+use ordu_tests::harness::namespaces::Network;
 
 struct Processes {
     nodes: [Option<NodeProcess>; 3],

@@ -4,13 +4,12 @@
 
 mod cluster;
 mod mixed;
-pub(crate) mod network;
-pub(crate) mod node;
+mod node;
 mod sessions;
 
 use std::time::{Duration, Instant};
 
-use crate::common::now;
+use crate::harness::now;
 use crate::networks::cluster::{Cluster, require};
 use crate::networks::node::LONG_LEASE;
 

@@ -18,11 +18,11 @@ use ordu_launcher::report;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::common::{LedgerWrite, NAMES, builder, now, runtime};
+use crate::harness::{LedgerWrite, NAMES, builder, now, runtime};
+use ordu_tests::harness::namespaces::PORT;
 
 pub(super) const LONG_LEASE: Duration = Duration::from_secs(20);
 const LONG_FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
-pub(crate) const PORT: u16 = 4000;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);

@@ -16,10 +16,10 @@ use ordu::{CallError, Context, Node, Restart, Time};
 use ordu_launcher::{NodeProcess, Signal, wait_for};
 use serde::{Deserialize, Serialize};
 
-use crate::common::{NAMES, TIMEOUT, runtime, secret};
+use crate::harness::{NAMES, TIMEOUT, runtime, secret};
 use crate::networks::HOSTS;
-use crate::networks::network::Network;
-use crate::networks::node::PORT;
+use ordu_tests::harness::namespaces::Network;
+use ordu_tests::harness::namespaces::PORT;
 
 const IDLE: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use ordu_launcher::{NodeProcess, this_test, wait_for};
 
-use crate::common::{NAMES, TIMEOUT};
+use crate::harness::{NAMES, TIMEOUT};
 use crate::releases::node::{CARTS, Release, Report};
 
 /// Each run of a node has a range of items.

@@ -14,7 +14,7 @@ use ordu_launcher::{report, requests};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::common::builder;
+use crate::harness::builder;
 
 pub(super) const CARTS: u64 = 24;
 

@@ -1,32 +1,24 @@
 //! The kit finds what its expectations name, and accuses no correct process.
 
-mod bugs;
 mod children;
-mod fakes;
 mod guide;
-mod impatience;
-mod orders;
-mod ordinary;
 mod reports;
-mod rooms;
-mod sagas;
 mod scripts;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::panic::catch_unwind;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use ordu::config::Rule;
-use ordu::{Child, SupervisorConfig, Turn};
-use ordu_sim::plan::Fault;
-use ordu_sim::{Class, Host, N1, N2, N3, Topology};
+use ordu::{Child, SupervisorConfig};
 use ordu_sim::{
-    RandomFault, Simulation, always, at_most_one, at_most_one_per_side, consistent_views,
-    deterministic, equal, eventually, lossless_merges,
+    Class, Fault, Host, N1, N2, N3, RandomFault, Simulation, Topology, always, at_most_one,
+    at_most_one_per_side, consistent_views, equal, eventually, lossless_merges,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::harness::{assert_contains, assert_fails, under};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -55,37 +47,8 @@ impl Unmerged {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct DurableCart(BTreeSet<u64>);
-
-#[ordu::entity(kind = "cart")]
-impl DurableCart {
-    fn add(&mut self, item: u64) {
-        self.0.insert(item);
-    }
-}
-
 /// The items that a cart has confirmed.
 type Answered = Mutex<BTreeSet<u64>>;
-
-/// Causes each of `faults` at its second.
-fn under(simulation: Simulation, faults: impl Into<Vec<(u32, Fault)>>) -> Simulation {
-    let faults = faults.into();
-    simulation.script(async move |cluster| {
-        for (second, fault) in faults.clone() {
-            cluster.sleep((ordu::Time::ZERO + second * SECOND).since(cluster.now())).await;
-            cluster.inject(fault);
-        }
-        Ok(())
-    })
-}
-
-#[track_caller]
-fn assert_contains(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "{part:?} is not in:\n{text}");
-    }
-}
 
 /// A simulation in which all machines are alone for 15 s.
 fn carts<P: Child<Env = ()>>() -> Simulation {
@@ -98,13 +61,6 @@ fn carts<P: Child<Env = ()>>() -> Simulation {
     });
     let simulation = simulation.duration(20 * SECOND).faults([]).seeds(1);
     under(simulation, [(5, Fault::Cut(Topology::Isolated))])
-}
-
-#[track_caller]
-fn assert_fails(simulation: Simulation, class: Class, words: &str) {
-    let counterexample = simulation.check().expect_err("the simulation fails");
-    assert_eq!(counterexample.violation().class, class, "{counterexample}");
-    assert!(counterexample.to_string().contains(words), "{counterexample}");
 }
 
 #[test]
@@ -128,25 +84,6 @@ fn failure_without_shrinking_keeps_its_whole_schedule() {
     let steps = counterexample.plan().steps.len();
     let report = counterexample.to_string();
     assert!(report.contains(&format!("The schedule has {steps} steps")), "{report}");
-}
-
-#[test]
-fn finished_runs_drop_their_nodes() {
-    #[derive(Default, Serialize, Deserialize)]
-    struct Idle;
-
-    #[ordu::entity(kind = "idle", env = Arc<()>)]
-    impl Idle {
-        fn ping(&self) {}
-    }
-
-    let env = Arc::new(());
-    let shared = Arc::downgrade(&env);
-    let simulation = Simulation::new(3).entity::<Idle>(move |_| Arc::clone(&env));
-    let simulation = simulation
-        .client(SECOND, async |client| Ok(client.node().entity::<Idle>("7").ping().await?));
-    simulation.duration(20 * SECOND).seeds(1).run();
-    assert_eq!(shared.strong_count(), 0);
 }
 
 #[test]
@@ -202,28 +139,6 @@ fn set_with_removals_passes_only_if_it_keeps_them() {
 }
 
 #[test]
-fn reused_id_and_missing_method_fail() {
-    let reused = Simulation::new(2).entity::<DurableCart>(|_| ()).client(SECOND, async |client| {
-        Ok(client
-            .node()
-            .entity::<DurableCart>("7")
-            .add(client.below(100))
-            .idempotency_key("same")
-            .await?)
-    });
-    assert_fails(reused.duration(5 * SECOND).faults([]), Class::Safety, "not caused by a fault");
-
-    #[derive(Default, Serialize, Deserialize)]
-    struct Renamed;
-
-    #[ordu::entity(kind = "room")]
-    impl Renamed {
-        fn throw(&self) {}
-    }
-    assert_fails(rooms(|room| room.roll()).entity::<Renamed>(|_| ()), Class::Safety, "roll");
-}
-
-#[test]
 fn duplicates_break_the_expectations_that_forbid_them() {
     assert_fails(carts::<Cart>().expect(at_most_one()), Class::Safety, "both run child cart/7");
     let at_once = at_most_one_per_side().within(Duration::ZERO);
@@ -270,122 +185,6 @@ fn own_expectations_fail_with_their_label() {
     assert_fails(carts::<Cart>().expect(never), Class::Liveness, "not yet, 1s after all faults");
 }
 
-static OUTSIDE: AtomicU64 = AtomicU64::new(0);
-
-/// Uses all that a turn can learn from outside.
-#[derive(Default, Serialize, Deserialize)]
-struct Room {
-    wakes: u64,
-    guests: HashSet<u64>,
-    last: Option<(String, u64)>,
-    #[serde(skip)]
-    count: usize,
-}
-
-#[ordu::entity(kind = "room")]
-impl Room {
-    #[ordu(start)]
-    fn count_guests(&mut self) {
-        self.wakes += 1;
-        self.count = self.guests.len();
-    }
-
-    #[ordu(stop)]
-    fn forget_last(&mut self) {
-        self.last = None;
-    }
-
-    async fn enter(&mut self, guest: u64, cx: &mut Turn<Self>) -> Option<usize> {
-        cx.sleep(Duration::from_millis(5)).await;
-        self.last = Some((cx.node().id().to_string(), cx.wall_time().as_millis()));
-        self.count += usize::from(self.guests.insert(guest));
-        cx.set_timer("close", 7 * SECOND, cx.handle().close());
-        let others = cx.entity::<Self>("lobby").guests().await.ok();
-        others.map(|others| self.count + others.len())
-    }
-
-    fn guests(&self) -> HashSet<u64> {
-        self.guests.clone()
-    }
-
-    fn close(&mut self, cx: &mut Turn<Self>) {
-        cx.delete();
-    }
-
-    fn roll(&mut self) -> u64 {
-        std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0)
-    }
-
-    fn count_outside(&mut self) -> u64 {
-        OUTSIDE.fetch_add(1, Ordering::Relaxed)
-    }
-
-    fn explode(&self) {
-        panic!("boom");
-    }
-}
-
-fn rooms(
-    call: impl Fn(RoomHandle) -> ordu::EntityCall<Room, u64> + Send + Sync + 'static,
-) -> Simulation {
-    let simulation = Simulation::new(2).entity::<Room>(|_| ()).duration(3 * SECOND).faults([]);
-    simulation.seeds(1).client(SECOND / 2, async move |client| {
-        call(client.node().entity::<Room>("1")).await?;
-        Ok(())
-    })
-}
-
-#[test]
-fn entity_with_hooks_clocks_calls_and_a_cache_is_linearizable() {
-    let config = ordu::EntityConfig::new().sleep_after(2 * SECOND);
-    let simulation = Simulation::new(3).entity_with::<Room>(|_| (), config);
-    let simulation = simulation.client(SECOND / 3, async |client| {
-        let room = client.node().entity::<Room>(client.below(3).to_string());
-        match client.below(10) {
-            0 => drop(room.as_handle().delete().await?),
-            1..5 => drop(room.guests().await?),
-            _ => drop(room.enter(client.below(20)).await?),
-        }
-        Ok(())
-    });
-    let summary = simulation.seeds(24).run();
-    assert!(0 < summary.restarts() && 0 < summary.failed(), "{summary}");
-    assert_eq!(summary.unjudged_entities(), 0);
-}
-
-#[test]
-fn statics_are_reported_with_the_first_difference() {
-    assert!(0 < rooms(|room| room.roll()).run().unjudged_entities());
-    assert_fails(
-        rooms(|room| room.count_outside()),
-        Class::NonDeterminism,
-        "count_outside() -> 0\n  second run:",
-    );
-    rooms(|room| room.count_outside()).without(deterministic()).run();
-}
-
-#[test]
-fn panics_of_processes_and_of_clients_fail() {
-    let simulation = || rooms(|room| room.roll());
-    let of_process = simulation()
-        .client(SECOND, async |client| Ok(client.node().entity::<Room>("2").explode().await?));
-    assert_fails(of_process, Class::Panic, "boom (");
-    assert_fails(simulation().client(SECOND, async |_| panic!("oops")), Class::Panic, "oops");
-}
-
-#[test]
-fn run_without_a_hit_is_reported() {
-    let quiet = Simulation::new(3).entity::<DurableCart>(|_| ()).client(SECOND, async |client| {
-        Ok(client.node().entity::<DurableCart>(client.below(9).to_string()).add(1).await?)
-    });
-    let quiet = under(quiet.seeds(1), [(1, Fault::WallOffset(N1, 5))]);
-    assert!(
-        quiet.check().expect("it passes").to_string().ends_with("faults had no effect in any run")
-    );
-    let kills = under(quiet, [N1, N2, N3].map(|host| (30, Fault::Restart(host))));
-    assert_eq!(kills.run().unharmed_runs(), 0);
-}
-
 #[test]
 fn start_code_runs_once_after_each_start_of_a_node() {
     type Starts = Mutex<Vec<Host>>;
@@ -399,16 +198,6 @@ fn start_code_runs_once_after_each_start_of_a_node() {
         equal(starts, vec![N1, N2, N2, N3])
     });
     under(simulation, [(2, Fault::Restart(N2))]).expect(each_start_counts).run();
-}
-
-#[test]
-#[should_panic(expected = "no call was answered, so nothing was tested")]
-fn simulation_without_an_answer_fails() {
-    let simulation =
-        Simulation::new(2).duration(3 * SECOND).seeds(1).client(SECOND, async |client| {
-            Ok(client.node().entity::<DurableCart>("of no kind").add(1).await?)
-        });
-    simulation.run();
 }
 
 #[test]

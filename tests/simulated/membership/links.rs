@@ -5,37 +5,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ordu::Context;
 use ordu::inspect::MemberStatus;
-use ordu::internal::inspect::Problem;
-use ordu::{Context, Node};
-use ordu_sim::internal::{BareCluster, spawn};
-use ordu_sim::{Cluster, Fault, Host, N1, N2, N3, N4, N5, Topology};
-use ordu_store_raft::{Raft, SimulatedDisk};
+use ordu_sim::internal::spawn;
+use ordu_sim::{Cluster, N1, N2, N3};
 use serde::{Deserialize, Serialize};
 
 use crate::children::deploys::keep_calling;
 use crate::counter::{
     CHILD_COUNT, Counter, add, assert_each_runs_once, running, start_children, three_nodes,
 };
-use crate::harness::{
-    CONVERGENCE_TIMEOUT, leave, nodes, now, on_transports, script, script_on_transports, statuses,
-};
+use crate::harness::{BROKEN_LINKS, detours, leave, nodes, script, script_on_transports, statuses};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The time after which a tunnel has replaced a silent session.
 const DETOUR: Duration = Duration::from_millis(2_600);
-
-#[derive(Default, Serialize, Deserialize)]
-struct Tally(u64);
-
-#[ordu::entity(kind = "tally")]
-impl Tally {
-    fn raise(&mut self) -> u64 {
-        self.0 += 1;
-        self.0
-    }
-}
 
 #[derive(Default, Serialize, Deserialize)]
 struct Tape(Vec<u32>);
@@ -50,15 +35,6 @@ impl Tape {
         cx.stop();
         self.0.clone()
     }
-}
-
-/// Returns each peer with a broken link, followed by the node that carries its session.
-async fn detours(node: Node) -> Vec<Vec<Host>> {
-    let route = |problem: &Problem| {
-        let Problem::BrokenLink { peer, via } = problem else { return None };
-        [peer].into_iter().chain(via).map(Host::of).collect()
-    };
-    node.health().await.problems.iter().filter_map(route).collect()
 }
 
 /// Breaks the link between `n1` and `n2`, and waits for its tunnel.
@@ -76,42 +52,14 @@ async fn assert_all_answer_at_once(cluster: &Cluster) {
     }
 }
 
-/// Calls entities through all nodes in `rounds`, and returns the longest wait.
-async fn raise_tallies(nodes: &[Node], rounds: std::ops::Range<u64>) -> Duration {
-    let mut longest = Duration::ZERO;
-    for round in rounds {
-        let began = now();
-        let calls = nodes.iter().flat_map(|node| (0..8).map(move |key| (node, key)));
-        join_all(calls.map(|(node, key)| async move {
-            let tally = node.entity::<Tally>(format!("{}/{key}", node.id()));
-            assert_eq!(tally.raise().await, Ok(round + 1), "{}", node.id());
-        }))
-        .await;
-        longest = longest.max(now() - began);
-        madsim::time::sleep(SECOND / 2).await;
-    }
-    longest
-}
-
 #[test]
-fn children_and_entities_answer_across_a_broken_link() {
-    let faults: [fn(&Cluster); 3] = [
-        |cluster| cluster.partition(&[N1], &[N2]),
-        |cluster| cluster.inject(Fault::Cut(Topology::OneWay { from: vec![N1], to: vec![N2] })),
-        |cluster| cluster.inject(Fault::Cut(Topology::OneWay { from: vec![N2], to: vec![N1] })),
-    ];
-    for fault in faults {
-        let simulation = three_nodes().entity::<Tally>(|_| ()).configure(|node| node.shards(12));
-        script_on_transports(simulation, 8, async move |cluster| {
-            let all: [Node; 3] = cluster.nodes();
+fn children_answer_across_a_broken_link() {
+    for fault in BROKEN_LINKS {
+        script_on_transports(three_nodes(), 8, async move |cluster| {
             start_children(&cluster, N1).await;
-            raise_tallies(&all, 0..1).await;
-
             fault(&cluster);
-            let longest = raise_tallies(&all, 1..2).await;
-            assert!((SECOND..3 * SECOND).contains(&longest), "{longest:?}");
+            cluster.sleep(3 * SECOND).await;
             assert_all_answer_at_once(&cluster).await;
-            assert!(raise_tallies(&all, 2..12).await < SECOND / 4);
             assert_eq!(detours(cluster.node(N1)).await, [[N2, N3]]);
             assert_eq!(detours(cluster.node(N2)).await, [[N1, N3]]);
             assert_eq!(cluster.node(N3).health().await.problems, []);
@@ -119,35 +67,6 @@ fn children_and_entities_answer_across_a_broken_link() {
             assert!(links.iter().any(|link| link.broken), "{links:?}");
         });
     }
-}
-
-#[test]
-fn leader_with_one_link_fails_no_call() {
-    on_transports(8, async |log, medium| {
-        let hosts = [N1, N2, N3, N4, N5];
-        let names = hosts.map(|host| host.to_string());
-        let stores = hosts.map(|_| Raft::simulated(&SimulatedDisk::new()).replicas(names.clone()));
-        let first = stores[0].clone();
-        // A simulation does not tell which replica of its store leads.
-        let mut cluster = BareCluster::boot(&log, medium, 5, move |host, node| {
-            let store = stores[usize::from(host.number()) - 1].clone();
-            node.entity::<Tally>(()).store(store).shards(12)
-        });
-        cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
-        let all = hosts.map(|host| cluster.node(host));
-        for node in &all {
-            node.wait_ready().await.unwrap();
-        }
-        raise_tallies(&all, 0..2).await;
-
-        let leader = Host::of(&first.status().await.unwrap().leader).unwrap();
-        let others = Vec::from_iter(hosts.into_iter().filter(|host| *host != leader));
-        cluster.partition(&[leader], &others[1..]);
-        raise_tallies(&all, 2..4).await;
-        assert!(raise_tallies(&all, 4..12).await < SECOND);
-        let expected = Vec::from_iter(others[1..].iter().map(|peer| [*peer, others[0]]));
-        assert_eq!(detours(cluster.node(leader)).await, expected);
-    });
 }
 
 #[test]

@@ -154,7 +154,7 @@ impl Attacker {
             self.journal.put(key(CLAIM), encode(&claim).into());
             let needs = vec![Requirement::Node(victim.node().clone())];
             let spec = ChildSpec { needs, ..ChildSpec::new("sum", empty) };
-            let with_generation = [key(SPEC).as_ref(), &[0; 16]].concat();
+            let with_generation = [&key(SPEC)[..], &[0; 16]].concat();
             self.journal.put(with_generation.into(), encode(&(FORMAT, spec, None::<()>)).into());
         } else if self.round == 10 {
             self.journal.delete(&key(CLAIM), 0);
