@@ -1,14 +1,14 @@
-//! A distributed supervisor and registry, and durable entities, for any Rust program.
+//! A distributed supervisor and registry, modelled on Elixir's Horde.
 //!
 //! * A [`Node`] is one member of a cluster. [`Node::builder`] configures and starts a node.
 //! * A [`Supervisor`] keeps children running somewhere in the cluster. A [`macro@child`] is an
 //!   `async fn`, or a struct with methods that any node can call.
-//! * An [`macro@entity`] is a struct with methods and a key, which never loses an acknowledged
-//!   change. Its state is in a [`store`], and can hold a [`Map`] or a [`Log`] of any size. Entities
-//!   need the Cargo feature `entities`, which the store crates enable.
 //! * A [`Registry`] holds further names that processes register.
 //! * [`Groups`] publish values to subscribers on all nodes.
 //! * [`Node::health`] shows how a node is doing, and [`Node::admin`] operates the cluster.
+//! * An [`macro@entity`] is a struct with methods and a key, which never loses an acknowledged
+//!   change. Its state is in a [`store`], and can hold a [`Map`] or a [`Log`] of any size. Entities
+//!   need the Cargo feature `entities`, which the store crates enable.
 //!
 //! When a node shuts down gracefully, its children continue on other nodes with their state. When a
 //! node crashes, other nodes restart its children from their arguments, whereas entities keep their
