@@ -197,6 +197,7 @@ async fn support_gets_no_secret_from_any_route() {
             &line,
         )
         .await;
-    let failures = imported.json::<Imported>().failures;
+    assert_eq!(imported.status, 422);
+    let failures = serde_json::from_str::<Imported>(&imported.body).unwrap().failures;
     assert!(failures[0].1.contains("`Operator` token"), "{failures:?}");
 }
