@@ -38,6 +38,7 @@ impl Game {
     }
 }
 
+/// `#[ordu::child]` has generated the `GameHandle`.
 async fn open(node: &Node, title: &str, map: &str) -> Result<GameHandle, Box<dyn Error>> {
     Ok(node.supervisor().ensure::<Game>(title, (title.into(), map.into())).await?)
 }
@@ -53,12 +54,12 @@ fn line(name: &Name, holder: &Holder) -> String {
 }
 
 /// A list of the games that follows each change.
-struct Lobby {
+struct GameList {
     events: NameEvents,
     games: BTreeMap<Name, Holder>,
 }
 
-impl Lobby {
+impl GameList {
     fn watch(node: &Node) -> Self {
         Self { events: node.registry().subscribe(), games: BTreeMap::new() }
     }
@@ -87,7 +88,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let duel = open(&a, "duel", "desert").await?;
     b.wait_converged().await?;
 
-    let mut lobby = Lobby::watch(&b);
+    let mut lobby = GameList::watch(&b);
     println!("at first: {:?}", lobby.changed().await.ok_or("b has stopped")?);
     open(&a, "siege", "castle").await?;
     println!("one more: {:?}", lobby.changed().await.ok_or("b has stopped")?);
@@ -111,7 +112,7 @@ mod tests {
     fn lobby_shows_the_games_of_both_sides_after_a_partition() {
         let simulation = Simulation::new(3).child::<Game>(|_| ()).script(async |cluster| {
             let [a, b, c] = cluster.nodes();
-            let mut lobby = Lobby::watch(&c);
+            let mut lobby = GameList::watch(&c);
             open(&a, "duel", "desert").await?;
 
             cluster.partition(&[&a], &[&b, &c]);
