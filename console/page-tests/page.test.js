@@ -279,7 +279,8 @@ describe("entities", () => {
     await submit("Correct job", "7");
     await sees("#editor .error", "invalid arguments");
     await submit("Correct job", json);
-    await sees("#timeline", 'corrected the job "charge"');
+    await sees("#notice", 'corrected the job "charge"');
+    assert.ok(await page.locator("#timeline").isHidden(), "the page is about its entity alone");
     await button("Restart job", sheet).click();
     await button("Restart job", question).click();
     await sees("#notice", 'restarted the job "charge"');
@@ -310,7 +311,8 @@ describe("entities", () => {
     await sees("#sheet table", "has called");
     await sees(".history .operator", /operator \w+ edited the entity[^]*currency "EURO" → "EUR"/);
     await sees("#health", "The cluster reports no problems");
-    await sees("#timeline", "an operator replaced the state of order 7");
+    const timeline = page.locator("#timeline", { hasText: "replaced the state of order 7" });
+    await timeline.waitFor({ state: "attached" });
     assert.match(program.output, /ordu::audit: the change is made operation="replace".*key="7"/);
     assert.doesNotMatch(program.output, /has called|many/);
   });

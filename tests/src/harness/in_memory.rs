@@ -135,7 +135,7 @@ pub async fn pass(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
-/// Waits until `is_so` returns `true`. Panics after [`TIMEOUT`].
+/// Waits until `is_so` returns `true`. Panics after 20 s.
 pub async fn wait_until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !is_so().await {

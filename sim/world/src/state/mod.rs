@@ -431,11 +431,9 @@ impl WorldState {
     }
 
     fn children_known_to(&self, is_asked: impl Fn(Host) -> bool) -> BTreeSet<ChildId> {
-        let asked = Vec::from_iter(self.up().into_iter().filter(|&host| is_asked(host)));
-        // Clients alone cannot pass children on to a new cluster.
-        if !asked.iter().any(|host| self.host(*host).config().role.counts()) {
-            return BTreeSet::new();
-        }
-        asked.into_iter().flat_map(|host| self.children(host).into_keys()).collect()
+        // A client is no replica. It gives up a journal that no member has.
+        let is_replica = |host: Host| self.host(host).config().role.counts();
+        let asked = self.up().into_iter().filter(|&host| is_asked(host) && is_replica(host));
+        asked.flat_map(|host| self.children(host).into_keys()).collect()
     }
 }
