@@ -17,7 +17,7 @@ use crate::membership::{
 use crate::types::limits::INCARNATIONS_MAX;
 use crate::types::{Incarnation, MemberId, MemberKey, NodeId, PeerTimeout, Set};
 use crate::wire::entry::{MemberEntry, MemberPhase};
-use crate::wire::message::{Heartbeat, HeartbeatRow, Message, Welcome};
+use crate::wire::message::{DigestRow, Heartbeat, HeartbeatRow, Message, Welcome};
 
 /// The minimum number of peers that a node asks, per heartbeat, about a member that is silent.
 const WITNESSES_MIN: usize = 3;
@@ -107,12 +107,31 @@ impl Membership {
     /// reached everyone. The peer would then count a member that no longer exists, and show its
     /// children, until it forgets that member.
     fn report_retired(&mut self, peer: &NodeId, rows: &[HeartbeatRow]) {
-        let is_missed = |row: &&HeartbeatRow| {
-            self.settings.failure_timeout <= Duration::from_millis(row.age_ms)
-                && self.members.has_retired(row.member_id)
-        };
-        let missed = rows.iter().take(INCARNATIONS_MAX).filter(is_missed);
-        let keys = Vec::from_iter(missed.map(|row| row.member_id));
+        let retired = rows.iter().filter(|row| self.members.has_retired(row.member_id));
+        self.send_retired(peer, Vec::from_iter(retired.map(|row| (row.member_id, row.age_ms))));
+    }
+
+    /// Tells `peer` which of the silent members in the `rows` of its digest were replaced by an
+    /// incarnation that has retired since.
+    ///
+    /// A delayed frame can introduce such a member to a node that has just restarted. No journal of
+    /// the later incarnation may be left to correct that. Heartbeats don't reveal the mistake,
+    /// because their rows have only keys, and this node has no record with that key.
+    pub(crate) fn report_replaced(&mut self, peer: &NodeId, rows: &[DigestRow]) {
+        let replaced = rows.iter().filter(|row| {
+            self.members.is_retired(row.member_id.node())
+                && self.members.is_superseded(&row.member_id)
+        });
+        let replaced = Vec::from_iter(replaced.map(|row| (row.member_id.key(), row.silence_ms)));
+        self.send_retired(peer, replaced);
+    }
+
+    /// Names those of the `retired` incarnations that `peer` considers down. Each comes with the
+    /// milliseconds for which `peer` has not heard of it.
+    fn send_retired(&mut self, peer: &NodeId, retired: Vec<(MemberKey, u64)>) {
+        let timeout = self.settings.failure_timeout;
+        let down = retired.into_iter().filter(|(_, ms)| timeout <= Duration::from_millis(*ms));
+        let keys = Vec::from_iter(down.take(INCARNATIONS_MAX).map(|(key, _)| key));
         if !keys.is_empty() {
             self.send(peer, Message::Retired(keys));
         }

@@ -262,6 +262,7 @@ impl Node {
         if let Some(me) = &self.me {
             self.cleanup.handle_digest(me, from, &digest);
             self.learn_own_incarnations(&digest);
+            self.membership.report_replaced(from.node(), &digest.rows);
         }
         // This node still accepts the journals of a removed member that is handing over. If the
         // sender of a survey has seen that member go down, it does not ask it.

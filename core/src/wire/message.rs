@@ -85,8 +85,8 @@ pub enum Message {
     ChunkRequest(ChunkRequest),
     /// Answers [`Message::ChunkRequest`].
     StateChunk(StateChunk),
-    /// Names incarnations that have left or were removed, although the receiver's heartbeats still
-    /// report on them.
+    /// Names incarnations that have left or were removed, although the receiver's heartbeats or
+    /// digests still report on them.
     Retired(Vec<MemberKey>),
 }
 
