@@ -278,9 +278,7 @@ impl InactiveWriter {
 fn is_ahead_elsewhere(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
     let replication = cluster.replication;
     let head = replication.closed_head(writer);
-    cluster
-        .others()
-        .any(|peer| replication.is_held_by(writer, peer) && head < replication.acked(writer, peer))
+    cluster.others().any(|peer| head < replication.held_by(writer, peer))
 }
 
 /// Returns whether this node is a client, and no member has the journal of the stopped `writer`.
@@ -293,7 +291,7 @@ fn is_only_on_this_client(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
     !cluster.config.role.counts()
         && cluster.view.has_stopped(writer)
         && cluster.others().any(|peer| cluster.membership.table().is_visible(peer))
-        && !cluster.others().any(|peer| cluster.replication.is_held_by(writer, peer))
+        && cluster.others().all(|peer| cluster.replication.held_by(writer, peer) == 0)
 }
 
 /// Returns `true` if the entry `key` in the journal of `writer` is obsolete or already in the

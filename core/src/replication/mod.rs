@@ -355,9 +355,10 @@ impl Replication {
         self.copies.get(member_id).map_or(0, |held| held.copy().received())
     }
 
-    /// Returns whether `peer` has acknowledged `journal`, and still lists it in its digests.
-    pub(crate) fn is_held_by(&self, journal: &MemberId, peer: &MemberId) -> bool {
-        0 < self.acks.acked(journal, peer) && self.acks.is_listed(journal, peer)
+    /// Returns the version up to which `peer` still holds `journal`, by its latest reports. This
+    /// can decrease, unlike [`acked`](Self::acked).
+    pub(crate) fn held_by(&self, journal: &MemberId, peer: &MemberId) -> Version {
+        self.acks.held(journal, peer)
     }
 
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {

@@ -9,7 +9,7 @@ use crate::replication::copies::{CopyState, RETRY_AFTER};
 use crate::replication::send::Stream;
 use crate::replication::{PeerState, Replication, ReplicationOutput};
 use crate::types::limits::INCARNATIONS_MAX;
-use crate::types::{MemberId, MemberKey, NodeId, PeerTimeout, Set, Time};
+use crate::types::{Map, MemberId, MemberKey, NodeId, PeerTimeout, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, HeartbeatRow, Message, Need};
 
 /// How many digests a peer can request in a burst. After a burst, this node answers at most one
@@ -85,11 +85,12 @@ impl Replication {
         if digest.answer && answers.take(now, ANSWERS_MAX, every) {
             self.answer_digest(&peer, digest);
         }
-        let journals: Set<MemberKey> = digest.rows.iter().map(|row| row.member_id.key()).collect();
+        let heads = digest.rows.iter().map(|row| (row.member_id.key(), row.head));
+        let journals: Map<MemberKey, Version> = heads.collect();
         // If the digest includes the sender's own journal, treat it as a full list of the sender's
         // journal copies.
-        if journals.contains(&from.key()) {
-            self.copies.cancel_requests(&peer, |writer| !journals.contains(&writer.key()));
+        if journals.contains_key(&from.key()) {
+            self.copies.cancel_requests(&peer, |writer| !journals.contains_key(&writer.key()));
             self.acks.set_listed(from, journals);
         }
         // Handle the rows in reverse order, so that the latest incarnation of each node comes
