@@ -6,7 +6,7 @@ use std::slice;
 use ordu_core::internal::{NodeInternals, Tables};
 use ordu_core::placement::Move;
 use ordu_core::quorum::Quorum;
-use ordu_core::{ChildId, Event, MemberId, MemberStatus, Node, ProcessId, Time};
+use ordu_core::{ChildId, ClaimKey, Event, MemberId, MemberStatus, Node, ProcessId, Time};
 use ordu_sim::Host;
 
 use crate::base::coverage::Precondition;
@@ -34,7 +34,7 @@ pub(super) const CHECKS: [(&str, ConvergenceCheck); 12] = [
     ("L5", operators_get_equal_answers),
 ];
 
-/// L9. Every node of the core sees exactly the nodes of the core as alive, and suspects no other.
+/// L9. Every node of the core sees exactly the nodes of the core as alive, and any other as down.
 pub(crate) fn members_are_live_nodes(world: &WorldState, core: &Core) -> CheckResult {
     for &host in &core.hosts {
         for &other in world.hosts.keys() {
@@ -49,8 +49,8 @@ pub(crate) fn members_are_live_nodes(world: &WorldState, core: &Core) -> CheckRe
             let late = flaps && status == Some(MemberStatus::Suspect);
             let is_outsider = status.is_some() && !core.hosts.contains(&other);
             world.timeline.count_if(is_outsider, Precondition::Outsider);
-            // A suspected outsider still counts as a member that may answer.
-            let is_undecided = is_outsider && status == Some(MemberStatus::Suspect);
+            // An outsider that is suspect, joining or leaving is still up, and may answer.
+            let is_undecided = is_outsider && status != Some(MemberStatus::Down);
             if alive == core.hosts.contains(&other) && !is_undecided || itself || late {
                 continue;
             }
@@ -266,7 +266,9 @@ fn every_child_runs_once(world: &WorldState, core: &Core) -> CheckResult {
         && !plan.paused
     {
         world.timeline.count_if(!children.is_empty(), Precondition::Rebalanced);
-        let misplaced = plan.moves.iter().find(|odd| is_placed_by_ring(node, odd.child));
+        let misplaced = plan.moves.iter().find(|odd| {
+            is_placed_by_ring(node, odd.child) && !is_failing_duplicate(world, node, odd.child)
+        });
         if let Some(Move { child, from, to, .. }) = misplaced {
             return Err(format!("child {child} runs on {from}, but belongs on {to}"));
         }
@@ -285,6 +287,13 @@ fn every_child_runs_once(world: &WorldState, core: &Core) -> CheckResult {
 /// nodes, and are applied again only when members change.
 fn is_placed_by_ring(node: &Node, child: ChildId) -> bool {
     node.spec(scope(), child).is_some_and(|spec| spec.placement.is_ring())
+}
+
+/// Returns whether two nodes claim a child that keeps failing. It moves only after its conflict,
+/// which lasts until a process of the winner runs for long enough to merge the loser.
+fn is_failing_duplicate(world: &WorldState, node: &Node, child: ChildId) -> bool {
+    node.spec(scope(), child).is_some_and(|spec| !world.processes.is_steady(&spec.kind))
+        && node.contested().any(|(claim_key, _)| *claim_key == ClaimKey::Child(scope(), child))
 }
 
 /// L7. With a majority of the voters every child runs under a lease; without one no child runs.
