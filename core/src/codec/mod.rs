@@ -89,7 +89,12 @@ pub fn encode_blob<T: Serialize>(value: &T) -> Blob {
     let mut buffer = [0; 2 << 10];
     match bincode::serde::encode_into_slice(value, &mut buffer, bincode::config::standard()) {
         Ok(len) => Blob::from(&buffer[..len]),
-        Err(_) => encode(value).into(),
+        Err(_) => {
+            // An empty vector would grow many times before it reaches even the size of `buffer`.
+            let mut bytes = Vec::with_capacity(2 * buffer.len());
+            encode_onto(value, &mut bytes);
+            bytes.into()
+        }
     }
 }
 

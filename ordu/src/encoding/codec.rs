@@ -60,13 +60,15 @@ impl Codec {
 
     /// Fails unless the type accepts `bytes`. It may misread them.
     pub(crate) fn check_decodes(self, bytes: &[u8]) -> Result<(), EncodingError> {
-        self.recode(Form::Current, bytes).map(drop)
+        self.recode(Form::Current, bytes).map(buffers::recycle)
     }
 
     /// Returns how the type's own encoding of the value differs from `stored`.
     pub(crate) fn compare(self, stored: &[u8]) -> Result<Vec<Difference>, EncodingError> {
         let known = census::paused(|| self.recode(Form::Current, stored))?;
-        Ok(self.reader.compare(stored, &known))
+        let differences = self.reader.compare(stored, &known);
+        buffers::recycle(known);
+        Ok(differences)
     }
 
     /// Returns the first field, variant or element of `stored` that the type drops.

@@ -122,8 +122,10 @@ impl<T: Batched> RequestQueue<T> {
     /// [`send`](Self::send) would return a request.
     pub(crate) fn ready_at(&self, has_more: bool) -> Option<Time> {
         let first = self.first_attempts.ready_at().filter(|_| has_more || !self.new.is_empty());
-        let retry = self.retries.ready_at().filter(|_| !self.failed.is_empty());
-        first.into_iter().chain(retry).min()
+        if self.failed.is_empty() {
+            return first;
+        }
+        first.into_iter().chain(self.retries.ready_at()).min()
     }
 
     /// Starts the attempt `id`, if a batch is ready. `more` supplies further requests at the last
@@ -134,16 +136,16 @@ impl<T: Batched> RequestQueue<T> {
         id: u64,
         more: impl FnMut() -> Option<T>,
     ) -> Option<Outgoing<'_, T>> {
-        let batch = self.take_failed(now).or_else(|| self.take_new(now, more))?;
+        let is_retry_due = self.retries.ready_at().is_some_and(|at| at <= now);
+        let batch = if is_retry_due && !self.failed.is_empty() {
+            self.failed.pop_front()?
+        } else {
+            self.take_new(now, more)?
+        };
         self.throttle_of(&batch).in_flight += 1;
         let batch = &mut self.sent.get_or_insert_with(id, || Sent { batch, at: now }).batch;
         let deadline = now + batch.timeout;
         Some(Outgoing { requests: &mut batch.requests, since: batch.since, deadline })
-    }
-
-    fn take_failed(&mut self, now: Time) -> Option<RequestBatch<T>> {
-        self.retries.ready_at().filter(|at| *at <= now)?;
-        self.failed.pop_front()
     }
 
     fn take_new(
@@ -152,8 +154,10 @@ impl<T: Batched> RequestQueue<T> {
         mut more: impl FnMut() -> Option<T>,
     ) -> Option<RequestBatch<T>> {
         self.first_attempts.ready_at().filter(|at| *at <= now)?;
-        let mut requests = Items::new();
-        let mut weight = 0;
+        // Most calls find nothing. They return here, because even an empty batch is large to move.
+        let first = self.new.pop_front().or_else(&mut more)?;
+        let mut weight = first.weight();
+        let mut requests = Items::from_buf([first]);
         while weight < T::BATCH_WEIGHT
             && requests.len() < self.requests_max
             && let Some(request) = self.new.pop_front().or_else(&mut more)
@@ -161,12 +165,7 @@ impl<T: Batched> RequestQueue<T> {
             weight += request.weight();
             requests.push(request);
         }
-        (!requests.is_empty()).then_some(RequestBatch {
-            requests,
-            since: now,
-            failure: None,
-            timeout: self.timeout,
-        })
+        Some(RequestBatch { requests, since: now, failure: None, timeout: self.timeout })
     }
 
     pub(crate) fn has_sent(&self, id: u64) -> bool {

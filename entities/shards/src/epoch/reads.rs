@@ -21,17 +21,20 @@ use crate::turns::waiting_requests::{Content, REQUEST_BYTES};
 impl<S: Shell> ShardEpoch<S> {
     /// Returns whether a pinned row is known. Otherwise makes sure that it is being read.
     pub(super) fn load_row(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob) -> bool {
+        if self.pinned.is_known(key, row) {
+            return true;
+        }
         if self.pinned.is_unread(key, row) && self.is_open() && self.own.is_read() {
             let selection = Selection::One(row.clone());
             if let Some((_, bytes)) = self.commits.unconfirmed(key, &selection).pop() {
                 self.pinned.set(key, row, bytes.as_ref());
-            } else {
-                let sequence_number = cx.sequencer.next();
-                self.pinned.begin_read(key, row, sequence_number);
-                self.read(cx, key, selection, ReadPurpose::Pinned(sequence_number));
+                return true;
             }
+            let sequence_number = cx.sequencer.next();
+            self.pinned.begin_read(key, row, sequence_number);
+            self.read(cx, key, selection, ReadPurpose::Pinned(sequence_number));
         }
-        self.pinned.is_known(key, row)
+        false
     }
 
     pub(super) fn load_rows(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: &[Blob]) -> bool {

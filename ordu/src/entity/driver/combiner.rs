@@ -31,13 +31,16 @@ impl<T> Default for InputQueue<T> {
 /// Queues `input`, and passes all queued inputs to `step`, unless another thread is doing that.
 /// Returns `true` if inputs remain, so that a new task must call this again.
 #[must_use]
+#[inline]
 pub(super) fn combine<T, Guard: DerefMut<Target = InputQueue<T>>>(
     lock: impl Fn() -> Guard,
     input: Option<T>,
     mut step: impl FnMut(Drain<'_, T>),
 ) -> bool {
     let mut queue = lock();
-    queue.inputs.extend(input);
+    if let Some(input) = input {
+        queue.inputs.push(input);
+    }
     if queue.inputs.is_empty() || mem::replace(&mut queue.is_busy, true) {
         return false;
     }

@@ -297,35 +297,44 @@ impl ShardDriver {
 
     /// Never waits for the machine. If that is busy, it handles `input` after the earlier ones.
     pub(super) fn handle(self: &Arc<Self>, input: Input<NodeShell>) {
-        self.carry_out_all(self.submit(Some(input)));
+        self.submit(Some(input), Self::carry_out_all);
     }
 
     /// Like [`handle`](Self::handle), for a task that serves calls.
     pub(super) fn handle_request(self: &Arc<Self>, input: Input<NodeShell>) {
-        self.carry_out_safely(self.submit(Some(input)));
+        self.submit(Some(input), Self::carry_out_safely);
     }
 
     /// The only way into the machine. The outputs can follow from the inputs of other threads too.
-    fn submit(self: &Arc<Self>, input: Option<Input<NodeShell>>) -> Duties {
+    ///
+    /// Inputs and duties are large, so this is inlined, and lends the duties to `carry_out`.
+    #[inline]
+    fn submit(
+        self: &Arc<Self>,
+        input: Option<Input<NodeShell>>,
+        carry_out: fn(&Arc<Self>, &mut Duties),
+    ) {
         let mut duties = Duties::new();
         if combine(|| lock(&self.inputs), input, |batch| self.step(batch, &mut duties)) {
             let driver = Arc::clone(self);
-            let rest = async move { driver.carry_out_all(driver.submit(None)) };
+            let rest = async move { driver.submit(None, Self::carry_out_all) };
             self.node.runtime().spawn(Box::pin(rest));
         }
-        duties
+        if !duties.is_empty() {
+            carry_out(self, &mut duties);
+        }
     }
 
     /// Keeps the destructors of users out of the current task, which serves other calls too.
-    fn carry_out_safely(self: &Arc<Self>, duties: Duties) {
+    fn carry_out_safely(self: &Arc<Self>, duties: &mut Duties) {
         let drops = |resolved: &ResolvedOutput| {
             matches!(resolved, ResolvedOutput::Plain(Output::DropValue(_) | Output::DropEffect(_)))
         };
         if !duties.iter().any(drops) {
             return self.carry_out_all(duties);
         }
-        let driver = Arc::clone(self);
-        self.node.runtime().spawn(Box::pin(async move { driver.carry_out_all(duties) }));
+        let (driver, mut duties) = (Arc::clone(self), mem::take(duties));
+        self.node.runtime().spawn(Box::pin(async move { driver.carry_out_all(&mut duties) }));
     }
 
     fn step(
@@ -357,8 +366,8 @@ impl ShardDriver {
         }
     }
 
-    fn carry_out_all(self: &Arc<Self>, duties: Duties) {
-        duties.into_iter().for_each(|resolved| self.carry_out(resolved));
+    fn carry_out_all(self: &Arc<Self>, duties: &mut Duties) {
+        duties.drain(..).for_each(|resolved| self.carry_out(resolved));
     }
 
     fn carry_out(self: &Arc<Self>, resolved: ResolvedOutput) {

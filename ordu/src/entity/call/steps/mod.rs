@@ -355,7 +355,7 @@ impl Claim<'_> {
         let position = lock(&steps.ledger).take_position();
         let requests = Arc::clone(&steps.requests);
         let step = NewStep { position: Some(position), ..step };
-        let record = Box::pin(async move { requests.store(step).await.map(drop) });
+        let record = Box::pin(async move { requests.store(step).await.map(|_| position) });
         steps.order.turn(position, Some(record)).await?;
         lock(&steps.ledger).receive(self.name, result);
         Ok(())

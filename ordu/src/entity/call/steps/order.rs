@@ -28,8 +28,8 @@ use crate::util::locks::lock;
 /// polls.
 const BUSY_POLLS_MAX: u32 = 64;
 
-/// Stores a step with its position, or says why it cannot.
-pub(super) type Record = BoxFuture<Result<(), String>>;
+/// Stores a step. Returns its position, or says why it cannot.
+pub(super) type Record = BoxFuture<Result<u32, String>>;
 
 pub(super) struct Order {
     queue: Mutex<Queue>,
@@ -45,7 +45,7 @@ struct Queue {
     /// How often the beginners were let in.
     admissions: u64,
     /// The records that the driver has not taken yet.
-    records: Vec<(u32, Record)>,
+    records: Vec<Record>,
     is_closed: bool,
 }
 
@@ -93,7 +93,7 @@ impl Order {
         {
             let mut queue = lock(&self.queue);
             queue.results.insert(position, Waiting { is_stored: record.is_none(), waker: None });
-            queue.records.extend(record.map(|record| (position, record)));
+            queue.records.extend(record);
         }
         let _leave = Leave(self, position);
         self.wait(|queue, waker| {
@@ -165,7 +165,7 @@ impl Order {
 /// Polls the code of an attempt, and the records of its steps.
 pub(crate) struct Driver<'a> {
     order: &'a Order,
-    records: FuturesUnordered<BoxFuture<Result<u32, String>>>,
+    records: FuturesUnordered<Record>,
     busy_polls: u32,
 }
 
@@ -211,10 +211,7 @@ impl<'a> Driver<'a> {
     }
 
     fn poll_records(&mut self, context: &mut Context<'_>) -> Poll<Result<(), String>> {
-        let new = mem::take(&mut lock(&self.order.queue).records);
-        for (position, record) in new {
-            self.records.push(Box::pin(async move { record.await.map(|()| position) }));
-        }
+        self.records.extend(lock(&self.order.queue).records.drain(..));
         while let Some(position) = std::task::ready!(self.records.poll_next_unpin(context)) {
             if let Some(waiting) = lock(&self.order.queue).results.get_mut(&position?) {
                 waiting.is_stored = true;
