@@ -432,7 +432,7 @@ pub use ordu_macros::Versioned;
 ///
 /// | hook | runs |
 /// |---|---|
-/// | `fn new(args) -> Self` | When the process receives no state. Without it, `Default` does. |
+/// | `fn new(args) -> Self` | When the process receives no state. Without it, `Default` does. Pass several arguments as a tuple. |
 /// | `#[ordu(start)] fn(&mut self)` | At [each start](Child::start), also after a move. |
 /// | `#[ordu(stop)] fn(&mut self, reason)` | When the process is [told to stop](Child::stop). |
 /// | `#[ordu(receive)] fn(&mut self, value)` | For each value that its [`Groups`] publish. |

@@ -167,8 +167,8 @@ pub struct Config {
     /// they list the same one with different modes. Maximum: 1,024 supervisors.
     pub modes: BTreeMap<Scope, Mode>,
     /// The supervisors, registries and group namespaces that this node declares. Default: none.
-    /// Maximum: 256. Commands carry only the hash of a name, its [`Scope`], and accept any. All
-    /// members see this list, so that they can show names and detect a misspelt one.
+    /// Maximum: 256. Commands carry only the hash of a name, its [`Scope`], so all members see
+    /// this list. They use it to show names, and to detect a misspelt one.
     pub namespaces: BTreeSet<(Namespace, String)>,
     /// Not a part of the stable API.
     #[doc(hidden)]

@@ -6,7 +6,10 @@
 
 use alloc::vec::Vec;
 
-use crate::api::{CallError, CallId, Event, Input as NodeInput, RequestError, Target};
+use crate::api::{
+    CallError, CallId, Command, Event, Input as NodeInput, Reply, RequestError, StartChildError,
+    Target,
+};
 use crate::codec::encode;
 use crate::driver::{
     CONGESTED_BYTES, Driver, Input, Output, Phase, REPLY_BYTES_MAX, Request, Response,
@@ -31,6 +34,12 @@ impl<T> Driver<T> {
         let id = self.next_request_id();
         self.tags.insert(id, tag);
         let routed = match request {
+            Request::Command { command: Command::Start { scope, .. }, .. }
+                if self.node().is_unknown_supervisor(scope) =>
+            {
+                let error = StartChildError::UnknownSupervisor { scope };
+                return self.respond(id, Response::Command(Reply::Start(Err(error))));
+            }
             Request::Command { command, timeout } => {
                 return self.tell_node(NodeInput::Request { request_id: id, timeout, command });
             }

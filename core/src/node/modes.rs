@@ -4,9 +4,10 @@
 use alloc::format;
 use alloc::string::String;
 
+use crate::node::Node;
 use crate::node::cluster::Cluster;
 use crate::quorum::{Mode, SharedSettings};
-use crate::types::{NodeId, Scope};
+use crate::types::{Namespace, NodeId, Scope};
 use crate::wire::entry::MemberEntry;
 
 /// Returns the mode for a new child of the supervisor `scope`. A node that does not declare the
@@ -19,6 +20,27 @@ pub(super) fn mode_of_new_child(cluster: &Cluster<'_>, scope: Scope) -> Mode {
     let declared = |entry: &MemberEntry| entry.settings.declared_mode(scope);
     let of_others = || mode_of_others(cluster, scope).or_else(|| entries.find_map(declared));
     own.or_else(of_others).unwrap_or_default()
+}
+
+impl Node {
+    /// Returns whether `scope` may be a typo for a supervisor with a stricter mode. The supervisor
+    /// `default` needs no declaration, and neither does any other in a cluster without such modes.
+    pub(crate) fn is_unknown_supervisor(&self, scope: Scope) -> bool {
+        if self.config.modes.contains_key(&scope) || scope == Scope::named("default") {
+            return false;
+        }
+        // They include the entry of this node, once it is ready.
+        let entries = || self.membership.table().entries();
+        let declares = |entry: &MemberEntry| {
+            let mut supervisors =
+                entry.namespaces.iter().filter(|it| it.0 == Namespace::Supervisor);
+            entry.settings.declared_mode(scope).is_some()
+                || supervisors.any(|(_, name)| Scope::named(name) == scope)
+        };
+        self.is_ready()
+            && entries().any(|entry| !entry.settings.modes.is_empty())
+            && !entries().any(declares)
+    }
 }
 
 /// Returns why this node must not become active in the cluster whose state it has just copied.

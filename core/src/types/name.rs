@@ -137,6 +137,13 @@ impl From<&Self> for Name {
     }
 }
 
+/// Compares the bytes, so that `cx.key() == "cart/7"` works.
+impl PartialEq<str> for Name {
+    fn eq(&self, text: &str) -> bool {
+        self.as_bytes() == text.as_bytes()
+    }
+}
+
 impl AsRef<[u8]> for Name {
     fn as_ref(&self) -> &[u8] {
         &self.0
@@ -173,6 +180,8 @@ mod tests {
     #[test]
     fn names_accept_text_and_bytes() {
         let name = Name::new("cart/7").unwrap();
+        assert_eq!(&name, "cart/7");
+        assert_ne!(&name, "cart/8");
         let text = String::from("cart/7");
         assert_eq!(Name::new(&text), Ok(name.clone()));
         assert_eq!(Name::new(text), Ok(name.clone()));

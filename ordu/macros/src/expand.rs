@@ -195,7 +195,9 @@ fn args_type(actor: &Actor) -> TokenStream {
     }
     let constructors = actor.functions.iter().filter(|function| function.role == Role::New);
     let declarations = constructors.map(|Function { cfgs, parameters, .. }| {
-        let args = parameters.first().map_or(quote!(()), |args| args.ty.to_token_stream());
+        // As for a function child, several parameters travel as a tuple, and one as itself.
+        let types = parameters.iter().map(|parameter| &parameter.ty);
+        let args = if parameters.len() == 1 { quote!(#(#types)*) } else { quote!((#(#types),*)) };
         quote! { #(#cfgs)* type Args = #args; }
     });
     declarations.collect()
@@ -246,7 +248,11 @@ fn create(value: &TokenStream) -> TokenStream {
 
 fn hook(actor: &Actor, function: &Function) -> Option<TokenStream> {
     let receiver = (function.role != Role::New).then(|| quote!(self));
-    let arguments = receiver.into_iter().chain(function.parameters.iter().map(|_| quote!(value)));
+    let count = function.parameters.len();
+    let values = (0..count)
+        .map(syn::Index::from)
+        .map(|index| if count == 1 { quote!(value) } else { quote!(value.#index) });
+    let arguments = receiver.into_iter().chain(values);
     let call = call(actor, function, arguments);
     let context = context_type(actor);
     Some(match function.role {

@@ -433,7 +433,7 @@ fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
         Role::Method(_) if function.log_entry.is_some() => {
             (is_plain && function.only_reads, "(&self, ..) -> &Log<T>")
         }
-        Role::Method(_) => return Ok(()),
+        Role::Method(_) | Role::New => return Ok(()),
         Role::Reply(_) => {
             if let Some(attribute) =
                 function.parameters.last().and_then(|reply| reply.serde.first())
@@ -455,7 +455,6 @@ fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
         Role::Start | Role::Stop if flavor == Flavor::Entity => {
             (count == 0, "(&mut self, cx: &mut Turn<Self>)")
         }
-        Role::New => (count <= 1, "(args: Args) -> Self"),
         Role::Start | Role::Gap => (count == 0, "(&mut self, cx: &mut Context<Self>)"),
         Role::Stop => (count <= 1, "(&mut self, reason: StopReason, cx: &mut Context<Self>)"),
         Role::Merge => (count == 1 && is_plain, "(&mut self, other: Self)"),

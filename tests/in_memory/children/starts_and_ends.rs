@@ -292,3 +292,26 @@ async fn workers_return_when_an_outage_has_passed() {
         assert_eq!(nodes[0].health().await.problems, []);
     }
 }
+
+struct Table {
+    number: u32,
+    title: String,
+}
+
+#[ordu::child(kind = "table", stateless)]
+impl Table {
+    fn new(number: u32, title: String) -> Self {
+        Self { number, title }
+    }
+
+    fn sign(&self) -> String {
+        format!("{}: {}", self.number, self.title)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn several_parameters_of_new_are_passed_as_a_tuple() {
+    let node = ordu::test::Network::new().node("a").child::<Table>(()).start().await.unwrap();
+    let table = node.supervisor().ensure::<Table>("7", (7, "poker".to_owned())).await.unwrap();
+    assert_eq!(table.sign().await.unwrap(), "7: poker");
+}

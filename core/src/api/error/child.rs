@@ -10,7 +10,7 @@ use crate::api::error::RequestError;
 use crate::api::explain::GivenUp;
 use crate::quorum::Mode;
 use crate::spec::{ChildOutcome, Exclusion};
-use crate::types::{ChildId, NodeId};
+use crate::types::{ChildId, NodeId, Scope};
 
 /// Why a child was not started.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
@@ -72,6 +72,16 @@ pub enum StartChildError {
     UnknownKind {
         /// The requested kind.
         kind: String,
+    },
+    /// No member declares the supervisor, although some declare a [mode](crate::Config::modes) for
+    /// another one. Nothing was started, because a misspelt exclusive supervisor would run its
+    /// children without leases. Only a [`Driver`](crate::driver::Driver) returns this error.
+    #[error(
+        "no member declares the supervisor {scope:?}; correct its name, or add it to Config::modes"
+    )]
+    UnknownSupervisor {
+        /// The supervisor of the request.
+        scope: Scope,
     },
     /// No member can run the child. The child stays pending, and starts once a member can run it.
     /// To resolve the error, reduce the child's requirements, free some capacity, or terminate the

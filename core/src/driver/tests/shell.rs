@@ -19,11 +19,12 @@ use crate::api::{
 use crate::driver::{Access, Direction, Driver, Input, Now, Output, Request, Response};
 use crate::messages::EndReason;
 use crate::messages::services::{ASK_CAPACITY, CREDITS};
+use crate::quorum::{Mode, Quorum};
 use crate::resolution::{Precedence, Rule};
 use crate::spec::ChildSpec;
 use crate::testing::network::{address, id};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
-use crate::types::{Address, Blob, ChildId, Name, Scope};
+use crate::types::{Address, Blob, ChildId, Name, Namespace, Scope};
 use crate::wire::message::{CallFailure, Lane};
 use crate::{Credentials, Secret};
 
@@ -1011,4 +1012,30 @@ fn node_that_stops_answers_a_call_between_two_attempts() {
     pair.elapsed = Duration::ZERO;
     pair.handle(1, Input::Tick);
     assert_eq!(pair.responses(), [Response::Call(Err(RequestError::Interrupted.into()))]);
+}
+
+/// Returns the answer of node 0 to a start under `supervisor`, after `declare` has changed node 1.
+fn start_under(supervisor: &str, declare: fn(&mut Config)) -> Result<(), StartChildError> {
+    let mut configs = [0, 1].map(config);
+    declare(&mut configs[1]);
+    let mut pair = Pair::new(configs);
+    pair.run(2);
+    let spec = ChildSpec::new("cart", "");
+    pair.request(0, command(Command::Start { scope: Scope::named(supervisor), spec }));
+    pair.run(1);
+    let [Response::Command(Reply::Start(result))] = &pair.responses()[..] else { panic!() };
+    result.clone().map(drop)
+}
+
+#[test]
+fn misspelt_supervisor_is_refused_only_where_it_could_lose_a_mode() {
+    let with_mode = |config: &mut Config| {
+        config.modes.insert(Scope::named("locks"), Mode::Quorum(Quorum::Uniform));
+        config.namespaces.insert((Namespace::Supervisor, "carts".into()));
+    };
+    let refusal = StartChildError::UnknownSupervisor { scope: Scope::named("lock") };
+    assert_eq!(start_under("lock", with_mode), Err(refusal));
+    assert_eq!(start_under("carts", with_mode), Ok(()));
+    assert_eq!(start_under("default", with_mode), Ok(()));
+    assert_eq!(start_under("lock", |_| ()), Ok(()));
 }

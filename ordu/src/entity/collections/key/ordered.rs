@@ -53,7 +53,8 @@ pub(super) const REVERSE: &str = "$reverse";
     message = "`{Self}` cannot be the key of a map",
     note = "put `#[ordu::ordered_key]` on your own key type, and convert a decimal into an \
             integer, such as cents",
-    note = "for a UUID or a timestamp, enable Ordu's feature `uuid`, `chrono`, `time` or `jiff`"
+    note = "for a UUID or a timestamp, enable Ordu's feature `uuid`, `chrono`, `time` or `jiff`",
+    note = "convert a time with a zone or an offset to UTC, such as `DateTime<Utc>`"
 )]
 pub trait OrderedKey: PartialOrd + Sized {
     /// Writes the parts by which the key sorts, the most significant one first.
