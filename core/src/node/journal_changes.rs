@@ -8,6 +8,7 @@ use crate::crdt::{Change, Written};
 use crate::node::Node;
 use crate::node::cluster::cluster;
 use crate::node::view::{child_claimant, decode, is_oversized_spec, name_claimant};
+use crate::spec::ChildOutcome;
 use crate::supervisor::{Child, Supervisor};
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Blob, ChildKey, Generation, MemberId, Name, NodeId, ProcessId, Scope, Set};
@@ -146,6 +147,8 @@ impl Node {
     /// * If the child runs here. The copy precedes the deletion of the claim. Without it, a member
     ///   that hears from this node sooner than from the one that ended the child would see an
     ///   unclaimed child, and start it again.
+    /// * If a `terminate` has ended several generations, and this node copies the end of one. A
+    ///   member that learned of only that end would start one of the other generations.
     /// * If this node has a weaker record of `generation`, which would otherwise count as a copy.
     fn repeat_end(&mut self, key: ChildKey, generation: Generation) {
         let instances = self.supervisor.runs().instances();
@@ -158,7 +161,13 @@ impl Node {
             let own =
                 ends.find(|end| end.generation() == generation && end.journals().contains(me));
             let of_process = running.and_then(|running| generations.end_of(running));
-            for end in of_process.into_iter().chain(own) {
+            let is_involved = running.is_some()
+                || generations.creations().iter().any(|spec| spec.journal() == Some(me))
+                || generations.ends().iter().any(|end| end.journals().contains(me));
+            let terminated = generations
+                .end_of(generation)
+                .filter(|end| is_involved && end.entry().outcome == ChildOutcome::Terminated);
+            for end in terminated.into_iter().chain(of_process).chain(own) {
                 context.record_end(key, end.generation(), end.entry());
             }
         });

@@ -17,6 +17,8 @@ pub struct Links {
     cuts: BTreeMap<(Host, Host), u32>,
     /// The extra delay of bulk frames compared with control frames, for each direction of a link.
     bulk_lags: BTreeMap<(Host, Host), Duration>,
+    /// Two machines that are further apart than the others. That is no fault, and never ends.
+    far_apart: Option<(Host, Host)>,
 }
 
 impl Links {
@@ -27,6 +29,7 @@ impl Links {
             overrides: BTreeMap::new(),
             cuts: BTreeMap::new(),
             bulk_lags: BTreeMap::new(),
+            far_apart: None,
         }
     }
 
@@ -49,6 +52,18 @@ impl Links {
     /// Returns the extra delay of bulk frames from `from` to `to`.
     pub fn bulk_lag(&self, from: Host, to: Host) -> Duration {
         self.bulk_lags.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// Makes the link between two machines longer than a detour through a third one, as between
+    /// two zones.
+    pub fn set_far_apart(&mut self, hosts: (Host, Host)) {
+        self.far_apart = Some(hosts);
+    }
+
+    /// Returns the extra delay of all frames between `from` and `to`.
+    pub fn distance(&self, from: Host, to: Host) -> Duration {
+        let is_far = self.far_apart.is_some_and(|far| far == (from, to) || far == (to, from));
+        if is_far { Duration::from_millis(4) } else { Duration::ZERO }
     }
 
     /// Cuts the direction from `from` to `to`. Each cut must be removed separately.

@@ -12,7 +12,7 @@ use ordu_sim::internal::{
     Ending, Fate, Tuning, around_zero, happens, host_below, log_uniform, one_of, some_hosts,
 };
 use ordu_sim::plan::Fault;
-use ordu_sim::{Host, Network};
+use ordu_sim::{Host, N2, N3, Network};
 
 use crate::plan::clients::draw_requests;
 use crate::plan::directed;
@@ -126,7 +126,8 @@ fn draw_setup(hosts: u16, profile: Profile, random: &mut Random) -> Setup {
     };
     let gains_ppm = (0..hosts).map(|_| gain(random)).collect();
     let tuning = draw_tuning(profile, random);
-    Setup { network, gains_ppm, tuning, ..Setup::usual(hosts) }
+    let far_apart = (3 <= hosts && happens(300, random)).then_some((N2, N3));
+    Setup { network, gains_ppm, tuning, far_apart, ..Setup::usual(hosts) }
 }
 
 fn draw_leases(hosts: u16, random: &mut Random) -> Leases {

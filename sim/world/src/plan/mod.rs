@@ -119,6 +119,9 @@ pub struct Setup {
     /// The machines that have version 2 of the kind `counter`, for rollouts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upgraded: Vec<Host>,
+    /// Two machines whose link is always a few milliseconds slower than the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub far_apart: Option<(Host, Host)>,
 }
 
 impl Setup {
@@ -134,6 +137,7 @@ impl Setup {
             unsupported: Vec::new(),
             roles: Vec::new(),
             upgraded: Vec::new(),
+            far_apart: None,
         }
     }
 

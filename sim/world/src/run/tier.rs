@@ -76,6 +76,9 @@ impl PlanRun {
             builder = builder.machines(digests_only_maker());
         }
         let mut world = builder.build();
+        if let Some(hosts) = plan.setup.far_apart {
+            world.set_far_apart(hosts);
+        }
         if let Some(leases) = plan.setup.leases {
             world.set_disk_latency(Duration::from_millis(leases.disk_ms));
         }

@@ -309,6 +309,7 @@ impl Transport<'_> {
             Lane::Bulk => self.timeline.now() + self.links.bulk_lag(host, peer),
         };
         for trip in network.trips(self.timeline.random()) {
+            let trip = trip + self.links.distance(host, peer);
             let current = self.sessions.between_mut(host, peer).expect("the session exists");
             let arrival = current.arrival(peer, (host, lane), sent + trip, network.in_order);
             let session = current.number;

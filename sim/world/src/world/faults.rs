@@ -201,6 +201,11 @@ impl World {
         self.state.links.set(b, a, network);
     }
 
+    /// Makes the link between two machines a few milliseconds slower. This is not a fault.
+    pub(crate) fn set_far_apart(&mut self, hosts: (Host, Host)) {
+        self.state.links.set_far_apart(hosts);
+    }
+
     /// Changes the delay, loss and duplication of frames from `from` to `to`, in that direction
     /// only.
     pub fn set_one_way(&mut self, from: Host, to: Host, network: &Network) {
