@@ -34,6 +34,8 @@ catalog! {
         VisibleChild = "L8",
         /// the converged nodes know a machine that is not among them
         Outsider = "L9",
+        /// a node has been in a minority for minutes
+        LastingPartition = "L9",
         /// the tables of a node without failing children are compared
         Tables = "L10",
         /// a converged node is asked whether the cluster has converged
@@ -186,6 +188,8 @@ catalog! {
         InheritedName = "S62",
         /// a name passes to the next process without a fault
         MovedName = "S62",
+        /// the winner of a conflict loses another one
+        BeatenWinner = "S63",
     }
 }
 

@@ -179,4 +179,6 @@ const PROMISES: &[Promise] = &[
         .says("what a process has confirmed reaches a later process, or its loss is reported"),
     promise("S62", Safety, "ordu_core::Output::Merge")
         .says("names and groups follow the state, and a name is never free on the way"),
+    promise("S63", Safety, "ordu_core::Event::StateLost")
+        .says("neither a new incarnation nor a third rival for a name costs a state"),
 ];

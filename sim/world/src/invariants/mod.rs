@@ -159,6 +159,7 @@ fn all_invariants() -> Vec<Watch> {
         watch::<traffic::s60_fetches_need_no_retry::FetchesNeedNoRetry>("S60"),
         watch::<children::s61_confirmed_changes_survive::ConfirmedChangesSurvive>("S61"),
         watch::<names::s62_names_follow_the_state::NamesFollowTheState>("S62"),
+        watch::<children::s63_states_are_not_given_up::StatesAreNotGivenUp>("S63"),
     ]
 }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ordu_core::internal::NodeInternals;
-use ordu_core::{ChildId, Command, Event, LeaveError, Node, NodeId, Reply, StateLoss};
+use ordu_core::{
+    ChildId, Command, Event, LeaveError, MemberStatus, Node, NodeId, Reply, StateLoss,
+};
 use ordu_sim::Host;
 use ordu_sim::internal::{Ending, Fate, pairs};
 
@@ -62,7 +64,39 @@ impl Finale<'_> {
         self.world.run_for(STABLE_FOR);
         self.assert_still_converged(&core);
         self.world.audit();
+        // It takes minutes of simulated time, so only a few runs make this check.
+        if *others == Fate::Cut && self.plan.seed.is_multiple_of(4) {
+            self.check_lasting_partition(&core);
+        }
         self.check_leave(&mut core);
+    }
+
+    /// L9. A node that sees no more than half of the members keeps reporting the others, also after
+    /// the time for which it reports any member that is down.
+    fn check_lasting_partition(&mut self, core: &Core) {
+        let Some(host) = core.first() else { return };
+        // Returns the members that are down, unless they are the minority.
+        let lost_majority = |world: &World| {
+            let members = world.members(host);
+            let counting = members.values().filter(|member| member.role.counts());
+            let (down, up): (Vec<_>, Vec<_>) =
+                counting.partition(|member| member.status == MemberStatus::Down);
+            let is_split = up.len() <= down.len();
+            Vec::from_iter(down.into_iter().filter(|_| is_split).map(|member| member.node.clone()))
+        };
+        if lost_majority(self.world).is_empty() {
+            return;
+        }
+        let failure_timeout = self.world.host(host).config().failure_timeout;
+        self.world.run_for(100 * failure_timeout);
+        let Some(missing) = self.world.node(host).map(Node::missing_members) else { return };
+        for node in lost_majority(self.world) {
+            self.world.timeline.count(Precondition::LastingPartition);
+            if !missing.contains(&node) {
+                self.world
+                    .violate("L9", format!("{host} is in a minority, but not missing {node}"));
+            }
+        }
     }
 
     /// Reconnects and starts all machines, also those outside the core, and checks that they
@@ -180,13 +214,18 @@ impl Finale<'_> {
         self.world.require(finding);
     }
 
-    /// Cuts or heals a link of each flapping machine. No cut lasts as long as the failure timeout.
+    /// Cuts or heals a link of each flapping machine. No cut is long enough to look like a failure.
     fn toggle_links(&mut self, core: &Core) {
         for &host in &core.flapping {
             let other = core.hosts.iter().copied().find(|&other| other != host);
             let Some(other) = other else { continue };
+            // The last heartbeat can precede a cut by one interval, and the next one can follow it
+            // by another.
+            let config = self.world.host(host).config();
+            let longest = config.failure_timeout.saturating_sub(2 * config.heartbeat_interval);
             match self.world.now().as_micros() / 500_000 % 3 {
                 0 => self.world.heal_link(host, other),
+                1 if longest < Duration::from_secs(1) => {}
                 _ if !self.world.links.is_cut(host, other) => self.world.cut_link(host, other),
                 _ => {}
             }

@@ -57,7 +57,7 @@ impl SoakSummary {
     }
 
     /// Returns the checks that have never applied, although a soak of `choice` with so many runs
-    /// must reach each. A short soak, or one of a single profile, has no such duty.
+    /// must reach each. A short soak, or one of a single profile, need not.
     pub fn dead_checks(&self, choice: ProfileChoice) -> Vec<Check> {
         let is_mixed = matches!(choice, ProfileChoice::Any | ProfileChoice::Small);
         let must_cover = is_mixed && COVERING_RUNS <= self.tally.runs;

@@ -35,7 +35,8 @@ struct NodeRecord {
     owed: BTreeMap<u64, ProcessRecord>,
     /// The process that has not merged a state in the current input, until the node reports that.
     unreported: Option<u64>,
-    /// Whether the last output was a conflict. A merge that follows one is that of a loser.
+    /// Whether the last output for the current input was a conflict. A merge that follows one is
+    /// that of a loser.
     has_conflict: bool,
 }
 
@@ -185,6 +186,7 @@ impl Invariant for ConfirmedChangesSurvive {
 
     fn handle_step(&mut self, context: &NodeContext<'_>, _: &Input) -> CheckResult {
         let node = self.nodes.of(context);
+        node.has_conflict = false;
         if let Some(number) = node.unreported.take() {
             return Err(format!("process {number} of {} drops a state in silence", context.host));
         }
