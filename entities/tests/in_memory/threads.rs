@@ -137,20 +137,23 @@ async fn store_worker_that_has_yielded_does_not_wait_for_a_blocked_thread() {
         try_join_all((0..4).map(|key| pass(key).into_future()))
     };
     pass_all(&node).await.unwrap();
-    let occupied = block_threads(&node, 1).await;
-    // A worker yields only after a batch.
-    handle.spawn(pass_all(&node)).await.unwrap().unwrap();
+    // Tokio arranges the tasks as described in most rounds, but not in all.
+    for round in 1..=5 {
+        let occupied = block_threads(&node, 1).await;
+        // A worker yields only after a batch.
+        handle.spawn(pass_all(&node)).await.unwrap().unwrap();
 
-    let blocked = Arc::new(AtomicUsize::new(0));
-    let (calls, blocker) = (pass_all(&node), block_soon(Arc::clone(&blocked)));
-    let calls = handle.spawn(async move {
-        tokio::spawn(blocker);
-        calls.await
-    });
-    wait_until("a blocked thread", async || blocked.load(Ordering::SeqCst) == 1).await;
-    occupied.store(0, Ordering::SeqCst);
-    assert_eq!(calls.await.unwrap(), Ok(vec![3; 4]));
-    blocked.store(0, Ordering::SeqCst);
+        let blocked = Arc::new(AtomicUsize::new(0));
+        let (calls, blocker) = (pass_all(&node), block_soon(Arc::clone(&blocked)));
+        let calls = handle.spawn(async move {
+            tokio::spawn(blocker);
+            calls.await
+        });
+        wait_until("a blocked thread", async || blocked.load(Ordering::SeqCst) == 1).await;
+        occupied.store(0, Ordering::SeqCst);
+        assert_eq!(calls.await.unwrap(), Ok(vec![1 + 2 * round; 4]));
+        blocked.store(0, Ordering::SeqCst);
+    }
     node.abort().await;
 }
 
