@@ -89,9 +89,9 @@ pub mod wire;
 #[cfg(feature = "node")]
 pub use crate::api::{
     BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
-    ChildView, ClaimView, Command, Config, ConfigError, Conflict, Duty, Event, EvictError,
-    ExitReason, Explanation, Failing, GivenUp, Holder, Input, JoinError, JoinFailure, Lease,
-    LeaveError, LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published,
+    ChildView, ClaimView, Command, Config, ConfigError, Conflict, Event, EvictError, ExitReason,
+    Explanation, Failing, GivenUp, Holder, Input, JoinError, JoinFailure, Lease, LeaveError,
+    LinkView, MemberStatus, MemberView, NameConflict, Obligation, Output, ProcessEvent, Published,
     Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartDelay, StartReason,
     StartedChild, StateLoss, StopReason, Target, ViewChange, WaitError, WriteError, transport,
 };

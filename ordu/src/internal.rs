@@ -122,8 +122,8 @@ pub mod admin {
 pub mod inspect {
     pub use ordu_core::resolution::Precedence;
     pub use ordu_core::{
-        BootstrapProgress, CandidateView, ChildMove, ClaimKey, ClaimView, Duty, GivenUp,
-        Incarnation, LinkStatus, LinkView, Stamp,
+        BootstrapProgress, CandidateView, ChildMove, ClaimKey, ClaimView, GivenUp, Incarnation,
+        LinkStatus, LinkView, Obligation, Stamp,
     };
 
     pub use crate::api::admin::survey::MemberReport;

@@ -15,7 +15,7 @@ use tokio::task::coop;
 
 use crate::net::{Net, within};
 use crate::progress::Progress;
-use crate::session::{MessageDuty, Session};
+use crate::session::{MessageRole, Session};
 use crate::shared::{Delivery, Shared};
 use crate::writer_queue::WriterQueue;
 
@@ -130,19 +130,19 @@ impl<N: Net> Connection<N> {
             if let Some(notice @ (Notice::NeedsSecond | Notice::Written(_))) = notice {
                 writer.write_notice(notice, &mut out);
             }
-            let duty =
-                if self.is_second { MessageDuty::Leave } else { session.second.duty_of_first() };
-            let next = |lane| match duty {
-                MessageDuty::Carry => pop_in_turns(&mut turns, lane),
-                MessageDuty::Switch if lane == Lane::Bulk => None,
-                MessageDuty::Switch | MessageDuty::Leave => writer_queue.pop(lane),
+            let role =
+                if self.is_second { MessageRole::Leave } else { session.second.role_of_first() };
+            let next = |lane| match role {
+                MessageRole::Carry => pop_in_turns(&mut turns, lane),
+                MessageRole::Switch if lane == Lane::Bulk => None,
+                MessageRole::Switch | MessageRole::Leave => writer_queue.pop(lane),
             };
             if writer.write_frames(next, &mut out) || !out.is_empty() {
                 self.send(&mut stream, &out).await?;
                 written_at = Some(self.net().now());
             } else if writer.is_blocked() {
                 writer_queue.wait_for_change().await;
-            } else if duty == MessageDuty::Switch {
+            } else if role == MessageRole::Switch {
                 writer.write_notice(Notice::Switched, &mut out);
                 self.send(&mut stream, &out).await?;
                 session.second.has_switched.raise();
@@ -155,7 +155,7 @@ impl<N: Net> Connection<N> {
                 tokio::select! {
                     biased;
                     () = writer_queue.wait_for_change() => (),
-                    () = messages.wait_for_change(), if duty == MessageDuty::Carry => (),
+                    () = messages.wait_for_change(), if role == MessageRole::Carry => (),
                 }
                 let now = self.net().now();
                 if written_at.is_some_and(|at| now.since(at) < BUSY_PERIOD) {

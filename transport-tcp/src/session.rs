@@ -62,7 +62,7 @@ impl Session {
 
 /// What the first connection does with the queued messages.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum MessageDuty {
+pub(crate) enum MessageRole {
     /// Leave them for the second connection.
     Leave,
     /// Send them, because the second connection is late.
@@ -103,15 +103,15 @@ impl MessageConnection {
         }
     }
 
-    pub(crate) fn duty_of_first(&self) -> MessageDuty {
+    pub(crate) fn role_of_first(&self) -> MessageRole {
         if self.has_switched.is_raised() {
-            MessageDuty::Leave
+            MessageRole::Leave
         } else if self.is_open.is_raised() {
-            MessageDuty::Switch
+            MessageRole::Switch
         } else if self.is_late.is_raised() {
-            MessageDuty::Carry
+            MessageRole::Carry
         } else {
-            MessageDuty::Leave
+            MessageRole::Leave
         }
     }
 

@@ -1,5 +1,5 @@
-//! The checks. Each relies only on the duties that earlier ones have tested, so that a failure
-//! names the right duty.
+//! The checks. Each relies only on the obligations that earlier ones have tested, so that a failure
+//! names the right obligation.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -7,12 +7,13 @@ use ordu_core::driver::{Request, Response};
 use ordu_core::internal::services::CREDITS;
 use ordu_core::placement::Cordon;
 use ordu_core::{
-    Blob, CallError, Command, Duty, Event, Name, Replicas, Reply, StartChildError, VoterChange,
+    Blob, CallError, Command, Event, Name, Obligation, Replicas, Reply, StartChildError,
+    VoterChange,
 };
 
 use crate::app::BROKEN;
 use crate::cluster::{
-    Checked, Cluster, FAILURE_TIMEOUT, LEASE, MissedDuty, REQUEST_TIMEOUT, STEP_TIMEOUT, id,
+    Checked, Cluster, ContractViolation, FAILURE_TIMEOUT, LEASE, REQUEST_TIMEOUT, STEP_TIMEOUT, id,
 };
 use crate::harness::Harness;
 use crate::history::{Fact, History, Message, State, key, target};
@@ -25,8 +26,8 @@ const LEASED: &str = "exclusive/ledger";
 ///
 /// # Errors
 ///
-/// Returns the first duty that the shell misses.
-pub async fn check(harness: &mut impl Harness) -> Result<(), MissedDuty> {
+/// Returns the first obligation that the shell violates.
+pub async fn check(harness: &mut impl Harness) -> Result<(), ContractViolation> {
     processes_start_fail_and_stop(Cluster::new(harness)).await?;
     wall_time_advances(Cluster::new(harness)).await?;
     messages_arrive_and_a_child_fails_over(Cluster::new(harness)).await?;
@@ -39,8 +40,8 @@ pub async fn check(harness: &mut impl Harness) -> Result<(), MissedDuty> {
     votes_are_stored(Cluster::new(harness)).await
 }
 
-fn ensure(holds: bool, duty: Duty, otherwise: impl Into<String>) -> Checked {
-    if holds { Ok(()) } else { Err(MissedDuty::new(duty, otherwise)) }
+fn ensure(holds: bool, obligation: Obligation, otherwise: impl Into<String>) -> Checked {
+    if holds { Ok(()) } else { Err(ContractViolation::new(obligation, otherwise)) }
 }
 
 /// Returns whether one process runs the cart, and has all of `numbers`.
@@ -66,28 +67,32 @@ async fn processes_start_fail_and_stop(mut cluster: Cluster<'_, impl Harness>) -
 
     let reply = cluster.try_start("a", BROKEN).await?;
     let has_failed = matches!(reply, Reply::Start(Err(StartChildError::Failed { .. })));
-    ensure(has_failed, Duty::Start, format!("a start that has failed got {reply:?}"))?;
+    ensure(has_failed, Obligation::Start, format!("a start that has failed got {reply:?}"))?;
 
     let (scope, child) = key(CART);
     cluster.send("a", CART, &Message::Fail);
     let is_handled = || history.has(|fact| matches!(fact, Fact::Handled(_, Message::Fail, _)));
     let otherwise = "a message without a call did not reach its process";
-    cluster.until(Duty::Deliver, otherwise, |_| is_handled()).await?;
+    cluster.until(Obligation::Deliver, otherwise, |_| is_handled()).await?;
     let is_failure = |event: &Event| {
         matches!(event, Event::ChildFailed { child: failed, reason, .. }
             if *failed == child && reason.contains("on purpose"))
     };
     let has_ended = || history.has_event("a", is_failure) && !cart_has(&history, &[1]);
     let otherwise = "a process has failed, but it still exists or the node lacks its error";
-    cluster.until(Duty::Exited, otherwise, |_| has_ended()).await?;
+    cluster.until(Obligation::Exited, otherwise, |_| has_ended()).await?;
     let otherwise = "a failed child did not start again on a node without other inputs";
-    cluster.until(Duty::Tick, otherwise, |_| cart_has(&history, &[])).await?;
+    cluster.until(Obligation::Tick, otherwise, |_| cart_has(&history, &[])).await?;
 
     let reply = cluster.command("a", Command::Terminate { scope, child }).await;
     let has_stopped = history.has(|fact| matches!(fact, Fact::Stopped(..)));
-    ensure(has_stopped, Duty::Stop, "the process of a terminated child was not stopped")?;
+    ensure(has_stopped, Obligation::Stop, "the process of a terminated child was not stopped")?;
     let is_reported = matches!(reply, Ok(Reply::Terminate(Ok(_))));
-    ensure(is_reported, Duty::Stopped, "a process has stopped, but its node did not learn that")
+    ensure(
+        is_reported,
+        Obligation::Stopped,
+        "a process has stopped, but its node did not learn that",
+    )
 }
 
 async fn wall_time_advances(mut cluster: Cluster<'_, impl Harness>) -> Checked {
@@ -101,7 +106,7 @@ async fn wall_time_advances(mut cluster: Cluster<'_, impl Harness>) -> Checked {
     let right = before.saturating_sub(TOLERANCE)..wall_time() + TOLERANCE;
     let is_right = right.contains(&Duration::from_millis(created.as_millis()));
     let otherwise = format!("at {before:.3?} after 1970, the clock of the node showed {created}");
-    ensure(is_right, Duty::WallTime, otherwise)
+    ensure(is_right, Obligation::WallTime, otherwise)
 }
 
 async fn messages_arrive_and_a_child_fails_over(mut cluster: Cluster<'_, impl Harness>) -> Checked {
@@ -113,9 +118,9 @@ async fn messages_arrive_and_a_child_fails_over(mut cluster: Cluster<'_, impl Ha
     cluster.call("b", CART, &Message::Echo("first".into())).await?;
     let otherwise = "a short message arrives, but one that needs many reads and writes does not";
     let answered = cluster.call("b", CART, &long_message()).await;
-    // A duty that a driver has reported meanwhile is the better explanation.
+    // An obligation that a driver has reported meanwhile is the better explanation.
     cluster.sleep(Duration::ZERO).await?;
-    ensure(answered.is_ok(), Duty::Send, otherwise)?;
+    ensure(answered.is_ok(), Obligation::Send, otherwise)?;
     (0..100).for_each(|number| cluster.send("b", CART, &Message::Add(number)));
     cluster.call("b", CART, &Message::Echo("last".into())).await?;
     let added = Vec::from_iter(history.facts().iter().filter_map(|fact| {
@@ -123,7 +128,7 @@ async fn messages_arrive_and_a_child_fails_over(mut cluster: Cluster<'_, impl Ha
         Some(*number)
     }));
     let otherwise = format!("the messages 0 to 99 reached their process as {added:?}");
-    ensure(added.into_iter().eq(0..100), Duty::Deliver, otherwise)?;
+    ensure(added.into_iter().eq(0..100), Obligation::Deliver, otherwise)?;
 
     (0..CREDITS).for_each(|_| cluster.send("b", CART, &Message::Add(0)));
     let gets_one_more = |cluster: &mut Cluster<'_, _>| {
@@ -131,11 +136,11 @@ async fn messages_arrive_and_a_child_fails_over(mut cluster: Cluster<'_, impl Ha
         history.has(|fact| matches!(fact, Fact::Handled(_, Message::Add(100), _)))
     };
     let otherwise = "a sender still waits for room, although the process has handled its messages";
-    cluster.until(Duty::Deliver, otherwise, gets_one_more).await?;
+    cluster.until(Obligation::Deliver, otherwise, gets_one_more).await?;
 
     cluster.kill("a");
     let otherwise = "a child did not fail over: the killed node still runs, or its peer hangs";
-    cluster.until(Duty::Disconnect, otherwise, |_| runs_on(&history, CART, "b")).await
+    cluster.until(Obligation::Disconnect, otherwise, |_| runs_on(&history, CART, "b")).await
 }
 
 /// A driver also closes a silent connection by itself, so this check must end before that.
@@ -155,7 +160,7 @@ async fn end_of_a_stream_is_reported(mut cluster: Cluster<'_, impl Harness>) -> 
     let has_waited = matches!(response, Response::Call(Err(CallError::TimedOut { .. })));
     let otherwise = "a peer has closed its connection, but the node still waits for its reply; \
                      pass `Disconnected` when a read ends or fails";
-    ensure(!has_waited, Duty::Disconnect, otherwise)
+    ensure(!has_waited, Obligation::Disconnect, otherwise)
 }
 
 async fn publications_and_gaps_arrive(mut cluster: Cluster<'_, impl Harness>) -> Checked {
@@ -177,13 +182,13 @@ async fn publications_and_gaps_arrive(mut cluster: Cluster<'_, impl Harness>) ->
 
     cluster.submit("b", Request::Publish { scope, group, payload: Message::Add(1).encode() });
     let otherwise = "a published message did not reach the member of its group";
-    cluster.until(Duty::Publication, otherwise, |_| cart_has(&history, &[1])).await?;
+    cluster.until(Obligation::Publication, otherwise, |_| cart_has(&history, &[1])).await?;
 
     let gaps = || history.facts().iter().filter(|fact| matches!(fact, Fact::Gap(_))).count();
     let earlier_gaps = gaps();
     cluster.kill("b");
     let otherwise = "a publisher has crashed, but its subscriber did not learn of a gap";
-    cluster.until(Duty::Publication, otherwise, |_| earlier_gaps < gaps()).await
+    cluster.until(Obligation::Publication, otherwise, |_| earlier_gaps < gaps()).await
 }
 
 async fn dials_repeat(mut cluster: Cluster<'_, impl Harness>) -> Checked {
@@ -198,7 +203,7 @@ async fn dials_repeat(mut cluster: Cluster<'_, impl Harness>) -> Checked {
 
     cluster.harness().heal();
     let otherwise = "a node did not join after a failed dial, or its seed accepts only once";
-    cluster.ready("b", Duty::Dial, otherwise).await?;
+    cluster.ready("b", Obligation::Dial, otherwise).await?;
     // Within this time, a driver reports a `Dial` without an answer.
     cluster.sleep(FAILURE_TIMEOUT * 2).await
 }
@@ -216,14 +221,14 @@ async fn state_moves(mut cluster: Cluster<'_, impl Harness>) -> Checked {
     cluster.command("a", Command::Leave).await?;
     let is_moved = |event: &Event| matches!(event, Event::StateMoved { .. });
     let otherwise = "a process has stopped for a move, but its node has handed over no state";
-    cluster.until(Duty::Stopped, otherwise, |_| history.has_event("a", is_moved)).await?;
+    cluster.until(Obligation::Stopped, otherwise, |_| history.has_event("a", is_moved)).await?;
     let is_lost = history.has_event("a", |event| matches!(event, Event::StateLost { .. }));
-    ensure(!is_lost, Duty::Stopped, "the shell has reported a complete state as lost")?;
+    ensure(!is_lost, Obligation::Stopped, "the shell has reported a complete state as lost")?;
     let is_handled = || history.has(|fact| matches!(fact, Fact::Handled(_, Message::Add(1), _)));
     let otherwise = "a stop has overtaken an earlier message, which is lost";
-    cluster.until(Duty::Deliver, otherwise, |_| is_handled()).await?;
+    cluster.until(Obligation::Deliver, otherwise, |_| is_handled()).await?;
     let otherwise = "a state has moved, but the next process did not start from it";
-    cluster.until(Duty::StartState, otherwise, |_| cart_has(&history, &[1])).await
+    cluster.until(Obligation::StartState, otherwise, |_| cart_has(&history, &[1])).await
 }
 
 async fn duplicates_merge(mut cluster: Cluster<'_, impl Harness>) -> Checked {
@@ -234,7 +239,7 @@ async fn duplicates_merge(mut cluster: Cluster<'_, impl Harness>) -> Checked {
 
     cluster.harness().cut();
     let otherwise = "a child did not start on the other side of a split; does the cut work?";
-    cluster.until(Duty::Tick, otherwise, |_| history.runs(CART).len() == 2).await?;
+    cluster.until(Obligation::Tick, otherwise, |_| history.runs(CART).len() == 2).await?;
     cluster.call("a", CART, &Message::Add(1)).await?;
     cluster.call("b", CART, &Message::Add(2)).await?;
     // Within this time, a driver reports a `Disconnect` without an answer.
@@ -242,18 +247,18 @@ async fn duplicates_merge(mut cluster: Cluster<'_, impl Harness>) -> Checked {
     let otherwise = "a silent connection is still open";
     let is_closed =
         |cluster: &mut Cluster<'_, _>| !Harness::has_silent_connections(cluster.harness());
-    cluster.until(Duty::Disconnect, otherwise, is_closed).await?;
+    cluster.until(Obligation::Disconnect, otherwise, is_closed).await?;
 
     cluster.harness().heal();
     let otherwise = "the nodes did not meet again after a split";
-    cluster.until(Duty::Dial, otherwise, |_| history.runs(CART).len() == 1).await?;
+    cluster.until(Obligation::Dial, otherwise, |_| history.runs(CART).len() == 1).await?;
     let otherwise = "the winner of a conflict did not get the state of the loser";
-    cluster.until(Duty::Merge, otherwise, |_| cart_has(&history, &[1, 2])).await?;
+    cluster.until(Obligation::Merge, otherwise, |_| cart_has(&history, &[1, 2])).await?;
     // The same for a `Merge`.
     cluster.sleep(FAILURE_TIMEOUT * 3 / 2).await?;
     let is_merge = |fact: &&Fact| matches!(fact, Fact::Merged(_, state) if !state.is_empty());
     let merges = history.facts().iter().filter(is_merge).count();
-    ensure(merges == 1, Duty::Merge, format!("one state was merged {merges} times"))
+    ensure(merges == 1, Obligation::Merge, format!("one state was merged {merges} times"))
 }
 
 async fn leases_are_renewed_and_expire(mut cluster: Cluster<'_, impl Harness>) -> Checked {
@@ -276,17 +281,25 @@ async fn leases_are_renewed_and_expire(mut cluster: Cluster<'_, impl Harness>) -
         let before = history.runs(LEASED);
         cluster.sleep(LEASE * 3 / 2).await?;
         cluster.call("b", LEASED, &Message::Add(0)).await?;
-        ensure(!ran_with(None), Duty::Lease, "an exclusive child ran without its lease")?;
+        ensure(!ran_with(None), Obligation::Lease, "an exclusive child ran without its lease")?;
         let is_renewed = !ran_with(Some(Duration::ZERO));
-        ensure(is_renewed, Duty::Renew, "a process still had its first lease, which had expired")?;
+        ensure(
+            is_renewed,
+            Obligation::Renew,
+            "a process still had its first lease, which had expired",
+        )?;
         if history.runs(LEASED) == before {
             break;
         }
-        ensure(cluster.waited() < deadline, Duty::Renew, "no process outlived its first lease")?;
+        ensure(
+            cluster.waited() < deadline,
+            Obligation::Renew,
+            "no process outlived its first lease",
+        )?;
     }
 
     cluster.call("b", CART, &Message::Add(0)).await?;
-    ensure(ran_with(None), Duty::Renew, "a process without a lease got that of another one")?;
+    ensure(ran_with(None), Obligation::Renew, "a process without a lease got that of another one")?;
 
     // The lease expires while the last message waits for the one before. Both wait for the long
     // one to leave, and so arrive together.
@@ -295,18 +308,18 @@ async fn leases_are_renewed_and_expire(mut cluster: Cluster<'_, impl Harness>) -
         cluster.send("a", LEASED, message);
     }
     let blocks = |fact: &Fact| matches!(fact, Fact::Handled(_, Message::Block(_), _));
-    cluster.until(Duty::Deliver, "a message did not arrive", |_| history.has(blocks)).await?;
+    cluster.until(Obligation::Deliver, "a message did not arrive", |_| history.has(blocks)).await?;
     cluster.harness().cut();
     let otherwise = "a process still exists after its lease has expired";
     let any_runs = || [IDLE, LEASED].iter().any(|child| runs_on(&history, child, "b"));
-    cluster.until(Duty::Lease, otherwise, |_| !any_runs()).await?;
+    cluster.until(Obligation::Lease, otherwise, |_| !any_runs()).await?;
     let ran_late = history.has(|fact| {
         matches!(fact, Fact::Handled(run, Message::Add(1), _) | Fact::Stopped(run, _)
             if run.node == id("b"))
     });
     let otherwise = "the shell called `handle` or `stop` after the lease had expired; drop the \
                      process instead";
-    ensure(!ran_late, Duty::Lease, otherwise)?;
+    ensure(!ran_late, Obligation::Lease, otherwise)?;
     // Within this time, a driver reports an end of which it has not learned.
     cluster.sleep(FAILURE_TIMEOUT * 3 / 2).await
 }
@@ -321,16 +334,21 @@ async fn votes_are_stored(mut cluster: Cluster<'_, impl Harness>) -> Checked {
     voter.set_disk_full(true);
     let reply = cluster.command_within("a", add_voter.clone(), 3 * LEASE).await?;
     let otherwise = "the voters have changed, although no vote was stored";
-    ensure(!matches!(reply, Reply::ChangeVoters(Ok(_))), Duty::Persist, otherwise)?;
+    ensure(!matches!(reply, Reply::ChangeVoters(Ok(_))), Obligation::Persist, otherwise)?;
 
     voter.set_disk_full(false);
     let reply = cluster.command("a", add_voter).await?;
     let Reply::ChangeVoters(Ok(voters)) = reply else {
-        return Err(MissedDuty::new(Duty::Persist, format!("a change of voters got {reply:?}")));
+        return Err(ContractViolation::new(
+            Obligation::Persist,
+            format!("a change of voters got {reply:?}"),
+        ));
     };
     let is_stored = |fact: &Fact| {
         let Fact::Persisted(node, record) = fact else { return false };
         *node == id("a") && record.voter_set == voters
     };
-    cluster.until(Duty::Persist, "the new voters were not stored", |_| history.has(is_stored)).await
+    cluster
+        .until(Obligation::Persist, "the new voters were not stored", |_| history.has(is_stored))
+        .await
 }

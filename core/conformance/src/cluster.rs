@@ -8,8 +8,8 @@ use std::{fmt, mem};
 
 use ordu_core::driver::{Request, Response};
 use ordu_core::{
-    Address, CallError, Command, Config, Duty, Event, Mode, NodeId, Reply, Scope, StartedChild,
-    VoterStore, Voters,
+    Address, CallError, Command, Config, Event, Mode, NodeId, Obligation, Reply, Scope,
+    StartedChild, VoterStore, Voters,
 };
 
 use crate::app::{TestApp, test_app};
@@ -23,40 +23,40 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A duty that a shell has missed. `Debug` prints the same text as `Display`, so that a failed test
-/// is readable.
+/// An obligation that a shell has missed. `Debug` prints the same text as `Display`, so that a
+/// failed test is readable.
 #[derive(Clone, Eq, PartialEq)]
-pub struct MissedDuty {
-    duty: Duty,
+pub struct ContractViolation {
+    obligation: Obligation,
     observation: String,
 }
 
-impl MissedDuty {
-    pub(crate) fn new(duty: Duty, observation: impl Into<String>) -> Self {
-        Self { duty, observation: observation.into() }
+impl ContractViolation {
+    pub(crate) fn new(obligation: Obligation, observation: impl Into<String>) -> Self {
+        Self { obligation, observation: observation.into() }
     }
 
-    /// Returns the duty.
-    pub const fn duty(&self) -> Duty {
-        self.duty
+    /// Returns the obligation.
+    pub const fn obligation(&self) -> Obligation {
+        self.obligation
     }
 }
 
-impl fmt::Display for MissedDuty {
+impl fmt::Display for ContractViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the shell misses the duty {}: {}", self.duty, self.observation)
+        write!(f, "the shell violates the obligation {}: {}", self.obligation, self.observation)
     }
 }
 
-impl fmt::Debug for MissedDuty {
+impl fmt::Debug for ContractViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl Error for MissedDuty {}
+impl Error for ContractViolation {}
 
-pub(crate) type Checked<T = ()> = Result<T, MissedDuty>;
+pub(crate) type Checked<T = ()> = Result<T, ContractViolation>;
 
 pub(crate) fn id(node: &str) -> NodeId {
     NodeId::new(node).expect("the name is valid")
@@ -130,17 +130,23 @@ impl<'h, H: Harness> Cluster<'h, H> {
     pub(crate) async fn join(&mut self, node: &'static str) -> Checked<TestApp> {
         let app = self.boot(node);
         if self.nodes.len() == 1 {
-            self.ready(node, Duty::Event, "a node without seeds did not report `Ready`").await?;
+            self.ready(node, Obligation::Event, "a node without seeds did not report `Ready`")
+                .await?;
         } else {
             let observation = "a second node did not join; dials fail, or bytes do not arrive";
-            self.ready(node, Duty::Send, observation).await?;
+            self.ready(node, Obligation::Send, observation).await?;
         }
         Ok(app)
     }
 
-    pub(crate) async fn ready(&mut self, node: &str, duty: Duty, otherwise: &str) -> Checked {
+    pub(crate) async fn ready(
+        &mut self,
+        node: &str,
+        obligation: Obligation,
+        otherwise: &str,
+    ) -> Checked {
         let is_ready = |event: &Event| matches!(event, Event::Ready { .. });
-        self.until(duty, otherwise, |cluster| cluster.history.has_event(node, is_ready)).await
+        self.until(obligation, otherwise, |cluster| cluster.history.has_event(node, is_ready)).await
     }
 
     pub(crate) fn kill(&mut self, node: &str) {
@@ -149,31 +155,34 @@ impl<'h, H: Harness> Cluster<'h, H> {
         }
     }
 
-    /// Waits, and then fails if a driver has reported a missed duty.
+    /// Waits, and then fails if a driver has reported an unmet obligation.
     pub(crate) async fn sleep(&mut self, duration: Duration) -> Checked {
         self.harness.sleep(duration).await;
         self.waited += duration;
         for fact in &*self.history.facts() {
             if let Fact::Event(node, event) = fact
-                && let Event::DutyMissed { duty, detail } = &**event
+                && let Event::ContractViolated { obligation, detail } = &**event
             {
-                return Err(MissedDuty::new(*duty, format!("on node {node}, {detail}")));
+                return Err(ContractViolation::new(
+                    *obligation,
+                    format!("on node {node}, {detail}"),
+                ));
             }
         }
         Ok(())
     }
 
-    /// Waits until `holds`. If that takes too long, the shell has missed `duty`.
+    /// Waits until `holds`. If that takes too long, the shell has missed `obligation`.
     pub(crate) async fn until(
         &mut self,
-        duty: Duty,
+        obligation: Obligation,
         otherwise: &str,
         mut holds: impl FnMut(&mut Self) -> bool,
     ) -> Checked {
         let deadline = self.waited + STEP_TIMEOUT;
         while !holds(self) {
             if deadline <= self.waited {
-                return Err(MissedDuty::new(duty, otherwise));
+                return Err(ContractViolation::new(obligation, otherwise));
             }
             self.sleep(POLL_INTERVAL).await?;
         }
@@ -192,7 +201,7 @@ impl<'h, H: Harness> Cluster<'h, H> {
             response = pending.try_recv().ok();
             response.is_some()
         };
-        self.until(Duty::Response, "a request got no response", has_arrived).await?;
+        self.until(Obligation::Response, "a request got no response", has_arrived).await?;
         Ok(response.expect("the wait has ended"))
     }
 
@@ -209,7 +218,10 @@ impl<'h, H: Harness> Cluster<'h, H> {
         let pending = self.submit(node, Request::Command { command, timeout });
         let response = self.response(pending).await?;
         let Response::Command(reply) = response else {
-            return Err(MissedDuty::new(Duty::Response, format!("a command got {response:?}")));
+            return Err(ContractViolation::new(
+                Obligation::Response,
+                format!("a command got {response:?}"),
+            ));
         };
         Ok(reply)
     }
@@ -221,11 +233,14 @@ impl<'h, H: Harness> Cluster<'h, H> {
     pub(crate) async fn start(&mut self, node: &str, child: &str) -> Checked<StartedChild> {
         let reply = self.try_start(node, child).await?;
         let Reply::Start(Ok(started)) = reply else {
-            return Err(MissedDuty::new(Duty::Start, format!("a start got {reply:?}")));
+            return Err(ContractViolation::new(
+                Obligation::Start,
+                format!("a start got {reply:?}"),
+            ));
         };
         if self.history.runs(child).is_empty() {
             let observation = "the shell reported `Started`, but no process has these arguments";
-            return Err(MissedDuty::new(Duty::Start, observation));
+            return Err(ContractViolation::new(Obligation::Start, observation));
         }
         Ok(started)
     }
@@ -254,7 +269,7 @@ impl<'h, H: Harness> Cluster<'h, H> {
                 | Response::Sent(_)
                 | Response::Ended(_) => "a caller did not get the reply of the process".into(),
             };
-            return Err(MissedDuty::new(Duty::Deliver, observation));
+            return Err(ContractViolation::new(Obligation::Deliver, observation));
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Checks that a shell, the code around a [`Driver`](ordu_core::driver::Driver), does each
-//! [`Duty`](ordu_core::Duty).
+//! [`Obligation`](ordu_core::Obligation).
 //!
 //! The suite gives each node of the shell a configuration and a [`TestApp`]. It then sends
 //! requests, cuts links and stops nodes. It judges by what the processes and the callers observe,
@@ -21,7 +21,7 @@ mod tcp;
 
 pub use crate::app::{TestApp, TestProcess};
 pub use crate::checks::check;
-pub use crate::cluster::MissedDuty;
+pub use crate::cluster::ContractViolation;
 pub use crate::harness::{Harness, RunningNode};
 pub use crate::tcp::check_tcp;
 

@@ -13,7 +13,7 @@ use ordu_core::{Address, Config};
 
 use crate::app::TestApp;
 use crate::checks::check;
-use crate::cluster::MissedDuty;
+use crate::cluster::ContractViolation;
 use crate::harness::{Harness, RunningNode};
 
 /// Runs all checks on a shell that uses TCP, and blocks the thread for about half a minute.
@@ -24,14 +24,14 @@ use crate::harness::{Harness, RunningNode};
 ///
 /// # Errors
 ///
-/// Returns the first duty that the shell misses.
+/// Returns the first obligation that the shell violates.
 ///
 /// # Panics
 ///
 /// Panics if no port of the loopback interface is free.
 pub fn check_tcp<N: RunningNode>(
     start: impl FnMut(Config, TcpListener, TestApp) -> N,
-) -> Result<(), MissedDuty> {
+) -> Result<(), ContractViolation> {
     let mut harness = TcpHarness { start, links: Arc::default(), proxies: Vec::new() };
     match pin!(check(&mut harness)).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,

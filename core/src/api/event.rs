@@ -18,7 +18,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::duty::Duty;
+use crate::api::obligation::Obligation;
 use crate::api::transport::RejectionKind;
 use crate::resolution::Rank;
 use crate::spec::{ChildOutcome, Exclusion, VoterSet};
@@ -233,9 +233,9 @@ pub enum Event {
         reason: String,
     },
     /// The shell of a [`Driver`](crate::driver::Driver) has a bug, or one of its processes hangs.
-    DutyMissed {
+    ContractViolated {
         /// What the shell must do.
-        duty: Duty,
+        obligation: Obligation,
         /// What the driver has observed.
         detail: String,
     },

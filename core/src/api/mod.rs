@@ -1,24 +1,24 @@
 mod config;
-mod duty;
 mod error;
 mod event;
 mod exit;
 mod explain;
 mod input;
 mod links;
+mod obligation;
 mod output;
 mod progress;
 mod start;
 pub mod transport;
 
 pub use crate::api::config::*;
-pub use crate::api::duty::*;
 pub use crate::api::error::*;
 pub use crate::api::event::*;
 pub use crate::api::exit::*;
 pub use crate::api::explain::*;
 pub use crate::api::input::*;
 pub use crate::api::links::*;
+pub use crate::api::obligation::*;
 pub use crate::api::output::*;
 pub use crate::api::progress::*;
 pub use crate::api::start::*;

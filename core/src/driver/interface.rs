@@ -245,7 +245,8 @@ pub enum Output<T> {
         /// The result.
         response: Response,
     },
-    /// Log an event, or pass it to the application. Events report lost states and missed duties.
+    /// Log an event, or pass it to the application. Events report lost states and contract
+    /// violations.
     Event(Event),
     /// [`Driver::view`](super::Driver::view) has changed. Needs no action, unless other threads
     /// keep a [copy](crate::messages::ReadView::handle) of it.

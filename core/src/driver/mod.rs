@@ -42,8 +42,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-// The driver takes over each duty of a shell that needs no I/O. Its parts do not know each other,
-// and this file, `messages.rs`, `groups.rs` and `network.rs` route between them:
+// The driver takes over each obligation of a shell that needs no I/O. Its parts do not know each
+// other, and this file, `messages.rs`, `groups.rs` and `network.rs` route between them:
 //
 // * `Planes` has the `Node` and the `Router`.
 // * `Connections` turns byte streams into sessions, and `Relay` adds those around broken links.
@@ -120,7 +120,7 @@ const EXIT_GRACE: Duration = Duration::from_secs(1);
 ///
 /// The driver retries dials, authenticates peers, encrypts, applies flow control, and routes around
 /// a broken link. Its peers can be other drivers, or nodes of the crate `ordu`. If an output gets
-/// no answer, the driver reports [`Event::DutyMissed`].
+/// no answer, the driver reports [`Event::ContractViolated`].
 ///
 /// The same configuration, seed, times and inputs always give the same outputs. TLS is the
 /// exception, because it uses the clock and the random numbers of the system.

@@ -7,7 +7,7 @@ use alloc::string::ToString as _;
 use core::time::Duration;
 
 use crate::api::transport::{RejectionKind, SendError, TransportEvent};
-use crate::api::{Duty, Event, ExitReason, Input as NodeInput};
+use crate::api::{Event, ExitReason, Input as NodeInput, Obligation};
 use crate::connection::connections::{self, ConnectionOutput};
 #[cfg(feature = "secret")]
 use crate::connection::crypto::credentials::Credentials;
@@ -50,7 +50,7 @@ impl<T> Driver<T> {
     pub(super) fn handle_connected(&mut self, connection: u64, origin: Direction) {
         if self.connections.contains(connection) {
             let detail = format!("a new connection has the number {connection} of an open one");
-            self.report(Event::DutyMissed { duty: Duty::Disconnect, detail });
+            self.report(Event::ContractViolated { obligation: Obligation::Disconnect, detail });
             self.connections.handle_disconnected(self.now, connection);
         }
         let origin = match origin {
@@ -169,7 +169,7 @@ impl<T> Driver<T> {
                     "the bytes of connection {connection} are not those that {peer} has sent: \
                      some are missing, repeated, reordered or altered"
                 );
-                self.report(Event::DutyMissed { duty: Duty::Send, detail });
+                self.report(Event::ContractViolated { obligation: Obligation::Send, detail });
             }
             ConnectionOutput::RepeatedRun { reason } => {
                 self.planes.stop(ExitReason::Refused { reason })

@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::api::{Duty, Event};
+use crate::api::{Event, Obligation};
 use crate::types::{Address, Map, Time};
 
 /// After this many consecutive late scans, the driver reports that the shell's loop is too slow.
@@ -26,21 +26,24 @@ pub(super) enum Awaited {
 
 impl Awaited {
     pub(super) fn report(&self) -> Event {
-        let (duty, subject) = match self {
-            Self::Dial(address) => (Duty::Dial, format!("address {address}")),
-            Self::Disconnect(number) => (Duty::Disconnect, format!("connection {number}")),
-            Self::Start(number) => (Duty::Start, format!("process {number}")),
-            Self::Merge(number) => (Duty::Merge, format!("process {number}")),
-            Self::Stop(number) => (Duty::Stop, format!("process {number}")),
-            Self::Persist(number) => (Duty::Persist, format!("record {number}")),
+        let (obligation, subject) = match self {
+            Self::Dial(address) => (Obligation::Dial, format!("address {address}")),
+            Self::Disconnect(number) => (Obligation::Disconnect, format!("connection {number}")),
+            Self::Start(number) => (Obligation::Start, format!("process {number}")),
+            Self::Merge(number) => (Obligation::Merge, format!("process {number}")),
+            Self::Stop(number) => (Obligation::Stop, format!("process {number}")),
+            Self::Persist(number) => (Obligation::Persist, format!("record {number}")),
             Self::Tick => {
                 let detail = "inputs keep coming more than a heartbeat interval late, so the node \
                               detects failures slowly; the loop is blocked, or waits too long";
-                return Event::DutyMissed { duty: Duty::Tick, detail: detail.into() };
+                return Event::ContractViolated {
+                    obligation: Obligation::Tick,
+                    detail: detail.into(),
+                };
             }
         };
-        let detail = format!("the output `{duty:?}` for {subject} got no answer in time");
-        Event::DutyMissed { duty, detail }
+        let detail = format!("the output `{obligation:?}` for {subject} got no answer in time");
+        Event::ContractViolated { obligation, detail }
     }
 }
 

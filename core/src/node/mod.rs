@@ -177,7 +177,7 @@ pub enum TimerKind {
 ///   returns, or earlier.
 ///
 /// To embed Ordu, use a [`Driver`](crate::driver::Driver). It adds sessions and messages between
-/// processes, and takes over most of these duties.
+/// processes, and takes over most of these obligations.
 ///
 /// The same inputs at the same times give the same outputs on every machine.
 ///

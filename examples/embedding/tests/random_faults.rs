@@ -2,7 +2,7 @@
 
 #![cfg(unix)]
 
-#[allow(dead_code, reason = "only `duties.rs` plants all mistakes")]
+#[allow(dead_code, reason = "only `obligations.rs` plants all mistakes")]
 mod planted;
 mod simulated;
 
@@ -24,7 +24,7 @@ fn shell_is_right() -> Result<(), Box<dyn std::error::Error>> {
             shell.handle(network.0.next_input(timeout).await);
         }
     });
-    simulation.check_duties()?;
+    simulation.check_contract()?;
     simulation.random_faults(40)?;
     Ok(())
 }
@@ -46,6 +46,6 @@ fn random_faults_find_mistakes() {
 fn failure_repeats_from_its_seed() {
     let find = || with(Mistake::IgnoresDisconnect).random_faults(80).unwrap_err().to_string();
     let report = find();
-    assert!(report.starts_with("duty fails") && report.contains("replay with: ORDU_SEED="));
+    assert!(report.starts_with("obligation fails") && report.contains("replay with: ORDU_SEED="));
     assert_eq!(find(), report);
 }

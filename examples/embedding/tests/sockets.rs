@@ -1,4 +1,4 @@
-//! Runs the conformance suite over real TCP. `duties.rs` runs it on virtual time.
+//! Runs the conformance suite over real TCP. `obligations.rs` runs it on virtual time.
 
 mod planted;
 
@@ -6,14 +6,14 @@ use std::thread;
 
 use embedding::shell::Shell;
 use embedding::{on_smol, on_threads, random_seed};
-use ordu_conformance::{MissedDuty, check_tcp};
+use ordu_conformance::{ContractViolation, check_tcp};
 use ordu_core::driver::Access;
 
 use crate::planted::mistakes::{MISTAKES, Mistake};
 use crate::planted::suite_app::{SuiteApp, access};
 
 #[test]
-fn shell_on_threads_does_its_duties() -> Result<(), MissedDuty> {
+fn shell_on_threads_keeps_the_contract() -> Result<(), ContractViolation> {
     check_tcp(|config, listener, app| {
         let shell = Shell::new(config, access(), random_seed(), SuiteApp(app))
             .expect("the configuration is valid");
@@ -23,7 +23,7 @@ fn shell_on_threads_does_its_duties() -> Result<(), MissedDuty> {
 }
 
 #[test]
-fn shell_on_smol_does_its_duties() -> Result<(), MissedDuty> {
+fn shell_on_smol_keeps_the_contract() -> Result<(), ContractViolation> {
     check_tcp(|config, listener, app| {
         let shell = Shell::new(config, access(), random_seed(), SuiteApp(app))
             .expect("the configuration is valid");
@@ -33,7 +33,7 @@ fn shell_on_smol_does_its_duties() -> Result<(), MissedDuty> {
 }
 
 #[test]
-fn each_mistake_on_threads_fails_with_its_duty() {
+fn each_mistake_on_threads_fails_with_its_obligation() {
     let check = |mistake: Mistake| {
         check_tcp(|config, listener, app| {
             // If all these clusters encrypted their long messages at once, their ticks would be
@@ -52,11 +52,11 @@ fn each_mistake_on_threads_fails_with_its_duty() {
     };
     // The suite mostly waits, so all mistakes can run at once.
     thread::scope(|scope| {
-        for (mistake, duty) in MISTAKES {
+        for (mistake, obligation) in MISTAKES {
             scope.spawn(move || {
                 let missed = check(mistake).expect_err(&format!("{mistake:?} must fail"));
                 eprintln!("{mistake:?}: {missed}");
-                assert_eq!(missed.duty(), duty, "{mistake:?}");
+                assert_eq!(missed.obligation(), obligation, "{mistake:?}");
             });
         }
     });

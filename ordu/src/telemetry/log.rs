@@ -186,8 +186,8 @@ pub(crate) fn event(
         }
         // The reporter logs it by `dropped`, with kind and key.
         Event::MessageDropped { .. } => (),
-        Event::DutyMissed { duty, detail } => {
-            warn!(parent: None, %duty, detail, "the shell has missed a duty")
+        Event::ContractViolated { obligation, detail } => {
+            warn!(parent: None, %obligation, detail, "the shell has violated its contract")
         }
         Event::HandshakeFailed { peer, reason, .. } => {
             warn!(parent: None, peer, reason, "a handshake failed")

@@ -108,8 +108,11 @@ impl Checker {
     }
 
     fn handle_event(&mut self, node: &NodeId, event: &Event) -> Result<(), Breach> {
-        if let Event::DutyMissed { duty, detail } = event {
-            return Err(("duty", format!("{node} misses the duty {duty}: {detail}")));
+        if let Event::ContractViolated { obligation, detail } = event {
+            return Err((
+                "obligation",
+                format!("{node} violates the obligation {obligation}: {detail}"),
+            ));
         }
         if let Event::StateLost { child: Some(child), .. } = event {
             let is_of_child = |run: &Run| key(&run.child).1 == *child;

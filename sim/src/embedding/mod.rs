@@ -15,7 +15,7 @@ mod run;
 
 use std::sync::Arc;
 
-use ordu_conformance::{MissedDuty, TestApp};
+use ordu_conformance::{ContractViolation, TestApp};
 use ordu_core::{Config, Time};
 
 use crate::base::seeds::seeds;
@@ -48,12 +48,12 @@ impl ShellSimulation {
     ///
     /// # Errors
     ///
-    /// Returns the first duty that the shell misses.
+    /// Returns the first obligation that the shell violates.
     ///
     /// # Panics
     ///
     /// Panics if the shell does.
-    pub fn check_duties(&self) -> Result<(), MissedDuty> {
+    pub fn check_contract(&self) -> Result<(), ContractViolation> {
         simulate(seeds(1).start, async |_| {
             ordu_conformance::check(&mut Machines::new(Arc::clone(&self.shell))).await
         })
@@ -76,7 +76,7 @@ impl ShellSimulation {
     /// | S53 | No process handles a call that has failed as safe to retry. |
     /// | L6, L10 | In the end, each child runs once and answers, and all nodes converge. |
     /// | S29, S31 | Nothing panics, and the first run and a failed one repeat from their seeds. |
-    /// | duty | No driver reports a missed duty. |
+    /// | obligation | No driver reports an unmet obligation. |
     ///
     /// # Errors
     ///

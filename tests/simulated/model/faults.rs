@@ -131,7 +131,7 @@ impl Users {
                 Event::Refused { .. }
                     | Event::Incompatible { .. }
                     | Event::ClockDiffers { .. }
-                    | Event::DutyMissed { .. }
+                    | Event::ContractViolated { .. }
             )
         };
         match cluster.take_events().into_iter().find(is_blame) {

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use madsim::task::spawn;
 use ordu::config::VoterStorage;
 use ordu::{Context, Node, Secret, StartError, StopReason};
-use ordu_conformance::{MissedDuty, TestApp, TestProcess};
+use ordu_conformance::{ContractViolation, TestApp, TestProcess};
 use ordu_core::driver::{Input, Request, Response};
 use ordu_core::{Blob, Command, Config, Published, Reply, Scope, Target, VoterRecord};
 use ordu_sim::embedding::{Machine, ShellSimulation};
@@ -147,6 +147,6 @@ async fn run_node(config: Config, app: TestApp, mut machine: Machine) {
 }
 
 #[test]
-fn own_shell_does_its_duties() -> Result<(), MissedDuty> {
-    ShellSimulation::new(run_node).check_duties()
+fn own_shell_keeps_the_contract() -> Result<(), ContractViolation> {
+    ShellSimulation::new(run_node).check_contract()
 }

@@ -51,7 +51,7 @@ impl Mix {
             mixed::describe_embedded(&mut config);
             let events = Arc::clone(&events);
             let log = move |event| {
-                assert!(!matches!(event, Event::DutyMissed { .. }), "{event:?}");
+                assert!(!matches!(event, Event::ContractViolated { .. }), "{event:?}");
                 events.lock().unwrap().push(event);
             };
             let app = Greeters { node: N3.to_string(), log };

@@ -13,7 +13,7 @@ use proptest::sample::select;
 
 use crate::api::transport::RejectionKind;
 use crate::api::{
-    CallError, CallId, Command, Config, Duty, Event, ExitReason, LeaveError, ProcessEvent,
+    CallError, CallId, Command, Config, Event, ExitReason, LeaveError, Obligation, ProcessEvent,
     Replicas, Reply, RequestError, StartChildError, StateLoss, Target,
 };
 use crate::driver::{Access, Direction, Driver, Input, Now, Output, Request, Response};
@@ -223,10 +223,12 @@ impl Pair {
         responses.collect()
     }
 
-    fn missed(&self) -> Vec<Duty> {
+    fn missed(&self) -> Vec<Obligation> {
         let missed = self.log.iter().filter_map(|output| {
-            let Output::Event(Event::DutyMissed { duty, .. }) = output else { return None };
-            Some(*duty)
+            let Output::Event(Event::ContractViolated { obligation, .. }) = output else {
+                return None;
+            };
+            Some(*obligation)
         });
         missed.collect()
     }
@@ -265,7 +267,7 @@ fn writes_that_are_reordered_repeated_or_lost_end_the_session_with_a_report() {
         (0..100).for_each(|_| pair.request(1, call()));
         damage(&mut pair.inputs);
         pair.deliver_all();
-        assert_eq!(pair.missed(), [Duty::Send]);
+        assert_eq!(pair.missed(), [Obligation::Send]);
         assert_eq!(pair.deliveries(), intact);
         assert_eq!(pair.responses().len(), 100, "all calls fail at once");
         pair.assert_converges();
@@ -284,7 +286,7 @@ fn call_that_is_repeated_in_the_next_session_is_not_delivered_again() {
     let connection = *pair.connections.first().unwrap();
     pair.handle(0, Input::Received { connection, bytes });
     assert_eq!(pair.deliveries(), 1);
-    assert_eq!(pair.missed(), [Duty::Send]);
+    assert_eq!(pair.missed(), [Obligation::Send]);
 }
 
 /// Restarts node 0 with the same seed, and lets it start a child before it meets node 1.
@@ -565,7 +567,7 @@ fn start_without_an_answer_is_reported_and_fails() {
     pair.ignores = |output| matches!(output, Output::Start(_));
     pair.request(0, start("second"));
     pair.run(12);
-    assert_eq!(pair.missed(), [Duty::Start]);
+    assert_eq!(pair.missed(), [Obligation::Start]);
     let [Response::Command(Reply::Start(Err(error)))] = &pair.responses()[..] else { panic!() };
     assert!(matches!(error, StartChildError::Failed { .. }), "{error}");
 }
@@ -580,7 +582,7 @@ fn stop_without_an_answer_is_reported_and_a_pause_does_not_count() {
     pair.run(7);
     assert_eq!(pair.missed(), []);
     pair.run(2);
-    assert_eq!(pair.missed(), [Duty::Stop]);
+    assert_eq!(pair.missed(), [Obligation::Stop]);
 }
 
 #[test]
@@ -665,7 +667,7 @@ fn node_that_stops_ends_all_that_is_open() {
 #[test]
 fn ticks_that_keep_coming_late_are_reported_once() {
     let mut pair = Pair::with_cart();
-    for (ticks, missed) in [(3, &[][..]), (10, &[Duty::Tick])] {
+    for (ticks, missed) in [(3, &[][..]), (10, &[Obligation::Tick])] {
         for _ in 0..ticks {
             pair.elapsed += Duration::from_millis(1_001);
             pair.handle(0, Input::Tick);
@@ -679,7 +681,7 @@ fn reused_number_of_a_connection_is_reported() {
     let mut pair = Pair::with_cart();
     let connection = *pair.connections.first().unwrap();
     pair.handle(0, Input::Connected { connection, origin: Direction::Accepted(None) });
-    assert_eq!(pair.missed(), [Duty::Disconnect]);
+    assert_eq!(pair.missed(), [Obligation::Disconnect]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ordu_core::driver::{self, Access, Input, Now, Output};
-use ordu_core::{Address, Blob, Config, ConfigError, Duty, ProcessEvent, StopReason, Time};
+use ordu_core::{Address, Blob, Config, ConfigError, Obligation, ProcessEvent, StopReason, Time};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Mistake {
@@ -45,41 +45,41 @@ pub(crate) enum Mistake {
     IgnoresEvent,
 }
 
-/// Each mistake, and the duty that the suite must name for it.
-pub(crate) const MISTAKES: [(Mistake, Duty); 33] = [
-    (Mistake::NoWallTime, Duty::WallTime),
-    (Mistake::ReadsWallTimeOnce, Duty::WallTime),
-    (Mistake::NoTicks, Duty::Tick),
-    (Mistake::LateTicks, Duty::Tick),
-    (Mistake::SingleDial, Duty::Dial),
-    (Mistake::DoesNotReportFailedDial, Duty::Dial),
-    (Mistake::CutsLongWrites, Duty::Send),
-    (Mistake::IgnoresDisconnect, Duty::Disconnect),
-    (Mistake::DoesNotReportEndOfStream, Duty::Disconnect),
-    (Mistake::IgnoresStart, Duty::Start),
-    (Mistake::IgnoresStateInStart, Duty::StartState),
-    (Mistake::IgnoresDeliver, Duty::Deliver),
-    (Mistake::IgnoresAwaitCapacity, Duty::Deliver),
-    (Mistake::DeliversTwice, Duty::Deliver),
-    (Mistake::DropsPublications, Duty::Publication),
-    (Mistake::IgnoresGap, Duty::Publication),
-    (Mistake::DoesNotReportExit, Duty::Exited),
-    (Mistake::IgnoresStop, Duty::Stop),
-    (Mistake::DoesNotReportStop, Duty::Stopped),
-    (Mistake::ReportsStopAsExit, Duty::Stopped),
-    (Mistake::ReportsStateAsLost, Duty::Stopped),
-    (Mistake::IgnoresMerge, Duty::Merge),
-    (Mistake::MergesNothing, Duty::Merge),
-    (Mistake::MergesTwice, Duty::Merge),
-    (Mistake::IgnoresLease, Duty::Lease),
-    (Mistake::IgnoresFirstLease, Duty::Lease),
-    (Mistake::OutlivesLease, Duty::Lease),
-    (Mistake::ChecksLeaseOnlyAtStop, Duty::Lease),
-    (Mistake::IgnoresRenew, Duty::Renew),
-    (Mistake::IgnoresPersist, Duty::Persist),
-    (Mistake::IgnoresFailedPersist, Duty::Persist),
-    (Mistake::IgnoresResponse, Duty::Response),
-    (Mistake::IgnoresEvent, Duty::Event),
+/// Each mistake, and the obligation that the suite must name for it.
+pub(crate) const MISTAKES: [(Mistake, Obligation); 33] = [
+    (Mistake::NoWallTime, Obligation::WallTime),
+    (Mistake::ReadsWallTimeOnce, Obligation::WallTime),
+    (Mistake::NoTicks, Obligation::Tick),
+    (Mistake::LateTicks, Obligation::Tick),
+    (Mistake::SingleDial, Obligation::Dial),
+    (Mistake::DoesNotReportFailedDial, Obligation::Dial),
+    (Mistake::CutsLongWrites, Obligation::Send),
+    (Mistake::IgnoresDisconnect, Obligation::Disconnect),
+    (Mistake::DoesNotReportEndOfStream, Obligation::Disconnect),
+    (Mistake::IgnoresStart, Obligation::Start),
+    (Mistake::IgnoresStateInStart, Obligation::StartState),
+    (Mistake::IgnoresDeliver, Obligation::Deliver),
+    (Mistake::IgnoresAwaitCapacity, Obligation::Deliver),
+    (Mistake::DeliversTwice, Obligation::Deliver),
+    (Mistake::DropsPublications, Obligation::Publication),
+    (Mistake::IgnoresGap, Obligation::Publication),
+    (Mistake::DoesNotReportExit, Obligation::Exited),
+    (Mistake::IgnoresStop, Obligation::Stop),
+    (Mistake::DoesNotReportStop, Obligation::Stopped),
+    (Mistake::ReportsStopAsExit, Obligation::Stopped),
+    (Mistake::ReportsStateAsLost, Obligation::Stopped),
+    (Mistake::IgnoresMerge, Obligation::Merge),
+    (Mistake::MergesNothing, Obligation::Merge),
+    (Mistake::MergesTwice, Obligation::Merge),
+    (Mistake::IgnoresLease, Obligation::Lease),
+    (Mistake::IgnoresFirstLease, Obligation::Lease),
+    (Mistake::OutlivesLease, Obligation::Lease),
+    (Mistake::ChecksLeaseOnlyAtStop, Obligation::Lease),
+    (Mistake::IgnoresRenew, Obligation::Renew),
+    (Mistake::IgnoresPersist, Obligation::Persist),
+    (Mistake::IgnoresFailedPersist, Obligation::Persist),
+    (Mistake::IgnoresResponse, Obligation::Response),
+    (Mistake::IgnoresEvent, Obligation::Event),
 ];
 
 const LABEL: &str = "mistake";

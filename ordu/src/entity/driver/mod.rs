@@ -136,8 +136,8 @@ enum ResolvedOutput {
     Plain(Output<NodeShell>),
 }
 
-/// Each input of a lone call causes at most two duties.
-type Duties = SmallVec<[ResolvedOutput; 2]>;
+/// Each input of a lone call causes at most two outputs.
+type PendingOutputs = SmallVec<[ResolvedOutput; 2]>;
 
 impl ShardDriver {
     pub(super) fn new(
@@ -307,40 +307,40 @@ impl ShardDriver {
 
     /// The only way into the machine. The outputs can follow from the inputs of other threads too.
     ///
-    /// Inputs and duties are large, so this is inlined, and lends the duties to `carry_out`.
+    /// Inputs and outputs are large, so this is inlined, and lends the outputs to `carry_out`.
     #[inline]
     fn submit(
         self: &Arc<Self>,
         input: Option<Input<NodeShell>>,
-        carry_out: fn(&Arc<Self>, &mut Duties),
+        carry_out: fn(&Arc<Self>, &mut PendingOutputs),
     ) {
-        let mut duties = Duties::new();
-        if combine(|| lock(&self.inputs), input, |batch| self.step(batch, &mut duties)) {
+        let mut outputs = PendingOutputs::new();
+        if combine(|| lock(&self.inputs), input, |batch| self.step(batch, &mut outputs)) {
             let driver = Arc::clone(self);
             let rest = async move { driver.submit(None, Self::carry_out_all) };
             self.node.runtime().spawn(Box::pin(rest));
         }
-        if !duties.is_empty() {
-            carry_out(self, &mut duties);
+        if !outputs.is_empty() {
+            carry_out(self, &mut outputs);
         }
     }
 
     /// Keeps the destructors of users out of the current task, which serves other calls too.
-    fn carry_out_safely(self: &Arc<Self>, duties: &mut Duties) {
+    fn carry_out_safely(self: &Arc<Self>, outputs: &mut PendingOutputs) {
         let drops = |resolved: &ResolvedOutput| {
             matches!(resolved, ResolvedOutput::Plain(Output::DropValue(_) | Output::DropEffect(_)))
         };
-        if !duties.iter().any(drops) {
-            return self.carry_out_all(duties);
+        if !outputs.iter().any(drops) {
+            return self.carry_out_all(outputs);
         }
-        let (driver, mut duties) = (Arc::clone(self), mem::take(duties));
-        self.node.runtime().spawn(Box::pin(async move { driver.carry_out_all(&mut duties) }));
+        let (driver, mut outputs) = (Arc::clone(self), mem::take(outputs));
+        self.node.runtime().spawn(Box::pin(async move { driver.carry_out_all(&mut outputs) }));
     }
 
     fn step(
         self: &Arc<Self>,
         inputs: impl IntoIterator<Item = Input<NodeShell>>,
-        duties: &mut Duties,
+        outputs: &mut PendingOutputs,
     ) {
         let mut state = lock(&self.state);
         // Under the lock, the clock never goes back between two inputs.
@@ -348,7 +348,7 @@ impl ShardDriver {
         let mut has_flushed = false;
         for input in inputs {
             has_flushed |= matches!(input, Input::Flush);
-            if let Err(text) = state.apply(self, now, input, duties) {
+            if let Err(text) = state.apply(self, now, input, outputs) {
                 let broken = state.machine.take();
                 drop(state);
                 tracing::error!(text, "the shard state machine panicked; stopping the node");
@@ -366,8 +366,8 @@ impl ShardDriver {
         }
     }
 
-    fn carry_out_all(self: &Arc<Self>, duties: &mut Duties) {
-        duties.drain(..).for_each(|resolved| self.carry_out(resolved));
+    fn carry_out_all(self: &Arc<Self>, outputs: &mut PendingOutputs) {
+        outputs.drain(..).for_each(|resolved| self.carry_out(resolved));
     }
 
     fn carry_out(self: &Arc<Self>, resolved: ResolvedOutput) {
@@ -485,7 +485,7 @@ impl DriverState {
         driver: &Arc<ShardDriver>,
         now: Now,
         input: Input<NodeShell>,
-        duties: &mut Duties,
+        outputs: &mut PendingOutputs,
     ) -> Result<(), String> {
         self.note_input(&input);
         let Some(machine) = &mut self.machine else { return Ok(()) };
@@ -500,11 +500,11 @@ impl DriverState {
         catch(|| machine.handle(now, input))?;
         while let Some(output) = self.machine.as_mut().and_then(Shards::poll_output) {
             if let Some(resolved) = self.prepare(driver, output) {
-                duties.push(resolved);
+                outputs.push(resolved);
             }
         }
         if let Some(commit) = commit {
-            duties.push(ResolvedOutput::Settled(commit));
+            outputs.push(ResolvedOutput::Settled(commit));
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ pub trait Embedded: Send + Sync + 'static {
     /// operation, and rolls back the turns that would add data while this is `true`.
     fn is_full(&self) -> bool;
 
-    /// Hands over the duties of a leaving node, after its shards have moved.
+    /// Hands over the work of a leaving node, after its shards have moved.
     async fn transfer_leadership(&self);
 }
 

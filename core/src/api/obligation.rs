@@ -1,19 +1,20 @@
 //! What a shell must do for its node.
 //!
-//! A new duty needs a variant of `Duty`, a check in `core/conformance/src/checks.rs`, a mistake in
-//! `examples/embedding/tests/planted`, and a row in the guide.
+//! A new obligation needs a variant of `Obligation`, a check in `core/conformance/src/checks.rs`, a
+//! mistake in `examples/embedding/tests/planted`, and a row in the guide.
 
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A duty of a shell, which is the code that runs a [`Driver`](crate::driver::Driver).
+/// An obligation of a shell, which is the code that runs a [`Driver`](crate::driver::Driver).
 ///
-/// [`Event::DutyMissed`](crate::Event::DutyMissed) and the crate `ordu-conformance` name a duty
-/// that a shell has missed. `Display` prints the name, and what the shell must do.
+/// [`Event::ContractViolated`](crate::Event::ContractViolated) and the crate `ordu-conformance`
+/// name an obligation that a shell has missed. `Display` prints the name, and what the shell must
+/// do.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Duty {
+pub enum Obligation {
     /// Pass the wall time with each input.
     WallTime,
     /// Pass a tick when the timeout of the driver has expired, and no other input waits.
@@ -52,7 +53,7 @@ pub enum Duty {
     Event,
 }
 
-impl fmt::Display for Duty {
+impl fmt::Display for Obligation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let instruction = match self {
             Self::WallTime => "pass the current time since 1970 with each input",
