@@ -20,6 +20,8 @@ use crate::world::World;
 
 /// How long the core may take to converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long it takes until a member that was full gets its next child by rebalancing.
+const REBALANCING_ROUND: Duration = Duration::from_secs(11);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long children that never converge may take to stop, once they are terminated.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -125,7 +127,10 @@ impl Finale<'_> {
     /// are up.
     fn wait_for_convergence(&mut self, core: &mut Core) {
         let half_time = self.world.now() + CONVERGENCE_TIMEOUT / 2;
-        let mut end = self.world.now() + CONVERGENCE_TIMEOUT;
+        // In a nearly full cluster, each round of rebalancing can fill only the one free slot.
+        let slots = self.plan.setup.tuning.max_children.map_or(0, |most| most as u32);
+        let timeout = CONVERGENCE_TIMEOUT + REBALANCING_ROUND * slots * core.hosts.len() as u32;
+        let mut end = self.world.now() + timeout;
         loop {
             let mut is_restricted = false;
             for &host in &core.hosts {
@@ -148,7 +153,7 @@ impl Finale<'_> {
                 self.restart_if_state_is_gone(core);
                 self.restart_if_locked_out(core);
                 if faults < self.world.faults() {
-                    end = half_time + CONVERGENCE_TIMEOUT;
+                    end = half_time + timeout;
                 }
             }
             self.world.run_for(CHECK_INTERVAL);

@@ -3,7 +3,7 @@
 //! A retry hides many mistakes: the state still arrives, only later and with more traffic.
 
 use ordu_core::internal::message::{ChunkId, Message, StateId};
-use ordu_core::{Event, MemberKey, Output};
+use ordu_core::{ClaimKey, Event, MemberKey, Output};
 
 use crate::base::coverage::Precondition;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
@@ -12,6 +12,13 @@ use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 pub(crate) struct FetchesNeedNoRetry {
     /// The chunks that each node has requested without a fault, each with its source.
     requested: PerIncarnation<Vec<(Option<MemberKey>, ChunkId)>>,
+}
+
+/// Returns whether another node claims the child too. Only one of them gets the state, so the other
+/// one keeps asking until the conflict is resolved.
+fn has_rival(context: &NodeContext<'_>, state: StateId) -> bool {
+    let StateId::Moved(scope, child, _) = state else { return false };
+    context.node.contested().any(|(claim_key, _)| *claim_key == ClaimKey::Child(scope, child))
 }
 
 impl Invariant for FetchesNeedNoRetry {
@@ -24,7 +31,7 @@ impl Invariant for FetchesNeedNoRetry {
             context.count(Precondition::FaultlessChunk);
             let requested = self.requested.of(context);
             let chunk = (envelope.to, request.id);
-            is_retry = requested.contains(&chunk);
+            is_retry = requested.contains(&chunk) && !has_rival(context, request.id.state);
             requested.push(chunk);
         } else if let Output::Start(start) = output {
             // If this start fails, the next one fetches the state again.
