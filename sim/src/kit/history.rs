@@ -395,6 +395,7 @@ impl History {
     /// Returns the child that a call to `to` addresses, by its name, its id or its process.
     pub(super) fn recipient(&self, to: &str) -> String {
         let Some((sort, key)) = to.split_once(' ') else { return to.to_owned() };
+        #[allow(clippy::cmp_owned, reason = "`key` has the escapes of `Display`")]
         let is_meant = |process: &&ChildRecord| match sort {
             "child" => process.child.1.to_string() == key,
             "name" => process.name.as_ref().is_some_and(|name| name.to_string() == key),

@@ -114,7 +114,7 @@ async fn published_message_reaches_all_group_members() {
 
     pass(1).await;
     assert_eq!(lobby(&rooms), [member(&here, "")]);
-    assert_eq!(rooms.groups_of(&there), vec![]);
+    assert!(rooms.groups_of(&there).is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -53,7 +53,7 @@ fn user_rule_selects_the_winner() {
                 let found = registry.lookup(name).expect("the winner has the name");
                 assert_eq!(found.process, highest, "{host} on {name}");
             }
-            assert_eq!(registry.names_of(&first), [], "{host}");
+            assert!(registry.names_of(&first).is_empty(), "{host}");
         }
         // Both nodes report the contenders, the rule and the name of the conflict.
         for host in [N1, N3] {

@@ -78,7 +78,7 @@ fn older_holder_wins_name_conflict() {
             assert_eq!(registry.lookup("throne").unwrap().process, winner);
             assert_eq!(registry.lookup("own/1").unwrap().process, winner);
             assert_eq!(registry.lookup("own/2"), None);
-            assert_eq!(registry.names_of(&loser), []);
+            assert!(registry.names_of(&loser).is_empty());
         }
         assert_eq!(*spared.lock().unwrap(), None, "the winner receives no stop notice");
         let Some(StopReason::Conflict(conflict)) = beaten.lock().unwrap().clone() else {

@@ -34,7 +34,7 @@ fn registered_name_has_one_holder_on_all_nodes() {
                 assert_eq!(taken.map(drop), Err(WriteError::NameTaken { name, holder }));
             }
             assert_eq!(registry.names_of(&mine).len(), 2);
-            assert_eq!(registry.names_of(&other), [], "a rejected process holds no names");
+            assert!(registry.names_of(&other).is_empty(), "a rejected process holds no names");
         }
     });
 }
@@ -63,7 +63,7 @@ fn only_holder_can_unregister_its_names() {
             .await
             .unwrap();
         assert_eq!(a.registry_named("carts").unwrap().names_of(&mine).len(), 3);
-        assert_eq!(a.registry().names_of(&mine), []);
+        assert!(a.registry().names_of(&mine).is_empty());
 
         let refused = b.registry_named("carts").unwrap().unregister("cart/1", &other).await;
         let name = Name::new("cart/1").unwrap();
