@@ -243,11 +243,11 @@ function processState({ state: value, state_note }) {
 }
 
 function placement(of) {
-  const claim = ({ node, running, visible, epoch, takeovers, moves, ballot, wall_ms }) => [
+  const claim = ({ node, running, visible, epoch, takeovers, moves, fencing_token, wall_ms }) => [
     memberLink(node),
     visible ? badge(running ? "running" : "waiting") : badge("down"),
     `epoch ${epoch}, ${count(takeovers, "takeover")}, ${count(moves, "move")}` +
-      (ballot === null ? "" : `, ballot ${ballot}`),
+      (fencing_token === null ? "" : `, fencing token ${fencing_token}`),
     time(wall_ms),
   ];
   const candidate = ({ node, exclusion, children, with_same_key }) => [

@@ -261,7 +261,7 @@ fn first_running(claimants: &[Claimant]) -> Option<&Claimant> {
 /// a lease never conflict, because the voters grant the lease to only one claimant.
 fn is_contested(claim_key: &ClaimKey, claimants: &[Claimant]) -> bool {
     let is_leased = matches!(claim_key, ClaimKey::Child(..))
-        && claimants.iter().any(|claimant| claimant.rank.ballot.is_some());
+        && claimants.iter().any(|claimant| claimant.rank.fencing_token.is_some());
     !is_leased && 1 < claimants.iter().filter(|claimant| !claimant.is_kept).count()
 }
 

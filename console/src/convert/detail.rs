@@ -54,7 +54,7 @@ fn data(of: &Explanation) -> Value {
             "epoch": epoch,
             "takeovers": rank.takeovers,
             "moves": rank.moves,
-            "ballot": rank.ballot.map(|ballot| ballot.to_string()),
+            "fencing_token": rank.fencing_token.map(|token| token.to_string()),
             "wall_ms": rank.stamp.wall().as_millis(),
         })
     });

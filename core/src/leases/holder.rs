@@ -92,12 +92,12 @@ impl LeaseAttempt {
 #[derive(Clone, Debug)]
 struct HolderClaim {
     number: u64,
-    /// The journal version at which the claim was written. Rewriting the claim with the same ballot
-    /// does not change this field.
+    /// The journal version at which the claim was written. Rewriting the claim with the same
+    /// fencing token does not change this field.
     version: Version,
-    ballot: u64,
+    fencing_token: u64,
     made: Time,
-    /// The highest ballot that voters have reported in refusals of the claim.
+    /// The highest fencing token that voters have reported in refusals of the claim.
     outbid: u64,
     /// The earliest time at which each voter can grant the claim, as reported in that voter's first
     /// refusal.
@@ -130,8 +130,8 @@ impl HolderClaim {
     fn give_up(&mut self, is_outbid: bool) -> LeaseOutput {
         self.state = ClaimState::Ended;
         let number = self.number;
-        let ballot = self.outbid;
-        LeaseOutput::Ungranted { number, ballot, is_outbid }
+        let fencing_token = self.outbid;
+        LeaseOutput::Ungranted { number, fencing_token, is_outbid }
     }
 }
 
@@ -155,10 +155,10 @@ pub(crate) enum LeaseOutput {
     /// This node has abandoned the claim of the process `number`, because no majority of the voters
     /// granted the lease.
     ///
-    /// `ballot` is the highest ballot that voters have reported. The next claim on the child needs
-    /// a higher ballot. `is_outbid` means that voters refused the claim only because its ballot was
-    /// too low. A higher ballot can then succeed at once.
-    Ungranted { number: u64, ballot: u64, is_outbid: bool },
+    /// `fencing_token` is the highest fencing token that voters have reported. The next claim on
+    /// the child needs a higher fencing token. `is_outbid` means that voters refused the claim only
+    /// because its fencing token was too low. A higher fencing token can then succeed at once.
+    Ungranted { number: u64, fencing_token: u64, is_outbid: bool },
     /// Send a lease request to a voter.
     SendRequest { to: NodeId, message: Message },
 }
@@ -204,16 +204,16 @@ impl LeaseHolder {
     /// Records that this node's journal contains a claim on `key` for process `number`. `version`
     /// is the journal version of the claim.
     ///
-    /// Does nothing if this node already has a claim on `key` with the same `ballot`.
+    /// Does nothing if this node already has a claim on `key` with the same `fencing_token`.
     pub(crate) fn handle_claimed(
         &mut self,
         now: Time,
         key: ChildKey,
         number: u64,
         version: Version,
-        ballot: u64,
+        fencing_token: u64,
     ) {
-        if self.claims.get(&key).is_some_and(|claim| claim.ballot == ballot) {
+        if self.claims.get(&key).is_some_and(|claim| claim.fencing_token == fencing_token) {
             return;
         }
         let state =
@@ -222,8 +222,16 @@ impl LeaseHolder {
         let outbid = 0;
         let grantable_at = Map::new();
         let restarted = Set::new();
-        let claim =
-            HolderClaim { number, version, ballot, made, outbid, grantable_at, restarted, state };
+        let claim = HolderClaim {
+            number,
+            version,
+            fencing_token,
+            made,
+            outbid,
+            grantable_at,
+            restarted,
+            state,
+        };
         self.claims.insert(key, claim);
         self.unsent_claim = self.unsent_claim.max(Some(version));
     }
@@ -404,7 +412,7 @@ impl LeaseHolder {
         for refusal in &reply.refused {
             let key = (refusal.scope, refusal.child);
             let Some(claim) = self.claims.get_mut(&key) else { continue };
-            claim.outbid = claim.outbid.max(refusal.ballot);
+            claim.outbid = claim.outbid.max(refusal.fencing_token);
             if refusal.remaining_ms > 0 {
                 wait(claim, refusal.remaining_ms);
             }
@@ -416,8 +424,8 @@ impl LeaseHolder {
 
     /// Counts the replies to the lease request `number`, once a majority of the voters has
     /// answered. Acquires or renews each lease that a majority has granted. Abandons a pending
-    /// claim if so many voters reject its ballot as too low that no majority can grant the lease,
-    /// or if a majority would grant a higher one.
+    /// claim if so many voters reject its fencing token as too low that no majority can grant the
+    /// lease, or if a majority would grant a higher one.
     fn count(&mut self, number: u64) {
         let majority = self.voters.majority();
         let most_lost = self.voters.nodes.len() - majority;
@@ -431,7 +439,7 @@ impl LeaseHolder {
         let mut renews = false;
         let mut except = Vec::new();
         for (key, claim) in self.claims.iter_mut() {
-            // Other replies are about an earlier claim, with another ballot.
+            // Other replies are about an earlier claim, with another fencing token.
             let version = claim.version;
             let replies = whole.iter().filter(|reply| version <= reply.have);
             let grants = replies.clone().filter(|reply| !reply.refused.contains_key(key)).count();
@@ -445,7 +453,7 @@ impl LeaseHolder {
                 // process yet.
                 ClaimState::Held { .. } | ClaimState::Ended => except.push(claim.number),
                 // A voter that has restarted has forgotten the tokens that it has granted, and this
-                // ballot may be older than those. One from after its abstention is higher.
+                // fencing token may be older than those. One from after its abstention is higher.
                 ClaimState::Pending { .. }
                     if grants >= majority && attempt.count_grants(key, claim) < majority =>
                 {

@@ -49,7 +49,7 @@ pub(crate) use crate::leases::voter::Voter;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClaimSummary {
     pub(crate) number: u64,
-    pub(crate) ballot: u64,
+    pub(crate) fencing_token: u64,
     /// Whether the claim's process already runs the child. If so, the lease has been granted.
     pub(crate) has_run: bool,
 }

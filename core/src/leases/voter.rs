@@ -10,9 +10,9 @@ use crate::types::limits::REFUSALS_MAX;
 use crate::types::{ChildKey, Map, MemberId, Set, Time, millis};
 use crate::wire::message::{LeaseReply, LeaseRequest, UngrantedClaim};
 
-/// How long a voter remembers the highest ballot for a child that is no longer claimed. If an ended
-/// child is created again within this time, it gets a higher fencing token. The voter never forgets
-/// an active child.
+/// How long a voter remembers the highest fencing token for a child that is no longer claimed. If
+/// an ended child is created again within this time, it gets a higher fencing token. The voter
+/// never forgets an active child.
 const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// The promises that this node has made as a voter. A promise reserves the lease on a key (a child)
@@ -53,9 +53,9 @@ struct IncarnationClaims {
 /// The claims on one child, and the incarnation to which this voter has promised the lease.
 #[derive(Clone, Debug, Default)]
 struct KeyState {
-    /// The highest ballot of any claim to which this voter has promised the lease. `promised` is
-    /// the incarnation that made that claim.
-    ballot: u64,
+    /// The highest fencing token of any claim to which this voter has promised the lease.
+    /// `promised` is the incarnation that made that claim.
+    fencing_token: u64,
     promised: Option<MemberId>,
     /// The incarnation to which this voter has promised the lease on the key. The promise expires
     /// at that incarnation's [`IncarnationClaims::until`].
@@ -93,10 +93,10 @@ impl Voter {
         let key_state = self.key_states.get_or_default(key);
         self.idle.remove(&key);
         let before = key_state.claims.insert(session.clone(), claim);
-        let ballot = |claim: Option<ClaimSummary>| claim.map(|claim| claim.ballot);
-        let is_same = before.is_some_and(|before| ballot(before) == ballot(claim));
+        let fencing_token = |claim: Option<ClaimSummary>| claim.map(|claim| claim.fencing_token);
+        let is_same = before.is_some_and(|before| fencing_token(before) == fencing_token(claim));
         // Never remove a key from `open` here. Granting it is left to `promise`, which checks and
-        // records the ballot.
+        // records the fencing token.
         if !is_same {
             own.open.insert(key);
         }
@@ -115,7 +115,7 @@ impl Voter {
             key_state.holder = None;
         }
         if key_state.claims.is_empty() && key_state.promised.is_none() {
-            // The voter has never granted a lease on `key`, so it has no ballot to remember.
+            // The voter has never granted a lease on `key`, so it has no fencing token to remember.
             self.key_states.remove(key);
             self.idle.remove(key);
         } else if key_state.claims.is_empty() {
@@ -205,35 +205,36 @@ impl Voter {
         let claim = key_state.claims[session];
         let refusal = |key_state: &KeyState, remaining| {
             let (scope, child) = key;
-            let ballot = key_state.ballot;
-            Some(UngrantedClaim { scope, child, remaining_ms: millis(remaining), ballot })
+            let fencing_token = key_state.fencing_token;
+            Some(UngrantedClaim { scope, child, remaining_ms: millis(remaining), fencing_token })
         };
         let holder = key_state.holder.clone().filter(|holder| holder != session);
-        // An unexpired promise beats any ballot, because its holder may still run the child. This
-        // check is what keeps two leases from overlapping.
+        // An unexpired promise beats any fencing token, because its holder may still run the child.
+        // This check is what keeps two leases from overlapping.
         if let Some(holder) = &holder {
             let until = self.incarnations.get(holder).map_or(Time::ZERO, |other| other.until);
             if now < until {
                 return refusal(key_state, until.since(now));
             }
         }
-        // A claim that this release cannot decode has no ballot to compare.
-        let Some(ClaimSummary { ballot, has_run, .. }) = claim else {
+        // A claim that this release cannot decode has no fencing token to compare.
+        let Some(ClaimSummary { fencing_token, has_run, .. }) = claim else {
             return refusal(key_state, Duration::ZERO);
         };
-        // A ballot is the fencing token of its lease, so two incarnations must not share one.
+        // Two incarnations must not share a fencing token.
         let is_other = key_state.promised.as_ref() != Some(session);
-        let is_outbid = ballot < key_state.ballot || ballot == key_state.ballot && is_other;
+        let is_outbid = fencing_token < key_state.fencing_token
+            || fencing_token == key_state.fencing_token && is_other;
         // If the process of `session` is running, it already holds the lease. Accept its claim even
-        // if a competing claim has a higher ballot. Leases never overlap, so a majority of the
-        // voters cannot have granted the competing claim.
+        // if a competing claim has a higher fencing token. Leases never overlap, so a majority of
+        // the voters cannot have granted the competing claim.
         if is_outbid && !has_run {
             return refusal(key_state, Duration::ZERO);
         }
-        // A running claim can be accepted with a lower ballot, which must not lower the highest
-        // one.
-        if key_state.ballot <= ballot {
-            key_state.ballot = ballot;
+        // A running claim can be accepted with a lower fencing token, which must not lower the
+        // highest one.
+        if key_state.fencing_token <= fencing_token {
+            key_state.fencing_token = fencing_token;
             key_state.promised = Some(session.clone());
         }
         key_state.holder = Some(session.clone());

@@ -461,9 +461,9 @@ impl Node {
             LeaseOutput::LeaseExpired { number } => {
                 self.with_runs(|runs, context| runs.handle_lease_expired(context, number));
             }
-            LeaseOutput::Ungranted { number, ballot, is_outbid } => {
+            LeaseOutput::Ungranted { number, fencing_token, is_outbid } => {
                 self.with_supervisor(|own, context| {
-                    own.handle_refused(context, number, ballot, is_outbid);
+                    own.handle_refused(context, number, fencing_token, is_outbid);
                 });
             }
             LeaseOutput::SendRequest { to, message } => self.send_to_voter(&to, message),

@@ -39,28 +39,28 @@ pub(super) enum Response {
 }
 
 /// Summarizes the claim in a journal entry, if the claim requests or holds a lease. Returns `None`
-/// if the entry has no ballot number or cannot be decoded.
+/// if the entry has no fencing token or cannot be decoded.
 fn leased_claim(value: &Blob) -> Option<ClaimSummary> {
     let claim = ClaimEntry::decode(value)?;
     let number = claim.rank_inputs.number;
-    let ballot = claim.rank_inputs.ballot?;
-    Some(ClaimSummary { number, ballot, has_run: claim.running })
+    let fencing_token = claim.rank_inputs.fencing_token?;
+    Some(ClaimSummary { number, fencing_token, has_run: claim.running })
 }
 
 /// Returns the child that the entry `key` claims, unless the claim certainly needs no lease.
 /// `value` is `None` for a claim that is gone.
 ///
-/// The claim's ballot is checked as well as the configuration, because a voter from an older
+/// The claim's fencing token is checked as well as the configuration, because a voter from an older
 /// release may not know the supervisor. A voter's reply implicitly grants every claim that it does
 /// not refuse, so the voter must not overlook any claim.
 fn lease_key(cluster: &Cluster<'_>, key: &Key, value: Option<&Blob>) -> Option<ChildKey> {
     let Key::Claim(scope, child) = *key else { return None };
     cluster.config.voters.as_ref()?;
-    let may_have_ballot = || {
+    let may_have_fencing_token = || {
         let claim = value.and_then(|value| ClaimEntry::decode(value));
-        claim.is_none_or(|claim| claim.rank_inputs.ballot.is_some())
+        claim.is_none_or(|claim| claim.rank_inputs.fencing_token.is_some())
     };
-    (cluster.config.is_exclusive(scope) || may_have_ballot()).then_some((scope, child))
+    (cluster.config.is_exclusive(scope) || may_have_fencing_token()).then_some((scope, child))
 }
 
 /// Leases.
@@ -227,8 +227,8 @@ impl Leasing {
         if let Some(voter) = voter {
             voter.handle_claimed(member_id, lease_key, claim);
         }
-        if let Some(ClaimSummary { number, ballot, .. }) = claim.filter(|_| is_ours) {
-            holder.handle_claimed(cluster.now, lease_key, number, version, ballot);
+        if let Some(ClaimSummary { number, fencing_token, .. }) = claim.filter(|_| is_ours) {
+            holder.handle_claimed(cluster.now, lease_key, number, version, fencing_token);
         }
     }
 

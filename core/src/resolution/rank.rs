@@ -25,10 +25,11 @@ pub struct Origin {
 /// compete for the same two names, and each process could lose one name. Both processes would then
 /// stop.
 ///
-/// The default order compares `origin`, `takeovers`, `ballot`, `moves`, `stamp` and `process`, in
-/// this order. For `ballot` and `moves`, the higher value wins. For the other fields, the lower
-/// value wins. A custom [`Rule`](crate::resolution::Rule) sees only `origin`, `takeovers` and
-/// `precedence`. If the custom rule treats two processes as equal, the default order decides.
+/// The default order compares `origin`, `takeovers`, `fencing_token`, `moves`, `stamp` and
+/// `process`, in this order. For `fencing_token` and `moves`, the higher value wins. For the other
+/// fields, the lower value wins. A custom [`Rule`](crate::resolution::Rule) sees only `origin`,
+/// `takeovers` and `precedence`. If the custom rule treats two processes as equal, the default
+/// order decides.
 ///
 /// After a planned move of a child, the new process wins against the old process under every rule.
 /// A takeover differs: a node restarts the child because the old process's node seems down. If the
@@ -41,10 +42,10 @@ pub struct Rank {
     /// How often the child has failed over from a node that was considered down. Always 0 for a
     /// child that needs a lease.
     pub takeovers: u32,
-    /// The ballot number of the lease under which the process runs
-    /// ([`Mode::Exclusive`](crate::Mode::Exclusive)). Later leases have higher ballots. `None` if
-    /// the process needs no lease.
-    pub ballot: Option<u64>,
+    /// The fencing token of the lease under which the process runs
+    /// ([`Mode::Exclusive`](crate::Mode::Exclusive)). Later leases have higher fencing tokens.
+    /// `None` if the process needs no lease.
+    pub fencing_token: Option<u64>,
     /// The number of planned moves of the child since its last failover. The number is always 0 if
     /// the process needs a lease.
     pub moves: u64,
@@ -64,7 +65,7 @@ impl Rank {
         let id = u128::from(process.member_id.key().0) << 64 | u128::from(process.number);
         let origin = Origin { stamp, id: ChildId::from_bytes(id.to_be_bytes()) };
         let precedence = Precedence::default();
-        Self { origin, takeovers: 0, ballot: None, moves: 0, stamp, process, precedence }
+        Self { origin, takeovers: 0, fencing_token: None, moves: 0, stamp, process, precedence }
     }
 
     /// Returns the part of the rank that a custom conflict rule sees.
@@ -82,7 +83,7 @@ impl AsRef<Self> for Rank {
 impl Ord for Rank {
     fn cmp(&self, other: &Self) -> Ordering {
         let key = |rank: &Self| {
-            let latest = Reverse((rank.ballot, rank.moves));
+            let latest = Reverse((rank.fencing_token, rank.moves));
             (rank.origin, rank.takeovers, latest, rank.stamp)
         };
         key(self).cmp(&key(other)).then_with(|| self.process.cmp(&other.process))
@@ -106,7 +107,7 @@ mod tests {
         Rank {
             origin: Origin { stamp: at(origin), id: ChildId::from_bytes([0; 16]) },
             takeovers,
-            ballot: None,
+            fencing_token: None,
             moves,
             stamp: at(stamp),
             process: ProcessId { member_id: member(node, 1), number: 1 },

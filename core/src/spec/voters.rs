@@ -13,7 +13,7 @@ use crate::types::{IdError, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The exclusive upper limit for the epochs (version numbers) of voter sets and for the round
-/// numbers of ballots. The limit ensures that incrementing these numbers never overflows.
+/// numbers of fencing tokens. The limit ensures that incrementing these numbers never overflows.
 pub(crate) const EPOCHS_MAX: u64 = 1 << 62;
 
 const MILLION: u32 = 1_000_000;

@@ -46,7 +46,7 @@ impl ChildClaim {
     }
 
     fn runs_under_lease(&self) -> bool {
-        self.entry.running && self.entry.rank_inputs.ballot.is_some()
+        self.entry.running && self.entry.rank_inputs.fencing_token.is_some()
     }
 
     /// Returns the record that this node keeps after the claim is deleted. `released` is the reason
@@ -62,7 +62,7 @@ impl ChildClaim {
             takeovers,
             moves,
             claimed_at: self.entry.rank_inputs.stamp.wall(),
-            ballot: self.entry.rank_inputs.ballot,
+            fencing_token: self.entry.rank_inputs.fencing_token,
             crashes: self.entry.crashes,
             released,
             has_rival: released == DeletionReason::LostConflict,
@@ -118,7 +118,7 @@ pub(crate) struct DeletedClaim {
     pub(crate) takeovers: u32,
     pub(crate) moves: u64,
     claimed_at: WallTime,
-    ballot: Option<u64>,
+    fencing_token: Option<u64>,
     crashes: u32,
     pub(crate) released: DeletionReason,
     /// Whether an earlier claim has outlived this one, as after a network partition.
@@ -153,9 +153,9 @@ pub(crate) struct Child {
     pub(crate) assigned: ThinList<Assigned>,
     pub(crate) handovers: ThinList<Handover>,
     pub(crate) deleted_claim: Option<Box<DeletedClaim>>,
-    /// The highest ballot of all claims on the child so far, or 0 if the child needs no lease. A
-    /// ballot is a number that orders the lease requests for a child, as in Paxos.
-    pub(crate) ballot: u64,
+    /// The highest fencing token of all claims on the child so far, or 0 if the child needs no
+    /// lease. These tokens order the lease requests for a child.
+    pub(crate) fencing_token: u64,
     /// The child's most recent moves between nodes, as seen by this node, oldest first.
     pub(crate) history: ThinList<ChildMove>,
     /// The members that are up, and on which a generation has exceeded its restart budget, by id.
@@ -388,8 +388,9 @@ impl Child {
         };
         // While this node was cut off, another one can have run the child, and now moves it back.
         // That claim is deleted before this node sees it, so only its state tells of the move.
-        // Ballots order the processes of an exclusive child, however wrong the clocks are.
-        let has_run_since = || self.open_handovers().any(|it| last.ballot < it.entry.ballot);
+        // Fencing tokens order the processes of an exclusive child, however wrong the clocks are.
+        let has_run_since =
+            || self.open_handovers().any(|it| last.fencing_token < it.entry.fencing_token);
         let is_lost = last.released == DeletionReason::NodeLost
             || last.released == DeletionReason::LeaseExpired && !has_run_since();
         if is_lost || self.has_lost_state() {
@@ -638,7 +639,8 @@ impl Child {
     ) {
         let (place, before) = self.claims.take(|claim| claim.member_id == *member_id).unzip();
         if let Some(entry) = entry {
-            self.ballot = self.ballot.max(entry.rank_inputs.ballot.unwrap_or(0));
+            self.fencing_token =
+                self.fencing_token.max(entry.rank_inputs.fencing_token.unwrap_or(0));
             match before {
                 None => self.record_move(member_id, &entry),
                 // A journal keeps only the last write of a key, so a request for the next lease can
@@ -739,7 +741,7 @@ impl Child {
             takeovers: 0,
             moves: 0,
             claimed_at: lost.entry.stamp.wall(),
-            ballot: lost.entry.ballot,
+            fencing_token: lost.entry.fencing_token,
             crashes: 0,
             released: DeletionReason::Moved,
             has_rival: false,

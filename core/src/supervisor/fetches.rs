@@ -35,9 +35,9 @@ impl Fetches {
         let open = child
             .open_handovers()
             .filter(|handover| !instance.claim.includes.contains(&handover.id()));
-        let Some(latest) = open
-            .max_by_key(|handover| (handover.entry.ballot, handover.entry.stamp, handover.id()))
-        else {
+        let Some(latest) = open.max_by_key(|handover| {
+            (handover.entry.fencing_token, handover.entry.stamp, handover.id())
+        }) else {
             return false;
         };
         self.fetch(context, instance.key, latest);

@@ -29,8 +29,8 @@ struct KeptState {
     bytes: Blob,
     generation: Generation,
     since: Time,
-    /// The ballot of the lease that the child held when it produced the state.
-    ballot: Option<u64>,
+    /// The fencing token of the lease that the child held when it produced the state.
+    fencing_token: Option<u64>,
     /// The member that last received a chunk of this state, and the version of its journal when it
     /// requested that chunk.
     target: Option<(MemberId, Version)>,
@@ -45,7 +45,7 @@ impl KeptState {
         let mut running = child.active_claims().filter(|claim| claim.entry.running);
         if let Some(reason) = context.children.loss_by_end(&key, self.generation) {
             Some(reason)
-        } else if running.any(|claim| self.ballot < claim.entry.rank_inputs.ballot) {
+        } else if running.any(|claim| self.fencing_token < claim.entry.rank_inputs.fencing_token) {
             Some(StateLoss::LaterLease)
         } else if !context.is_leaving {
             None
@@ -74,7 +74,7 @@ impl KeptStates {
         bytes: Blob,
     ) {
         let key = instance.key;
-        let ballot = instance.claim.rank_inputs.ballot;
+        let fencing_token = instance.claim.rank_inputs.fencing_token;
         let generation = instance.claim.generation();
         if let Some(reason) = context.children.loss_by_end(&key, generation) {
             return self.report_loss(context, key, number, reason);
@@ -90,7 +90,7 @@ impl KeptStates {
         let length = bytes.len() as u64;
         let taken_over = None;
         let entry =
-            HandoverEntry { generation, stamp, ballot, bytes: length, includes, taken_over };
+            HandoverEntry { generation, stamp, fencing_token, bytes: length, includes, taken_over };
         self.offer(context, (key, number), &entry, bytes);
     }
 
@@ -102,12 +102,12 @@ impl KeptStates {
         bytes: Blob,
     ) {
         context.effects.push_back(Effect::put(&Key::Handover(key.0, key.1, number), entry));
-        let HandoverEntry { generation, ballot, .. } = *entry;
+        let HandoverEntry { generation, fencing_token, .. } = *entry;
         let state = KeptState {
             bytes,
             generation,
             since: context.now,
-            ballot,
+            fencing_token,
             target: None,
             chunks_sent: 0,
         };

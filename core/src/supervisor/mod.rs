@@ -271,7 +271,7 @@ impl Supervisor {
             // regardless of the hash ring. The ring may prefer another node.
             self.moves.restart_wait(context.now);
         }
-        self.runs.claim(context, key, self.placer.contention().refused_ballot(key));
+        self.runs.claim(context, key, self.placer.contention().refused_fencing_token(key));
     }
 
     pub(crate) fn may_move(&self, config: &Config) -> bool {
@@ -390,12 +390,13 @@ impl Supervisor {
     }
 
     /// Withdraws the lease request of the process `number`, because no majority of the voters
-    /// granted it. This node can request the lease again after a back-off, with a higher `ballot`.
+    /// granted it. This node can request the lease again after a back-off, with a higher
+    /// `fencing_token`.
     pub(crate) fn handle_refused(
         &mut self,
         context: &mut Context<'_>,
         number: u64,
-        ballot: u64,
+        fencing_token: u64,
         is_outbid: bool,
     ) {
         let Some(instance) = self.runs.instances().get(number) else { return };
@@ -403,16 +404,16 @@ impl Supervisor {
             return;
         }
         let contention = self.placer.contention_mut();
-        // The requests of a node that was cut off can leave a high ballot with the voters. That
-        // must not turn a restart into a failover, which would reset the restart budget and drop
-        // a kept state. Only the first refusal is retried like this, so rivals still back off.
+        // The requests of a node that was cut off can leave a high fencing token with the voters.
+        // That must not turn a restart into a failover, which would reset the restart budget and
+        // drop a kept state. Only the first refusal is retried like this, so rivals still back off.
         let keeps_claim = is_outbid
             && instance.has_run_here()
-            && instance.claim.rank_inputs.ballot != Some(u64::MAX)
-            && contention.refused_ballot(instance.key) == 0;
-        contention.back_off(context, instance.key, ballot.max(1), is_outbid);
+            && instance.claim.rank_inputs.fencing_token != Some(u64::MAX)
+            && contention.refused_fencing_token(instance.key) == 0;
+        contention.back_off(context, instance.key, fencing_token.max(1), is_outbid);
         if keeps_claim {
-            self.runs.raise_ballot(context, number, ballot);
+            self.runs.raise_fencing_token(context, number, fencing_token);
         } else {
             self.runs.withdraw_request(context, number);
         }

@@ -121,8 +121,14 @@ impl Scene {
         let generation = Generation::default();
         let stamp = Stamp::from_u64(node as u64);
         let includes = <_>::default();
-        let entry =
-            HandoverEntry { generation, stamp, ballot: None, bytes: 1, includes, taken_over: None };
+        let entry = HandoverEntry {
+            generation,
+            stamp,
+            fencing_token: None,
+            bytes: 1,
+            includes,
+            taken_over: None,
+        };
         self.children.change(key(1), |child| {
             child.set_handover((&member(node, 1), 1), Some(entry), is_up, DeletionReason::Ended)
         });
@@ -159,14 +165,14 @@ fn first_chunk() -> ChunkId {
 /// The node sees neither the claim of the member that ran the child meanwhile, nor its deletion.
 #[test]
 fn state_that_is_offered_after_an_expired_lease_makes_the_next_start_a_move() {
-    for (ballot, reason) in [(1, StartReason::FailedOver), (3, StartReason::Moved)] {
+    for (fencing_token, reason) in [(1, StartReason::FailedOver), (3, StartReason::Moved)] {
         let mut scene = Scene::new();
         let mut claim = scene.instance().claim;
-        claim.rank_inputs.ballot = Some(2);
+        claim.rank_inputs.fencing_token = Some(2);
         let offer = HandoverEntry {
             generation: claim.generation(),
             stamp: claim.rank_inputs.stamp,
-            ballot: Some(ballot),
+            fencing_token: Some(fencing_token),
             bytes: 1,
             includes: <_>::default(),
             taken_over: None,
@@ -538,7 +544,7 @@ fn later_request_does_not_hide_that_a_lease_has_ended() {
     for is_request_seen in [false, true] {
         let mut scene = Scene::new();
         let mut claim = scene.instance().claim;
-        claim.rank_inputs.ballot = Some(1);
+        claim.rank_inputs.fencing_token = Some(1);
         scene.claim_elsewhere(key(1), claim.clone(), true);
         if is_request_seen {
             scene.claim_elsewhere(key(1), ClaimEntry { running: false, ..claim }, true);

@@ -356,22 +356,37 @@ pub(crate) struct RankInputs {
     /// the method `rank` uses the id and `stamp` of the process instead.
     pub(crate) origin: Option<Origin>,
     pub(crate) takeovers: u32,
-    pub(crate) ballot: Option<u64>,
+    pub(crate) fencing_token: Option<u64>,
     pub(crate) moves: u64,
     pub(crate) precedence: Precedence,
 }
 
 impl RankInputs {
     pub(crate) fn unsupervised(number: u64, stamp: Stamp, precedence: Precedence) -> Self {
-        Self { number, stamp, origin: None, takeovers: 0, ballot: None, moves: 0, precedence }
+        Self {
+            number,
+            stamp,
+            origin: None,
+            takeovers: 0,
+            fencing_token: None,
+            moves: 0,
+            precedence,
+        }
     }
 
     pub(crate) fn rank(&self, member_id: &MemberId) -> Rank {
-        let &Self { number, stamp, takeovers, ballot, moves, .. } = self;
+        let &Self { number, stamp, takeovers, fencing_token, moves, .. } = self;
         let process = ProcessId { member_id: member_id.clone(), number };
         let plain = Rank::new(process, stamp);
         let origin = self.origin.unwrap_or(plain.origin);
-        Rank { origin, takeovers, ballot, moves, precedence: self.precedence.clone(), ..plain }
+        Rank {
+            origin,
+            takeovers,
+            fencing_token,
+            moves,
+            precedence: self.precedence.clone(),
+            ..plain
+        }
     }
 }
 
@@ -468,8 +483,8 @@ pub(crate) struct HandoverEntry {
     pub(crate) generation: Generation,
     /// The time at which the child's process stopped, so that the child could move.
     pub(crate) stamp: Stamp,
-    /// The ballot (fencing token) of the lease that the child's process held before the move.
-    pub(crate) ballot: Option<u64>,
+    /// The fencing token of the lease that the child's process held before the move.
+    pub(crate) fencing_token: Option<u64>,
     /// The length of the child's state in bytes.
     pub(crate) bytes: u64,
     /// The ids of earlier handovers (state transfers) that the child's process received before this

@@ -159,12 +159,11 @@ pub struct UngrantedClaim {
     /// name.
     pub child: ChildId,
     /// How long the voter still reserves the lease for another incarnation, in milliseconds. The
-    /// value is 0 if the voter refused the claim as undecodable, or for too low a ballot (fencing
-    /// token).
+    /// value is 0 if the voter refused the claim as undecodable, or for too low a fencing token.
     pub remaining_ms: u64,
-    /// The highest ballot (fencing token) for which the voter has granted a lease on this child or
+    /// The highest fencing token for which the voter has granted a lease on this child or
     /// name.
-    pub ballot: u64,
+    pub fencing_token: u64,
 }
 
 /// The answer to a join request. The joining node needs the answer to choose its incarnation.

@@ -130,7 +130,7 @@ fn messages(protocol: u16) -> Vec<Message> {
             part: 0,
             parts: 1,
             have: 3,
-            refused: vec![UngrantedClaim { scope, child, remaining_ms: 4, ballot: 300 }],
+            refused: vec![UngrantedClaim { scope, child, remaining_ms: 4, fencing_token: 300 }],
             abstains_ms: 0,
         }),
         Message::VoterSet(voter_set),

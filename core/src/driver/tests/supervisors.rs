@@ -160,7 +160,7 @@ const LEASES: &[Row] = &[
         let key = Key::Claim(locks, child);
         let mut claim = ClaimEntry::decode(c.copy(&c.a).get(&key.encode()).unwrap()).unwrap();
         claim.running = false;
-        claim.rank_inputs.ballot = Some(u64::MAX);
+        claim.rank_inputs.fencing_token = Some(u64::MAX);
         c.write(&key, claim.encode());
         c.journal.delete(&key.encode(), 0);
         c.push();
@@ -204,7 +204,8 @@ fn voter_grants_no_new_lease_for_a_generation_that_has_ended() {
         assert!(matches!(reply, Reply::Terminate(Ok(_))), "{reply:?}");
 
         claim.running = is_running;
-        claim.rank_inputs.ballot = claim.rank_inputs.ballot.map(|ballot| ballot + 1);
+        claim.rank_inputs.fencing_token =
+            claim.rank_inputs.fencing_token.map(|fencing_token| fencing_token + 1);
         if is_new_generation {
             claim.creator.0 ^= 1;
         }

@@ -30,7 +30,7 @@ fn handover(includes: u64) -> HandoverEntry {
     let includes = Vec::from_iter((0..includes).map(|number| (MemberKey(1), number))).into();
     let generation = Generation::default();
     let stamp = Stamp::default();
-    HandoverEntry { generation, stamp, ballot: None, bytes: 1, includes, taken_over: None }
+    HandoverEntry { generation, stamp, fencing_token: None, bytes: 1, includes, taken_over: None }
 }
 
 fn invented(count: u64) -> impl Iterator<Item = NodeId> {

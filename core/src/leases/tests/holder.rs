@@ -33,9 +33,9 @@ fn grant(attempt: u64) -> LeaseReply {
     }
 }
 
-fn refusal(attempt: u64, remaining_ms: u64, ballot: u64) -> LeaseReply {
+fn refusal(attempt: u64, remaining_ms: u64, fencing_token: u64) -> LeaseReply {
     let (scope, child) = key(1);
-    let refused = Vec::from([UngrantedClaim { scope, child, remaining_ms, ballot }]);
+    let refused = Vec::from([UngrantedClaim { scope, child, remaining_ms, fencing_token }]);
     LeaseReply { refused, ..grant(attempt) }
 }
 
@@ -200,13 +200,13 @@ fn renewal_excludes_refused_and_expired_leases() {
 
 #[test]
 fn new_claim_inherits_neither_the_lease_nor_the_grants_of_the_old_one() {
-    for (is_withdrawn, ballot) in [(true, 7), (false, 8)] {
+    for (is_withdrawn, fencing_token) in [(true, 7), (false, 8)] {
         let mut holder = holding();
         holder.handle_timeout(at(1_000), VERSION);
         if is_withdrawn {
             holder.handle_withdrawn(&key(1));
         }
-        holder.handle_claimed(at(1_000), key(1), 2, VERSION + 1, ballot);
+        holder.handle_claimed(at(1_000), key(1), 2, VERSION + 1, fencing_token);
         assert_eq!(answer(&mut holder, 1_000, &[0, 1], &grant(2)), []);
         assert_eq!(holder.held_until(&key(1)), None);
     }
@@ -233,16 +233,16 @@ fn grants_of_two_voter_sets_do_not_add_up() {
 fn claim_that_one_voter_outbids_does_not_wait_for_a_voter_that_is_down() {
     let mut holder = claiming(3);
     answer(&mut holder, 0, &[0], &grant(1));
-    let outbid = LeaseOutput::Ungranted { number: 1, ballot: 20, is_outbid: true };
+    let outbid = LeaseOutput::Ungranted { number: 1, fencing_token: 20, is_outbid: true };
     assert_eq!(answer(&mut holder, 0, &[1], &refusal(1, 0, 20)), [outbid]);
 }
 
 #[test]
-fn outbid_claim_reports_the_highest_ballot_and_stays_abandoned() {
+fn outbid_claim_reports_the_highest_fencing_token_and_stays_abandoned() {
     let mut holder = claiming(3);
     holder.handle_timeout(at(200), VERSION);
     answer(&mut holder, 200, &[0], &refusal(1, 0, 20));
-    let outbid = LeaseOutput::Ungranted { number: 1, ballot: 20, is_outbid: true };
+    let outbid = LeaseOutput::Ungranted { number: 1, fencing_token: 20, is_outbid: true };
     assert_eq!(answer(&mut holder, 200, &[1], &refusal(1, 0, 9)), [outbid]);
     assert_eq!(answer(&mut holder, 200, &[0, 1], &grant(2)), []);
 }

@@ -28,7 +28,7 @@ impl Claimant {
         let number = claim.number;
         self.claims.insert(number, claim);
         self.journal.push((number, Some(claim)));
-        self.holder.handle_claimed(now, key(number), number, self.head(), claim.ballot);
+        self.holder.handle_claimed(now, key(number), number, self.head(), claim.fencing_token);
     }
 
     fn withdraw(&mut self, number: u64) {
@@ -99,7 +99,7 @@ impl Model {
         let number = self.random.below(KEYS);
         match self.below(1_000) {
             0..100 if !self.claimants[index].claims.contains_key(&number) => {
-                let claim = ClaimSummary { number, ballot: self.true_ms, has_run: false };
+                let claim = ClaimSummary { number, fencing_token: self.true_ms, has_run: false };
                 self.claimants[index].write(now, claim);
             }
             100..110 => self.claimants[index].withdraw(number),

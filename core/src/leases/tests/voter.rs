@@ -1,4 +1,4 @@
-//! A voter promises a key to one incarnation at a time, and to ever higher ballots.
+//! A voter promises a key to one incarnation at a time, and to ever higher fencing tokens.
 
 use super::*;
 
@@ -19,7 +19,7 @@ impl Fixture {
         Self { voter: Voter::new(&voters(3), at(700)), now: at(700) + promise(), attempt: 0 }
     }
 
-    /// Returns a voter that has promised `key(1)` to claimant 1, with ballot 10.
+    /// Returns a voter that has promised `key(1)` to claimant 1, with fencing token 10.
     fn promised() -> Self {
         let mut fixture = Self::new();
         fixture.claim(1, 10);
@@ -27,13 +27,13 @@ impl Fixture {
         fixture
     }
 
-    fn claim(&mut self, claimant: u64, ballot: u64) {
-        let claim = ClaimSummary { number: 1, ballot, has_run: false };
+    fn claim(&mut self, claimant: u64, fencing_token: u64) {
+        let claim = ClaimSummary { number: 1, fencing_token, has_run: false };
         self.voter.handle_claimed(&member(0, claimant), key(1), Some(claim));
     }
 
-    fn claim_as_running(&mut self, claimant: u64, ballot: u64) {
-        let claim = ClaimSummary { number: 1, ballot, has_run: true };
+    fn claim_as_running(&mut self, claimant: u64, fencing_token: u64) {
+        let claim = ClaimSummary { number: 1, fencing_token, has_run: true };
         self.voter.handle_claimed(&member(0, claimant), key(1), Some(claim));
     }
 
@@ -128,19 +128,19 @@ fn stopped_incarnation_gets_nothing() {
 }
 
 #[test]
-fn next_holder_needs_a_higher_ballot() {
-    for (claimant, ballot, is_granted) in
+fn next_holder_needs_a_higher_fencing_token() {
+    for (claimant, fencing_token, is_granted) in
         [(2, 9, false), (2, 10, false), (2, 11, true), (1, 9, false), (1, 10, true)]
     {
         let mut fixture = Fixture::promised();
         fixture.release(1);
-        fixture.claim(claimant, ballot);
-        assert_eq!(fixture.grants(claimant), is_granted, "{claimant} with {ballot}");
+        fixture.claim(claimant, fencing_token);
+        assert_eq!(fixture.grants(claimant), is_granted, "{claimant} with {fencing_token}");
     }
 }
 
 #[test]
-fn running_process_gets_a_promise_without_lowering_the_ballot() {
+fn running_process_gets_a_promise_without_lowering_the_fencing_token() {
     let mut fixture = Fixture::promised();
     fixture.release(1);
     fixture.claim_as_running(2, 5);
@@ -149,13 +149,13 @@ fn running_process_gets_a_promise_without_lowering_the_ballot() {
     assert!(!fixture.grants(3));
     fixture.release(2);
     fixture.claim(2, 10);
-    assert_eq!(fixture.request(2)[0].refused[0].ballot, 10);
+    assert_eq!(fixture.request(2)[0].refused[0].fencing_token, 10);
 }
 
 /// A delta can replace a claim without showing the deletion in between. If the voter overlooked
-/// the new ballot, the next holder could get a lower fencing token.
+/// the new fencing token, the next holder could get a lower fencing token.
 #[test]
-fn new_ballot_of_the_holder_is_recorded_even_if_the_claim_is_rewritten() {
+fn new_fencing_token_of_the_holder_is_recorded_even_if_the_claim_is_rewritten() {
     for writes in 1..=2 {
         let mut fixture = Fixture::promised();
         (0..writes).for_each(|_| fixture.claim(1, 30));
@@ -174,7 +174,7 @@ fn unreadable_claim_is_refused() {
 }
 
 #[test]
-fn ballot_is_forgotten_only_ten_minutes_after_the_child_has_ended() {
+fn fencing_token_is_forgotten_only_ten_minutes_after_the_child_has_ended() {
     for (seconds, is_active, is_forgotten) in
         [(599, false, false), (600, true, false), (600, false, true)]
     {
@@ -190,7 +190,7 @@ fn ballot_is_forgotten_only_ten_minutes_after_the_child_has_ended() {
 }
 
 #[test]
-fn cleanup_keeps_a_promise_that_outlasts_the_retention_of_ballots() {
+fn cleanup_keeps_a_promise_that_outlasts_the_retention_of_fencing_tokens() {
     let voters = Voters { lease: Duration::from_secs(3_600), ..voters(3) };
     let now = at(0) + voters.promise();
     let mut fixture = Fixture { voter: Voter::new(&voters, at(0)), now, attempt: 0 };

@@ -112,10 +112,10 @@ fn claim_key() -> Key {
     Key::Claim(scope(), CHILD)
 }
 
-fn claim(ballot: u64) -> Blob {
+fn claim(fencing_token: u64) -> Blob {
     let plain = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
     let entry = ClaimEntry {
-        rank_inputs: RankInputs { ballot: Some(ballot), ..plain },
+        rank_inputs: RankInputs { fencing_token: Some(fencing_token), ..plain },
         epoch: 0,
         running: false,
         has_exited: false,
@@ -171,7 +171,7 @@ fn waits_after_a_restart_last_a_whole_promise_from_the_start() {
 }
 
 #[test]
-fn released_key_passes_only_to_a_readable_claim_with_a_higher_ballot() {
+fn released_key_passes_only_to_a_readable_claim_with_a_higher_fencing_token() {
     let mut fixture = Fixture::new(&[0]);
     for (peer, value) in [(1, claim(10)), (2, claim(9)), (3, "unreadable".into()), (4, claim(11))] {
         fixture.claim(peer, value);

@@ -141,7 +141,7 @@ fn ranks(generator: &mut Generator, precedences: Vec<Precedence>) -> Vec<Rank> {
             takeovers: takeovers[index] as u32,
             precedence,
             // A custom rule cannot see the remaining fields, which only break ties.
-            ballot: generator.pick(&[None, None, Some(1), Some(2)]),
+            fencing_token: generator.pick(&[None, None, Some(1), Some(2)]),
             moves: generator.pick(&[0, 1, 2]),
             stamp: stamp(generator.pick(&[0, 1, 2]), 0),
             process: ProcessId { member_id, number: (index + 1) as u64 },

@@ -131,7 +131,7 @@ impl Shrinker {
 
     fn no_tie_breakers(&self) -> Vec<Vec<Rank>> {
         Vec::from([self.edit_all(|rank| {
-            rank.ballot = None;
+            rank.fencing_token = None;
             rank.moves = 0;
             rank.stamp = Stamp::default();
         })])

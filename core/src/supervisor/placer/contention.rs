@@ -34,8 +34,8 @@ use crate::types::{Backoff, ChildId, ChildKey, Map, NodeId, Scope, Set, Time};
 /// delay between two turns.
 const STEP: Duration = Duration::from_millis(100);
 
-/// The first back-off (without jitter) for a claim that voters refused only for its low ballot.
-/// Other back-offs start at the interval at which leases are renewed.
+/// The first back-off (without jitter) for a claim that voters refused only for its low fencing
+/// token. Other back-offs start at the interval at which leases are renewed.
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 
 /// Whether this node should claim a child now.
@@ -68,8 +68,8 @@ struct Retry {
     waits_since: Option<Time>,
     /// How many consecutive requests for the lease were not granted.
     refusals: u32,
-    /// The highest ballot that voters have reported for this lease.
-    ballot: u64,
+    /// The highest fencing token that voters have reported for this lease.
+    fencing_token: u64,
     /// The time at which the latest back-off ends.
     not_before: Time,
     timer: Option<Time>,
@@ -149,13 +149,13 @@ impl Contention {
     /// Starts a back-off for `key`, which doubles with each refusal. Random jitter makes competing
     /// nodes retry at different times, so that one of them can get a majority.
     ///
-    /// `ballot` is the highest ballot that voters have reported. `is_outbid` tells whether voters
-    /// refused the claim only because its ballot was too low.
+    /// `fencing_token` is the highest fencing token that voters have reported. `is_outbid` tells
+    /// whether voters refused the claim only because its fencing token was too low.
     pub(crate) fn back_off(
         &mut self,
         context: &mut Context<'_>,
         key: ChildKey,
-        ballot: u64,
+        fencing_token: u64,
         is_outbid: bool,
     ) {
         let retry = self.retries.get_or_default(key);
@@ -165,14 +165,15 @@ impl Contention {
         let end = context.now + backoff.delay(retry.refusals.saturating_add(1), context.random);
         retry.refusals = retry.refusals.saturating_add(1);
         retry.waits_since = None;
-        retry.ballot = retry.ballot.max(ballot);
+        retry.fencing_token = retry.fencing_token.max(fencing_token);
         retry.not_before = end;
         self.set_timer(key, Some(end));
     }
 
-    /// Returns the highest ballot that voters have reported in refusals of the lease on `key`.
-    pub(crate) fn refused_ballot(&self, key: ChildKey) -> u64 {
-        self.retries.get(&key).map_or(0, |retry| retry.ballot)
+    /// Returns the highest fencing token that voters have reported in refusals of the lease on
+    /// `key`.
+    pub(crate) fn refused_fencing_token(&self, key: ChildKey) -> u64 {
+        self.retries.get(&key).map_or(0, |retry| retry.fencing_token)
     }
 
     /// Removes the back-off of `key`, because the lease was granted or is no longer needed.

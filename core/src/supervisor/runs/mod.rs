@@ -80,7 +80,7 @@ impl Runs {
     }
 
     /// Claims the child `key` for this node, and starts its process. If the child needs a lease,
-    /// requests the lease first, with a ballot above `refused`.
+    /// requests the lease first, with a fencing token above `refused`.
     pub(super) fn claim(&mut self, context: &mut Context<'_>, key: ChildKey, refused: u64) {
         let (child, creation) = context.children.unclaimed_child(&key);
         let generation = creation.generation();
@@ -92,10 +92,10 @@ impl Runs {
         let origin = Some(Origin { stamp: generation.stamp(), id: key.1 });
         let stamp = context.clock.stamp();
         let precedence = spec.precedence.clone();
-        // `begin_run` replaces this ballot by a higher one.
-        let ballot = is_exclusive.then_some(refused);
+        // `begin_run` replaces this fencing token by a higher one.
+        let fencing_token = is_exclusive.then_some(refused);
         let rank_inputs =
-            RankInputs { number, stamp, origin, takeovers, ballot, moves, precedence };
+            RankInputs { number, stamp, origin, takeovers, fencing_token, moves, precedence };
         let epoch = child.epoch().saturating_add(1);
         let running = false;
         let failure = None;
@@ -178,11 +178,12 @@ impl Runs {
         instance.phase = RunPhase::Starting;
         instance.claim.has_exited = false;
         if needs_lease {
-            // Each lease request for a child needs a higher ballot than all earlier requests.
-            let known = context.children.child(&key).map_or(0, |child| child.ballot);
-            let ballot = &mut instance.claim.rank_inputs.ballot;
-            let next = known.max(ballot.unwrap_or(0)).saturating_add(1);
-            *ballot = Some(context.clock.stamp().as_u64().max(next));
+            // Each lease request for a child needs a higher fencing token than all earlier
+            // requests.
+            let known = context.children.child(&key).map_or(0, |child| child.fencing_token);
+            let fencing_token = &mut instance.claim.rank_inputs.fencing_token;
+            let next = known.max(fencing_token.unwrap_or(0)).saturating_add(1);
+            *fencing_token = Some(context.clock.stamp().as_u64().max(next));
             instance.phase = RunPhase::AwaitingLease;
         }
         self.instances.insert(number, instance);
@@ -192,11 +193,16 @@ impl Runs {
         }
     }
 
-    /// Requests the lease of the process `number` again, with a ballot above `refused`.
-    pub(super) fn raise_ballot(&mut self, context: &mut Context<'_>, number: u64, refused: u64) {
+    /// Requests the lease of the process `number` again, with a fencing token above `refused`.
+    pub(super) fn raise_fencing_token(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        refused: u64,
+    ) {
         let mut instance = self.take(context, number).expect("the process is on this node");
-        let ballot = &mut instance.claim.rank_inputs.ballot;
-        *ballot = Some(refused).max(*ballot);
+        let fencing_token = &mut instance.claim.rank_inputs.fencing_token;
+        *fencing_token = Some(refused).max(*fencing_token);
         self.begin_run(context, number, instance);
     }
 
@@ -214,7 +220,7 @@ impl Runs {
         if let Some(creation) = child.and_then(|it| it.generations.revised(&instance.spec.kind)) {
             instance.spec.args = creation.args();
         }
-        let token = rank_inputs.ballot.map(FencingToken::from_u64);
+        let token = rank_inputs.fencing_token.map(FencingToken::from_u64);
         let start = Start {
             number,
             scope: instance.key.0,

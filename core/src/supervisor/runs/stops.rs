@@ -269,7 +269,7 @@ impl Runs {
         number: u64,
     ) {
         let instance = &self.instances[number];
-        let reason = match (instance.has_run_here(), instance.claim.rank_inputs.ballot) {
+        let reason = match (instance.has_run_here(), instance.claim.rank_inputs.fencing_token) {
             (false, _) => DeletionReason::Ungranted,
             (true, None) => DeletionReason::Moved,
             (true, Some(_)) => DeletionReason::LeaseExpired,

@@ -81,7 +81,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
     let rank_inputs = RankInputs {
         origin: Some(Origin { stamp: STAMP, id: CHILD }),
         takeovers: 2,
-        ballot: Some(3),
+        fencing_token: Some(3),
         moves: 4,
         ..RankInputs::unsupervised(1, STAMP, Precedence::new("p").unwrap())
     };
@@ -99,12 +99,12 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         inherited: [STAMP].to_vec().into(),
     };
     let failure = StrategyFailure { generation: GENERATION, reason: "x".into() };
-    let ballot = Some(1);
+    let fencing_token = Some(1);
     let taken_over = Some(((MemberKey(8), 5), 2));
     let handover = HandoverEntry {
         generation: GENERATION,
         stamp: STAMP,
-        ballot,
+        fencing_token,
         bytes: 6,
         includes,
         taken_over,

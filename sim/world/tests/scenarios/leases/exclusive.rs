@@ -61,9 +61,9 @@ fn children_fail_over_after_lease_expiry() {
 }
 
 /// A voter whose clock was ahead has asked for the leases while it was cut off, so it remembers
-/// high ballots. With another voter down, each restart needs its grant.
+/// high fencing tokens. With another voter down, each restart needs its grant.
 #[test]
-fn restart_overtakes_the_ballot_of_a_failed_claim() {
+fn restart_overtakes_the_fencing_token_of_a_failed_claim() {
     for seed in all_seeds(12) {
         // The leases expire before the voter notices that it has lost its majority.
         let patient = |_, config: &mut Config| config.failure_timeout = LEASE + secs(1);
