@@ -7,7 +7,7 @@ use crate::crdt::{CausalToken, Version};
 use crate::node::cluster::Cluster;
 use crate::quorum::Mode;
 use crate::spec::{ChildOutcome, ChildSpec};
-use crate::supervisor::{Child, Creation};
+use crate::supervisor::{Child, Creation, End};
 use crate::types::{ChildKey, Generation, MemberId, ProcessId};
 use crate::wire::entry::{EndedEntry, Key};
 
@@ -147,6 +147,12 @@ impl Answers<'_> {
         // Nodes that create a child at the same time each add a generation, so the process may run
         // another one than `current`. Never give the caller a process of another kind.
         if !child.generations.get(generation).is_some_and(is_expected) {
+            return None;
+        }
+        // A retry can succeed while the end for a failed first start is on its way. The child then
+        // survives only if the node of that process learns of the end, and overrules it.
+        let is_failed = |end: &End| matches!(end.entry().outcome, ChildOutcome::StartFailed { .. });
+        if child.generations.recorded_ends(generation).any(is_failed) {
             return None;
         }
         let spec = |generation| Key::Spec(key.0, key.1, generation);
