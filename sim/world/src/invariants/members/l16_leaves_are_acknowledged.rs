@@ -145,8 +145,8 @@ impl Invariant for LeavesAreAcknowledged {
                 counts.highest_ack = counts.highest_ack.max(head);
             }
         }
-        // A node that has evicted the leaving one ignores its announcement.
-        if matches!(output, Output::Exit(ExitReason::Evicted)) {
+        // A node that has removed the leaving one ignores its announcement.
+        if matches!(output, Output::Exit(ExitReason::Evicted | ExitReason::NotListed)) {
             self.unacknowledged = None;
         }
         let Output::Reply { reply: Reply::Leave(Err(error)), .. } = output else { return Ok(()) };
