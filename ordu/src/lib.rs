@@ -432,7 +432,7 @@ pub use ordu_macros::Versioned;
 ///
 /// | hook | runs |
 /// |---|---|
-/// | `fn new(args) -> Self` | When the process receives no state. Without it, `Default` does. Pass several arguments as a tuple. |
+/// | `fn new(args) -> Self` | When the process receives no state. Without it, `Default` does. |
 /// | `#[ordu(start)] fn(&mut self)` | At [each start](Child::start), also after a move. |
 /// | `#[ordu(stop)] fn(&mut self, reason)` | When the process is [told to stop](Child::stop). |
 /// | `#[ordu(receive)] fn(&mut self, value)` | For each value that its [`Groups`] publish. |
@@ -443,6 +443,8 @@ pub use ordu_macros::Versioned;
 /// The first four can be `async` and take the context. The first two can return a `Result` with a
 /// [`StartError`]. Both sides of a merge can have started from the same state, so the hook should
 /// not count the common part twice: a union of sets is right, and a sum of counters is not.
+///
+/// If `new` has several parameters, `ensure` takes their values as a tuple.
 pub use ordu_macros::child;
 /// Makes a type an [`Entity`]. Each method in the `impl` block becomes a message. The type needs
 /// `Default`, `Serialize` and `Deserialize`.

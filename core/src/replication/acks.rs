@@ -35,7 +35,7 @@ impl Acks {
         holders.filter_map(|(_, heads)| heads.get(&journal.key())).copied().max().unwrap_or(0)
     }
 
-    /// Returns the version up to which `by` still holds `journal`, or 0 if its last digest omits it.
+    /// Returns the version up to which `by` holds `journal`, or 0 if its last digest omits it.
     pub(super) fn held(&self, journal: &MemberId, by: &MemberId) -> Version {
         let acked = self.acked(journal, by);
         let Some(listed) = self.listed.get(&by.key()) else { return acked };
