@@ -5,9 +5,11 @@ use crate::api::{
     Event, ExitReason, MemberStatus, ProcessEvent, Replicas, Reply, StartedChild, StateLoss,
 };
 use crate::placement::{Cordon, Rebalance};
+use crate::spec::Restart;
 use crate::testing::hosts::{Host, Tap};
 use crate::testing::network::Network;
 use crate::types::{Blob, Name};
+use crate::wire::entry::Key;
 use crate::wire::message::{Message, Welcome};
 
 type Cluster = Network<Host<Faults>>;
@@ -17,6 +19,8 @@ type Cluster = Network<Host<Faults>>;
 struct Faults {
     /// Whether its processes fail to return their states when they stop.
     loses_states: bool,
+    /// Whether its processes have no states to return.
+    has_no_states: bool,
     /// Whether the requests for the states that it keeps are lost.
     withholds_states: bool,
     /// Whether processes never end when they are told to stop.
@@ -30,9 +34,9 @@ impl Tap for Faults {
             return;
         }
         if let Input::Process { event: event @ ProcessEvent::Stopped { .. }, .. } = &mut input
-            && self.loses_states
+            && (self.loses_states || self.has_no_states)
         {
-            *event = ProcessEvent::Stopped { state: None, is_state_lost: true };
+            *event = ProcessEvent::Stopped { state: None, is_state_lost: self.loses_states };
         } else if let Input::Message { envelope, .. } = &input
             && matches!(envelope.message, Message::ChunkRequest(_))
             && self.withholds_states
@@ -157,6 +161,54 @@ fn names_pass_to_the_next_process_but_not_to_the_next_generation() {
         assert_eq!(cluster[1].node.supervisor.runs().instances().len(), 1);
         assert_eq!(cluster[1].node.own_names().count(), usize::from(!is_created_again));
     }
+}
+
+/// A temporary child continues only from a state, so without one a move is its end.
+#[test]
+fn temporary_child_that_cannot_move_is_reported_once() {
+    for (loses_states, loss) in [(false, StateLoss::Interrupted), (true, StateLoss::Failed)] {
+        let mut cluster = Cluster::with_one_worker(|_| ());
+        let spec = ChildSpec { restart: Restart::Temporary, ..ChildSpec::new("cart", "") };
+        cluster.submit(0, Command::Start { scope: scope(), spec });
+        cluster.add_worker(1, |_| ());
+        cluster[0].tap = Faults { loses_states, has_no_states: true, ..Faults::default() };
+        cluster.submit(0, Command::SetCordon { node: id(0), cordon: Some(Cordon::Drained) });
+        cluster.run_for(ms(5_000));
+        assert_eq!(cluster.losses(), [loss]);
+        assert_eq!(cluster[1].node.children().count(), 0);
+    }
+}
+
+#[test]
+fn move_whose_state_never_arrives_is_aborted_and_reported() {
+    let rebalance = |config: &mut Config| {
+        config.rebalance = Rebalance::Active { stable_for: ms(1_000) };
+    };
+    let mut cluster = Cluster::with_one_worker(rebalance);
+    (0..8).for_each(|_| cluster.submit(0, start_cart()));
+    cluster[0].tap.withholds_states = true;
+    cluster.add_worker(1, rebalance);
+    cluster.run_for(ms(10_000));
+    let next = cluster.log.iter().find_map(|(.., output)| {
+        let Output::Event(Event::MoveAborted { next, .. }) = output else { return None };
+        Some(next)
+    });
+    assert_eq!(next, Some(&id(0)));
+    assert_eq!(cluster.losses(), []);
+}
+
+/// The node 2 may hear from the node 1 first. It must not take the two generations for duplicates.
+#[test]
+fn new_generation_follows_the_end_that_a_member_has_missed() {
+    let (mut cluster, first) = Cluster::with_cart(|_| ());
+    cluster.add_worker(2, |_| ());
+    cluster.unplug(2);
+    cluster.submit(0, Command::Terminate { scope: scope(), child: first.child });
+    let end = Key::Ended(scope(), first.child, first.generation).encode();
+    let has_end = |node: &Node| node.replication.value(node.member_id().unwrap(), &end).is_some();
+    assert!(!has_end(&cluster[1].node));
+    cluster.submit(1, cart());
+    assert!(has_end(&cluster[1].node));
 }
 
 #[test]
