@@ -190,6 +190,8 @@ catalog! {
         MovedName = "S62",
         /// the winner of a conflict loses another one
         BeatenWinner = "S63",
+        /// a node takes a new incarnation, for which a child has given up its state
+        CarriedState = "S63",
     }
 }
 

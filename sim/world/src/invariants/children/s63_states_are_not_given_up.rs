@@ -8,10 +8,11 @@
 //!   one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
 use ordu_core::{
-    ClaimKey, Command, Event, Input, NameConflict, Output, ProcessEvent, ProcessId, StateLoss,
-    StopReason,
+    ClaimKey, Command, Event, Input, MemberId, NameConflict, Output, ProcessEvent, ProcessId,
+    StateLoss, StopReason,
 };
 
 use crate::base::coverage::Precondition;
@@ -37,6 +38,8 @@ struct NodeRecord {
     /// The process of which the current input reports.
     reporter: Option<u64>,
     has_exited: bool,
+    /// The member that the node was after the previous input.
+    member_id: Option<MemberId>,
 }
 
 impl StatesAreNotGivenUp {
@@ -99,8 +102,16 @@ impl Invariant for StatesAreNotGivenUp {
         Ok(())
     }
 
-    fn handle_step(&mut self, context: &NodeContext<'_>, _: &Input) -> CheckResult {
+    fn handle_step(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
         let node = self.nodes.of(context);
+        // A node takes its new incarnation as soon as the last of its children has stopped.
+        let before = mem::replace(&mut node.member_id, context.node.member_id().cloned());
+        let has_state = matches!(
+            input,
+            Input::Process { event: ProcessEvent::Stopped { state: Some(_), .. }, .. }
+        );
+        context.count_if(has_state && before != node.member_id, Precondition::CarriedState);
+
         let Some(number) = node.killed.take().filter(|_| !node.has_exited) else { return Ok(()) };
         Err(format!("{} goes on, but kills process {number} without its state", context.host))
     }
