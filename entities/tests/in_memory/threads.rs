@@ -144,7 +144,8 @@ async fn store_worker_that_has_yielded_does_not_wait_for_a_blocked_thread() {
         handle.spawn(pass_all(&node)).await.unwrap().unwrap();
 
         let blocked = Arc::new(AtomicUsize::new(0));
-        let (calls, blocker) = (pass_all(&node), block_soon(Arc::clone(&blocked)));
+        let calls = pass_all(&node);
+        let blocker = block_soon(Arc::clone(&blocked));
         let calls = handle.spawn(async move {
             tokio::spawn(blocker);
             calls.await

@@ -333,7 +333,8 @@ impl ShardDriver {
         if !outputs.iter().any(drops) {
             return self.carry_out_all(outputs);
         }
-        let (driver, mut outputs) = (Arc::clone(self), mem::take(outputs));
+        let driver = Arc::clone(self);
+        let mut outputs = mem::take(outputs);
         self.node.runtime().spawn(Box::pin(async move { driver.carry_out_all(&mut outputs) }));
     }
 
