@@ -203,7 +203,7 @@ function child(id) {
 }
 
 function childDetail(detail, name) {
-  const { child, explanation, mailbox, history } = detail;
+  const { child, explanation, mailbox, events } = detail;
   const button = (kind, verb, text) => action({ action: kind, child: child.id }, verb, name, text);
   const age = mailbox?.oldest_ms ? `, the oldest for ${seconds(mailbox.oldest_ms)}` : "";
   return html`
@@ -222,9 +222,9 @@ function childDetail(detail, name) {
     })}
     <h3>State</h3>
     ${processState(detail)}
-    <h3>History</h3>
-    <ol class="events">${history.toReversed().map((event) => eventRow(event, null))}</ol>
-    ${history.length === 0 ? html`<p class="quiet">The observer has seen no events.</p>` : ""}
+    <h3>Events</h3>
+    <ol class="events">${events.toReversed().map((event) => eventRow(event, null))}</ol>
+    ${events.length === 0 ? html`<p class="quiet">The observer has seen no events.</p>` : ""}
     ${placement(explanation)}
     <h3>Identity</h3>
     ${facts({

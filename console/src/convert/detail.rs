@@ -13,7 +13,7 @@ use crate::model::{ApiError, Child, ChildDetail, ChildState};
 
 /// Returns what `machine` knows about a child. Takes time proportional to the number of children.
 ///
-/// The caller sets `history`, `mailbox`, and `state` or `state_note`.
+/// The caller sets `events`, `mailbox`, and `state` or `state_note`.
 ///
 /// # Errors
 ///
@@ -63,7 +63,7 @@ fn data(of: &Explanation) -> Value {
         candidate["exclusion"] = json!(view.exclusion.as_ref().map(ToString::to_string));
         candidate
     });
-    let moves = of.history.iter().map(|view| {
+    let moves = of.moves.iter().map(|view| {
         let wall_ms = view.at.as_millis();
         let cause = variant(&view.cause);
         json!({ "wall_ms": wall_ms, "from": view.from, "to": view.to, "cause": cause })
@@ -124,7 +124,7 @@ fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
             say(format!("{} {exclusion}.", candidate.node));
         }
     }
-    if let Some(last) = of.history.last() {
+    if let Some(last) = of.moves.last() {
         let from = &last.from;
         let to = &last.to;
         let cause = cause_text(last.cause, from);

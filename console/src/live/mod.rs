@@ -270,7 +270,7 @@ impl Live {
         detail.state_note = self.inspect(child, &mut detail).await.err();
         let mut recording = self.recording.lock().await;
         recording.refresh(&self.node).await?;
-        Ok(ChildDetail { history: recording.timeline.history(child), ..detail })
+        Ok(ChildDetail { events: recording.timeline.events_of(child), ..detail })
     }
 
     pub(crate) async fn names(&self, query: NameQuery) -> Result<Names, ApiError> {

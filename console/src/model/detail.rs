@@ -20,7 +20,7 @@ pub struct ChildDetail {
     /// The guide lists its fields.
     pub explanation: serde_json::Value,
     /// Its latest events, oldest first. Each entry is one event.
-    pub history: Vec<Event>,
+    pub events: Vec<Event>,
     /// The mailbox of its process, if the console can read it.
     pub mailbox: Option<Mailbox>,
     /// The state of its process, if the process allows inspection.

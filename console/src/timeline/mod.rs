@@ -1,4 +1,4 @@
-//! The bounded history of a cluster, as one node has seen it.
+//! The recent events of a cluster, as one node has seen them.
 
 mod describe;
 
@@ -17,8 +17,8 @@ use crate::timeline::describe::{Label, Occurrence, describe};
 const ENTRIES_MAX: usize = 500;
 /// The maximum number of events in the histories of all children together.
 const CHILD_EVENTS_MAX: usize = 32_768;
-/// The maximum number of events in the history of one child.
-const HISTORY_MAX: usize = 100;
+/// The maximum number of events that are listed for one child.
+const LISTED_EVENTS_MAX: usize = 100;
 /// How long an entry accepts similar events.
 const GROUP_MS: u64 = 2_000;
 /// The kind of the events that operators cause.
@@ -26,7 +26,7 @@ const ACTION: &str = "action";
 /// The maximum length of a text. Failures and refusals can contain text of any length.
 const TEXT_BYTES_MAX: usize = 512;
 
-/// The bounded history of a cluster, as one node has seen it.
+/// The recent events of a cluster, as one node has seen them.
 ///
 /// A node reports events only for its own processes. The timeline also derives the starts, moves
 /// and failovers of all children from the changes of the read view.
@@ -95,11 +95,12 @@ impl Timeline {
     }
 
     /// Returns the last 100 events of `child`, oldest first.
-    pub(crate) fn history(&self, child: ChildId) -> Vec<Event> {
+    pub(crate) fn events_of(&self, child: ChildId) -> Vec<Event> {
         let own = self.child_events.iter().rev().filter(|(id, _)| *id == child);
-        let mut history: Vec<_> = own.take(HISTORY_MAX).map(|(_, event)| event.clone()).collect();
-        history.reverse();
-        history
+        let mut events: Vec<_> =
+            own.take(LISTED_EVENTS_MAX).map(|(_, event)| event.clone()).collect();
+        events.reverse();
+        events
     }
 
     pub(crate) fn record_event(&mut self, time_ms: u64, event: &ordu_core::Event) {
@@ -277,13 +278,13 @@ mod tests {
         assert_eq!((&events[0].child, &events[1].child), (&None, &Some(id(0).to_string())));
         assert!(Arc::ptr_eq(&events, &timeline.events()));
         run(&mut timeline, 40, 1, "a");
-        let kinds = timeline.history(id(1)).into_iter().map(|event| event.kind);
+        let kinds = timeline.events_of(id(1)).into_iter().map(|event| event.kind);
         assert!(kinds.eq(["child_started", "child_failed_over", "child_returned"]));
 
         for step in 1..=33_000 {
             run(&mut timeline, step * 2_000, 0, if step % 2 == 0 { "b" } else { "c" });
         }
         assert_eq!(timeline.events().len(), 500);
-        assert_eq!((timeline.history(id(0)).len(), timeline.history(id(1)).len()), (100, 0));
+        assert_eq!((timeline.events_of(id(0)).len(), timeline.events_of(id(1)).len()), (100, 0));
     }
 }

@@ -99,7 +99,7 @@ async fn history_of_a_child_covers_other_nodes() {
     on("a").await;
 
     let detail = detail(&http, &child.id).await;
-    let kinds = detail.history.iter().filter_map(|event| event.kind.strip_prefix("child_"));
+    let kinds = detail.events.iter().filter_map(|event| event.kind.strip_prefix("child_"));
     assert!(kinds.eq(["started", "restarted", "moved", "moved", "failed_over"]), "{detail:#?}");
     assert_eq!(detail.sentences[0], "The child runs on a.");
     assert!(detail.sentences.iter().any(|text| text.contains("b was down")), "{detail:#?}");
@@ -124,8 +124,8 @@ async fn quarantine_is_explained_and_released() {
     assert_eq!(seen.children[0].state, ChildState::Quarantined);
     assert_eq!(seen.health.problems[0].code, "quarantined");
     wait_until("the event", async || {
-        let history = detail(&http, &id).await.history;
-        history.iter().any(|event| event.text.starts_with("fragile went into quarantine"))
+        let events = detail(&http, &id).await.events;
+        events.iter().any(|event| event.text.starts_with("fragile went into quarantine"))
     })
     .await;
     let stuck = detail(&http, &id).await;

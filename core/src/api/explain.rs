@@ -106,7 +106,7 @@ pub struct Explanation {
     pub preferred_node: Option<NodeId>,
     /// The child's most recent moves between nodes, as seen by this node, oldest first. The list
     /// has at most 8 moves.
-    pub history: Vec<ChildMove>,
+    pub moves: Vec<ChildMove>,
     /// All live members, in their order on the consistent-hash ring.
     pub candidates: Vec<CandidateView>,
     /// The nodes on which the child exceeded its restart budget, sorted by node id.

@@ -68,7 +68,7 @@ pub fn check_write(writes: &[HeldWrite], writer: &MemberId) -> Result<(), LawVio
 /// Checks a new [`JournalCopy`] that receives `deltas`, which may have gaps and duplicates, and may
 /// be out of order.
 ///
-/// `history` lists states of the original journal, oldest first. It must include every state from
+/// `states` are those of the original journal, oldest first. They must include every state from
 /// which a delta was taken.
 ///
 /// * `valid`: the copy refuses no delta.
@@ -79,18 +79,18 @@ pub fn check_write(writes: &[HeldWrite], writer: &MemberId) -> Result<(), LawVio
 /// # Errors
 ///
 /// Returns the first law that does not hold.
-pub fn check_copy(history: &[Journal], deltas: &[Delta]) -> Result<(), LawViolation> {
+pub fn check_copy(states: &[Journal], deltas: &[Delta]) -> Result<(), LawViolation> {
     let mut copy = JournalCopy::new();
     for delta in deltas {
-        check_delivery(history, &mut copy, delta)?;
+        check_delivery(states, &mut copy, delta)?;
     }
-    let Some(last) = history.last() else { return Ok(()) };
+    let Some(last) = states.last() else { return Ok(()) };
     let Some(Delta { member_id, .. }) = deltas.first() else { return Ok(()) };
     // Each delta has at least one entry, or completes the transfer.
     for _ in 0..=last.len() {
         let needed = last.delta(member_id, copy.need(last.floor()), DeltaLimits::default());
         let Some(delta) = needed else { break };
-        check_delivery(history, &mut copy, &delta)?;
+        check_delivery(states, &mut copy, &delta)?;
     }
     LawViolation::unless(
         look_alike(copy.journal(), last),
@@ -100,7 +100,7 @@ pub fn check_copy(history: &[Journal], deltas: &[Delta]) -> Result<(), LawViolat
 }
 
 fn check_delivery(
-    history: &[Journal],
+    states: &[Journal],
     copy: &mut JournalCopy,
     delta: &Delta,
 ) -> Result<(), LawViolation> {
@@ -114,7 +114,7 @@ fn check_delivery(
         format_args!("{delta:?} takes the copy from version {head} back to {shown:?}"),
     )?;
     LawViolation::unless(
-        shown.head() == 0 || history.iter().any(|state| look_alike(shown, state)),
+        shown.head() == 0 || states.iter().any(|state| look_alike(shown, state)),
         "atomic",
         format_args!("after {delta:?}, the copy shows {shown:?}, which the journal never was"),
     )

@@ -45,11 +45,11 @@ pub fn writes() -> impl Strategy<Value = Vec<HeldWrite>> {
 
 /// Generates 1 to 20 successive states of one journal. Its owner writes, deletes, and drops
 /// tombstones.
-pub fn histories() -> impl Strategy<Value = Vec<Journal>> {
+pub fn successive_states() -> impl Strategy<Value = Vec<Journal>> {
     let step = (0..4_u8, values(), prop::bool::weighted(0.15));
     vec(step, 1..=20).prop_map(|steps| {
         let mut journal = Journal::new();
-        let mut history = Vec::new();
+        let mut states = Vec::new();
         for (key, value, collects) in steps {
             if let Some(value) = value {
                 journal.put(Blob::from([key]), value);
@@ -59,24 +59,24 @@ pub fn histories() -> impl Strategy<Value = Vec<Journal>> {
             if collects {
                 journal.collect_tombstones(journal.head());
             }
-            history.push(journal.clone());
+            states.push(journal.clone());
         }
-        history
+        states
     })
 }
 
-/// Generates a [history](histories), and small deltas of its states as an unreliable network would
-/// deliver them: with gaps, with overlaps, and out of order.
+/// Generates [successive states](successive_states), and small deltas of them as an unreliable
+/// network would deliver them: with gaps, with overlaps, and out of order.
 pub fn transfers() -> impl Strategy<Value = (Vec<Journal>, Vec<Delta>)> {
     let from = prop_oneof![1 => Just(0), 3 => 0..12_u64];
     let requests = vec((any::<Index>(), from, 1..5_usize), 1..40);
-    (incarnations(), histories(), requests).prop_map(|(owner, history, requests)| {
+    (incarnations(), successive_states(), requests).prop_map(|(owner, states, requests)| {
         let answer = |(state, from, entries): (Index, u64, usize)| {
             let limits = DeltaLimits { entries, ..DeltaLimits::default() };
-            state.get(&history).delta(&owner, from, limits)
+            state.get(&states).delta(&owner, from, limits)
         };
         let deltas = requests.into_iter().filter_map(answer).collect();
-        (history, deltas)
+        (states, deltas)
     })
 }
 

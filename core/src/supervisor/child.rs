@@ -24,7 +24,7 @@ use crate::wire::message::StateId;
 /// have concurrently created it under the same name.
 const PARENTS_MAX: usize = 64;
 
-/// The maximum number of moves in the history of a child.
+/// The maximum number of recent moves that a child records.
 const MOVES_MAX: usize = 8;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -157,7 +157,7 @@ pub(crate) struct Child {
     /// lease. These tokens order the lease requests for a child.
     pub(crate) fencing_token: u64,
     /// The child's most recent moves between nodes, as seen by this node, oldest first.
-    pub(crate) history: ThinList<ChildMove>,
+    pub(crate) moves: ThinList<ChildMove>,
     /// The members that are up, and on which a generation has exceeded its restart budget, by id.
     pub(super) spent_budgets: ThinList<(Generation, GivenUp)>,
     /// The result of a lookup of the child. `None` means that a lookup does not find the child.
@@ -534,7 +534,7 @@ impl Child {
         if let Some(handover) = self.open_handovers().next() {
             return Some(handover.member_id.node());
         }
-        let last = self.history.iter().rfind(|passage| passage.cause != DeletionReason::GivenUp)?;
+        let last = self.moves.iter().rfind(|passage| passage.cause != DeletionReason::GivenUp)?;
         (last.cause == DeletionReason::Moved).then_some(&last.from)
     }
 
@@ -598,7 +598,7 @@ impl Child {
             self.deleted_claim = ended.runner_up;
         }
         if self.generations.have_ended() {
-            self.history = ThinList::default();
+            self.moves = ThinList::default();
         }
         if !self.is_stopping() {
             self.parents = ThinList::default();
@@ -775,7 +775,7 @@ impl Child {
         });
     }
 
-    /// Records a move in the child's history if the child was last claimed on a different node.
+    /// Records a move of the child if the child was last claimed on a different node.
     /// `entry` is the new claim, written by `member_id`.
     fn record_move(&mut self, member_id: &MemberId, entry: &ClaimEntry) {
         if self.is_claimed() {
@@ -788,11 +788,11 @@ impl Child {
         let at = entry.rank_inputs.stamp.wall();
         let to = member_id.node().clone();
         let passage = ChildMove { at, from, to, cause };
-        self.history.edit(|history| {
-            if history.len() == MOVES_MAX {
-                history.remove(0);
+        self.moves.edit(|moves| {
+            if moves.len() == MOVES_MAX {
+                moves.remove(0);
             }
-            history.push(passage);
+            moves.push(passage);
         });
     }
 }

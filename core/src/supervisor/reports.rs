@@ -177,7 +177,7 @@ impl<'a> Reports<'a> {
             strategy,
             preferred_node: from
                 .and_then(|source| self.planner(None).preferred_node(key, source.node())),
-            history: child.history.to_vec(),
+            moves: child.moves.to_vec(),
             placement_key: child.placement_key(key.1),
             claims: claims.collect(),
             delay: owner.as_ref().and_then(|_| self.delay(key, child)),

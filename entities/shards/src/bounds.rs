@@ -9,7 +9,7 @@ use ordu_core::internal::Random;
 /// Once a commit, or a batch of commits, reaches this size, nothing more is added to it.
 pub(crate) const BATCH_BYTES: usize = 2 << 20;
 
-/// The default of [`Bounds::epoch_history`].
+/// The default of [`Bounds::epoch_lineage`].
 pub(crate) const EPOCHS_MAX: usize = 16;
 
 /// The maximum number of shards in one store operation.
@@ -54,7 +54,7 @@ pub struct Bounds {
     /// An entity with this many ranges of garbage rolls back turns that would add another.
     pub(crate) garbage_ranges: usize,
     /// For how many of its last epochs with writes a shard can tell which commits it lacks.
-    pub(crate) epoch_history: usize,
+    pub(crate) epoch_lineage: usize,
 }
 
 impl Bounds {
@@ -64,8 +64,8 @@ impl Bounds {
     /// The limits that the guide promises keep their defaults too, because a correct program may
     /// rely on them. For example, it may subscribe to four logs of one shard.
     pub fn tiny(seed: u64) -> Self {
-        let Self { subscribers, garbage_ranges, epoch_history, .. } = Self::default();
-        Self { subscribers, garbage_ranges, epoch_history, ..Self::tiny_with_limits(seed) }
+        let Self { subscribers, garbage_ranges, epoch_lineage, .. } = Self::default();
+        Self { subscribers, garbage_ranges, epoch_lineage, ..Self::tiny_with_limits(seed) }
     }
 
     /// Like [`Self::tiny`], but shrinks the promised limits too, for callers that expect refusals.
@@ -96,7 +96,7 @@ impl Bounds {
             sleeps: choose(1_024),
             subscribers: choose(4_096),
             garbage_ranges: choose(1_024),
-            epoch_history: choose(EPOCHS_MAX),
+            epoch_lineage: choose(EPOCHS_MAX),
         }
     }
 }

@@ -45,8 +45,8 @@
 //!    decodes it from the record again. If the method has returned an `Err`, that reply commits by
 //!    rule 4.
 //!
-//! By rules 1 and 2, the committed turns of all epochs form one history. By rule 3, each reply
-//! belongs to that history, at a moment within its call. By rules 4 and 5, a call occurs in it at
+//! By rules 1 and 2, the committed turns of all epochs form one lineage. By rule 3, each reply
+//! belongs to that lineage, at a moment within its call. By rules 4 and 5, a call occurs in it at
 //! most once. So calls are linearizable. No rule mentions a clock: clocks decide only when a timer
 //! fires, and how long anything waits.
 //!
@@ -85,7 +85,7 @@
 //!     and a page counts only if it has each commit that was confirmed before the read. An open
 //!     raises the epoch by a random step, so that no owner gets the number of a lost epoch.
 //! 12. **The first write of an epoch records from which commit it continues.** So a later owner can
-//!     tell whether the history has a given commit. It checks the commits that its node has seen,
+//!     tell whether the lineage has a given commit. It checks the commits that its node has seen,
 //!     and the one that each request names, before it serves that request.
 //! 13. **A missing commit halts the shard**, which is recorded in the shard's record. The owner
 //!     first reopens with an epoch far above the lost ones, so that an operator's acceptance of the

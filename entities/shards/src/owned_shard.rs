@@ -13,7 +13,7 @@ use crate::commits::store_client::EpochId;
 use crate::epoch::ShardEpoch;
 use crate::interface::event::AbortCause;
 use crate::interface::{IncomingRequest, Shell};
-use crate::ownership::history::ObservedCommits;
+use crate::ownership::lineage::ObservedCommits;
 use crate::store::{Key, Shard};
 use crate::stored_calls::suspects::Failover;
 use crate::turns::context::Context;

@@ -432,13 +432,13 @@ impl Commit {
         Self { shard, epoch, sequence, writes, expected: Vec::new(), grows }
     }
 
-    /// Returns the commit's position in its shard's history.
+    /// Returns the commit's position in its shard's lineage.
     pub fn id(&self) -> CommitId {
         CommitId { epoch: self.epoch, sequence: self.sequence }
     }
 }
 
-/// A commit with writes, in the history of its shard. The default precedes all commits.
+/// A commit with writes, in the lineage of its shard. The default precedes all commits.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct CommitId {
     /// See [`Commit::epoch`].

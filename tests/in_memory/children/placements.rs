@@ -127,7 +127,7 @@ async fn children_move_to_a_new_node_as_planned() {
         plan.moves.len()
     );
     let explained = supervisor.explain(plan.moves[0].child).await.unwrap();
-    let [passage] = explained.history.as_slice() else { panic!("{explained:?}") };
+    let [passage] = explained.moves.as_slice() else { panic!("{explained:?}") };
     assert_eq!((passage.from.as_str(), passage.to.as_str()), ("a", "b"));
     assert_eq!((passage.cause, explained.preferred_node), (DeletionReason::Moved, None));
 }

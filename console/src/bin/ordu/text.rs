@@ -97,7 +97,7 @@ pub(crate) fn detail(detail: &ChildDetail) -> String {
     if let Some(mailbox) = &detail.mailbox {
         text += &format!("Messages in the mailbox: {}\n", mailbox.length);
     }
-    text + &state(&detail.state, &detail.state_note) + &events(&detail.history)
+    text + &state(&detail.state, &detail.state_note) + &events(&detail.events)
 }
 
 fn state(state: &Option<serde_json::Value>, note: &Option<String>) -> String {

@@ -15,7 +15,7 @@ use crate::bounds::{BATCH_BYTES, SHARDS_MAX};
 use crate::commits::commit_queue::bytes_of;
 use crate::commits::request_queue::{Batched, Items, Outgoing, RequestQueue};
 use crate::interface::{Config, ShardId, TurnId};
-use crate::ownership::history;
+use crate::ownership::lineage;
 use crate::store::{
     Attempt, Commit, CommitId, DueQuery, DueRow, Failure, Key, Operation, OperationResult, Page,
     Read, Shard,
@@ -245,7 +245,7 @@ impl StoreClient {
             })
         };
         let open = |opens: Vec<Open>| {
-            let step = history::step(self.random.draw(), opens.iter().any(|open| open.jumps));
+            let step = lineage::step(self.random.draw(), opens.iter().any(|open| open.jumps));
             Operation::Open(opens.into_iter().map(|open| open.shard).collect(), step)
         };
         let read = |query: &PendingRead| query.read.clone();

@@ -60,7 +60,7 @@ use crate::epoch::steps::StepReads;
 use crate::epoch::transaction::{Draft, Transaction};
 use crate::interface::event::{AbortCause, EventKind, Routine};
 use crate::interface::{EntityId, Finished, Output, Shell, TurnId};
-use crate::ownership::history::ObservedCommits;
+use crate::ownership::lineage::ObservedCommits;
 use crate::ownership::release::Release;
 use crate::records::largest::Largest;
 use crate::records::shard_record::LiveShardRecord;
@@ -304,7 +304,7 @@ impl<S: Shell> ShardEpoch<S> {
                 ReadPurpose::Shard,
             );
         }
-        // No work may precede the check of the history (rule 12).
+        // No work may precede the check of the lineage (rule 12).
         if matches!(self.own, OwnRecord::Known(_)) && !self.is_halted() && cx.kind.config().has_code
         {
             self.find_work(cx);
@@ -411,7 +411,7 @@ impl<S: Shell> ShardEpoch<S> {
         // These messages were inserted by their senders' commits, which this shard's epoch does not
         // fence. So the store must check that the rows still exist (rule 6).
         let expected = (0..own_writes).filter(|index| is_message(&writes[*index].0.row)).collect();
-        // The first commit with writes also saves the shard record, with its history (rule 12).
+        // The first commit with writes also saves the shard record, with its lineage (rule 12).
         if let (1, [_, ..], OwnRecord::Known(own)) = (sequence, &writes[..], &self.own) {
             let own_id = self.shard.record_id(self.shard.own_key());
             if writes.iter().all(|(id, _)| *id != own_id) {

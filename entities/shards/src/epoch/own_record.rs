@@ -1,4 +1,4 @@
-//! Acts on the shard's own record: checks its history for lost commits (rules 12 and 13), halts the
+//! Acts on the shard's own record: checks its lineage for lost commits (rules 12 and 13), halts the
 //! shard if one is missing, and applies the commands of operators.
 
 use alloc::format;
@@ -15,7 +15,7 @@ use crate::epoch::row_work::damaged;
 use crate::epoch::{OwnRecord, Phase, ShardEpoch};
 use crate::interface::event::EventKind;
 use crate::interface::{Control, Shell};
-use crate::ownership::history::{HistoryCheck, ObservedCommits};
+use crate::ownership::lineage::{LineageCheck, ObservedCommits};
 use crate::records::shard_record::{LiveShardRecord, ShardRecord};
 use crate::store::CommitId;
 use crate::stored_calls::queue::is_entity_of;
@@ -33,7 +33,7 @@ impl<S: Shell> ShardEpoch<S> {
             )),
             Err(reason) => OwnRecord::Damaged(format!("the record of its shard: {reason}")),
         };
-        self.check_history(&cx.config.bounds);
+        self.check_lineage(&cx.config.bounds);
         if !self.is_open() {
             return;
         }
@@ -68,16 +68,16 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Compares the history in the store with the commits that nodes have seen (rules 12 and 13).
-    fn check_history(&mut self, bounds: &Bounds) {
-        let end = self.end_of_history();
+    /// Compares the lineage in the store with the commits that nodes have seen (rules 12 and 13).
+    fn check_lineage(&mut self, bounds: &Bounds) {
+        let end = self.end_of_lineage();
         let OwnRecord::Known(own) = &mut self.own else { return };
-        own.history_mut().begin(self.last, end.epoch, bounds);
-        match self.observed.judge(own.history(), end) {
-            HistoryCheck::Complete => (),
-            HistoryCheck::Doubtful => self.phase = Phase::Fenced,
-            HistoryCheck::Lost => {
-                own.history_mut().halt();
+        own.lineage_mut().begin(self.last, end.epoch, bounds);
+        match self.observed.judge(own.lineage(), end) {
+            LineageCheck::Complete => (),
+            LineageCheck::Doubtful => self.phase = Phase::Fenced,
+            LineageCheck::Lost => {
+                own.lineage_mut().halt();
                 self.write_own_record();
             }
         }
@@ -92,11 +92,11 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Ends the epoch if `commit` is missing from its history. The next epoch then checks whether
+    /// Ends the epoch if `commit` is missing from its lineage. The next epoch then checks whether
     /// the store has really lost that commit.
     pub(crate) fn handle_seen(&mut self, commit: CommitId) {
         let OwnRecord::Known(own) = &self.own else { return self.observed.add(commit) };
-        if !self.is_halted() && own.history().lacks(commit, self.end_of_history()) {
+        if !self.is_halted() && own.lineage().lacks(commit, self.end_of_lineage()) {
             self.observed.add(commit);
             self.phase = Phase::Fenced;
         }
@@ -111,7 +111,7 @@ impl<S: Shell> ShardEpoch<S> {
                 let response = last_error.map_or(Response::NotOwner, Response::StoreUnavailable);
                 return cx.outputs.respond(waiter.caller, response);
             }
-            (OwnRecord::Known(own), Control::AcceptLoss) if own.history().is_halted() => {
+            (OwnRecord::Known(own), Control::AcceptLoss) if own.lineage().is_halted() => {
                 own.accept_loss();
                 self.write_own_record();
                 self.report(cx, None, EventKind::LossAccepted);
@@ -150,10 +150,10 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     pub(super) fn is_halted(&self) -> bool {
-        matches!(&self.own, OwnRecord::Known(own) if own.history().is_halted())
+        matches!(&self.own, OwnRecord::Known(own) if own.lineage().is_halted())
     }
 
-    fn end_of_history(&self) -> CommitId {
+    fn end_of_lineage(&self) -> CommitId {
         self.last.max(CommitId { epoch: self.epoch(), sequence: 0 })
     }
 

@@ -21,32 +21,32 @@ pub(crate) fn step(random: u64, jumps: bool) -> u64 {
 
 /// What the record of a shard says about its commits.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct History {
+pub(crate) struct Lineage {
     /// The oldest is first.
     handovers: Vec<Handover>,
     /// Whether commits are lost, and no operator has accepted that.
     is_halted: bool,
 }
 
-/// The history has no commit between `from` and the start of the epoch `to`.
+/// The lineage has no commit between `from` and the start of the epoch `to`.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 struct Handover {
     from: CommitId,
     to: u64,
 }
 
-impl History {
+impl Lineage {
     /// Records that `epoch` continues from the commit `last`.
     pub(crate) fn begin(&mut self, last: CommitId, epoch: u64, bounds: &Bounds) {
         // Rows that were copied without their fence refer to another store's epochs. Drop those.
         self.handovers.retain(|handover| handover.to <= last.epoch);
-        if bounds.epoch_history <= self.handovers.len() {
+        if bounds.epoch_lineage <= self.handovers.len() {
             self.handovers.remove(0);
         }
         self.handovers.push(Handover { from: last, to: epoch });
     }
 
-    /// Returns whether `commit` is certainly no part of the history that ends with `end`.
+    /// Returns whether `commit` is certainly no part of the lineage that ends with `end`.
     pub(crate) fn lacks(&self, commit: CommitId, end: CommitId) -> bool {
         let skips = |handover: &Handover| handover.from < commit && commit.epoch < handover.to;
         end < commit || self.handovers.iter().any(skips)
@@ -60,7 +60,7 @@ impl History {
         self.is_halted = true;
     }
 
-    /// Returns the history for another store, which has its own epochs.
+    /// Returns the lineage for another store, which has its own epochs.
     pub(crate) fn merge(&self, other: &Self) -> Self {
         Self { handovers: Vec::new(), is_halted: self.is_halted || other.is_halted }
     }
@@ -76,8 +76,8 @@ pub(crate) struct ObservedCommits {
     jumps: bool,
 }
 
-/// The result of checking the [`ObservedCommits`] against the shard's stored history.
-pub(crate) enum HistoryCheck {
+/// The result of checking the [`ObservedCommits`] against the shard's stored lineage.
+pub(crate) enum LineageCheck {
     Complete,
     /// A commit is missing, but it may belong to a later owner. The shard must reopen to find out.
     Doubtful,
@@ -98,19 +98,19 @@ impl ObservedCommits {
         self.jumps
     }
 
-    /// Compares the commits with the history that ends with `end`. Keeps only the missing ones.
-    pub(crate) fn judge(&mut self, history: &History, end: CommitId) -> HistoryCheck {
+    /// Compares the commits with the lineage that ends with `end`. Keeps only the missing ones.
+    pub(crate) fn judge(&mut self, lineage: &Lineage, end: CommitId) -> LineageCheck {
         let id = |epoch, sequence| CommitId { epoch, sequence };
-        self.sequences.retain(|epoch, sequence| history.lacks(id(*epoch, *sequence), end));
+        self.sequences.retain(|epoch, sequence| lineage.lacks(id(*epoch, *sequence), end));
         let has_passed_all = self.jumps && self.sequences.keys().all(|epoch| *epoch < end.epoch);
         self.jumps = false;
         if self.sequences.is_empty() {
-            HistoryCheck::Complete
-        } else if has_passed_all || history.is_halted {
-            HistoryCheck::Lost
+            LineageCheck::Complete
+        } else if has_passed_all || lineage.is_halted {
+            LineageCheck::Lost
         } else {
             self.jumps = true;
-            HistoryCheck::Doubtful
+            LineageCheck::Doubtful
         }
     }
 }
@@ -121,13 +121,13 @@ mod tests {
 
     /// Otherwise a commit of the new store would look as if a handover had skipped it.
     #[test]
-    fn history_forgets_the_epochs_of_the_store_from_which_it_was_copied() {
+    fn lineage_forgets_the_epochs_of_the_store_from_which_it_was_copied() {
         let commit = |epoch, sequence| CommitId { epoch, sequence };
-        let mut history = History::default();
-        history.begin(commit(1, 5), 900, &Bounds::default());
-        assert!(history.lacks(commit(7, 1), commit(900, 0)));
+        let mut lineage = Lineage::default();
+        lineage.begin(commit(1, 5), 900, &Bounds::default());
+        assert!(lineage.lacks(commit(7, 1), commit(900, 0)));
 
-        history.begin(commit(0, 0), 7, &Bounds::default());
-        assert!(!history.lacks(commit(7, 1), commit(7, 1)));
+        lineage.begin(commit(0, 0), 7, &Bounds::default());
+        assert!(!lineage.lacks(commit(7, 1), commit(7, 1)));
     }
 }

@@ -3,6 +3,6 @@
 //! The life cycle of one owned shard is in `owned_shard` and `epoch`, which use all other modules.
 
 pub(crate) mod arbiter;
-pub(crate) mod history;
+pub(crate) mod lineage;
 pub(crate) mod release;
 pub(crate) mod store_watch;

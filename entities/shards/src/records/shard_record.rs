@@ -1,4 +1,4 @@
-//! The record that a shard keeps for itself: its low watermark, its clock, its era, its history,
+//! The record that a shard keeps for itself: its low watermark, its clock, its era, its lineage,
 //! and what operators have paused.
 //!
 //! If idempotency keys expired by wall time, a clock that jumped ahead could let a payment run
@@ -15,7 +15,7 @@ use ordu_core::internal::Sort as _;
 use ordu_core::{Time, WallTime};
 use serde::{Deserialize, Serialize};
 
-use crate::ownership::history::History;
+use crate::ownership::lineage::Lineage;
 use crate::records::entity_record::EntityRecord;
 use crate::rows::{EntityGeneration, decode_row, encode_row};
 use crate::store::{Key, Row};
@@ -42,7 +42,7 @@ pub struct ShardRecord {
     era: u64,
     /// The kinds to which the shard's entities have sent messages, sorted by name.
     receivers: Vec<Arc<str>>,
-    history: History,
+    lineage: Lineage,
     /// The generation of every entity that has no record. No removed record has used it.
     generation: EntityGeneration,
     /// How often an operator has accepted the loss of commits.
@@ -105,7 +105,7 @@ impl ShardRecord {
             keys_until: self.keys_until.max(other.keys_until),
             era: self.era.max(other.era),
             receivers,
-            history: self.history.merge(&other.history),
+            lineage: self.lineage.merge(&other.lineage),
             generation: self.generation.max(other.generation),
             losses: self.losses.max(other.losses),
             failovers: 0,
@@ -168,16 +168,16 @@ impl LiveShardRecord {
     }
 
     pub(crate) fn accept_loss(&mut self) {
-        self.saved.history = History::default();
+        self.saved.lineage = Lineage::default();
         self.saved.losses = self.saved.losses.saturating_add(1);
     }
 
-    pub(crate) fn history(&self) -> &History {
-        &self.saved.history
+    pub(crate) fn lineage(&self) -> &Lineage {
+        &self.saved.lineage
     }
 
-    pub(crate) fn history_mut(&mut self) -> &mut History {
-        &mut self.saved.history
+    pub(crate) fn lineage_mut(&mut self) -> &mut Lineage {
+        &mut self.saved.lineage
     }
 
     pub(crate) fn encode(&self) -> Row {

@@ -107,8 +107,8 @@ fn rows_beside_a_record_keep_their_golden_bytes() {
     let mut shard = LiveShardRecord::new(Time::ZERO, ShardRecord::default(), 0);
     shard.add_key(Time::ZERO, at(5), Duration::from_millis(19));
     shard.stamp(Time::ZERO, &"k".into());
-    shard.history_mut().begin(CommitId { epoch: 2, sequence: 3 }, 6, &Bounds::default());
-    shard.history_mut().halt();
+    shard.lineage_mut().begin(CommitId { epoch: 2, sequence: 3 }, 6, &Bounds::default());
+    shard.lineage_mut().halt();
     let golden = [1, 8, 5, 0xfb, 0, 4, 1, 1, 1, b'k', 1, 2, 3, 6, 1, 0, 0, 0, 0, 0, 0];
     assert_eq!(*shard.raise_watermark(Time::ZERO, 8).bytes, golden);
 
