@@ -107,8 +107,9 @@ impl Membership {
     /// reached everyone. The peer would then count a member that no longer exists, and show its
     /// children, until it forgets that member.
     fn report_retired(&mut self, peer: &NodeId, rows: &[HeartbeatRow]) {
-        let retired = rows.iter().filter(|row| self.members.has_retired(row.member_id));
-        self.send_retired(peer, Vec::from_iter(retired.map(|row| (row.member_id, row.age_ms))));
+        let down = rows.iter().filter(|row| self.means_down(row.age_ms));
+        let retired = down.map(|row| row.member_id).filter(|key| self.members.has_retired(*key));
+        self.send_retired(peer, retired.collect());
     }
 
     /// Tells `peer` which of the silent members in the `rows` of its digest were replaced by an
@@ -118,20 +119,20 @@ impl Membership {
     /// the later incarnation may be left to correct that. Heartbeats don't reveal the mistake,
     /// because their rows have only keys, and this node has no record with that key.
     pub(crate) fn report_replaced(&mut self, peer: &NodeId, rows: &[DigestRow]) {
-        let replaced = rows.iter().filter(|row| {
-            self.members.is_retired(row.member_id.node())
-                && self.members.is_superseded(&row.member_id)
+        let down = rows.iter().filter(|row| self.means_down(row.silence_ms));
+        let replaced = down.map(|row| &row.member_id).filter(|member_id| {
+            self.members.is_retired(member_id.node()) && self.members.is_superseded(member_id)
         });
-        let replaced = Vec::from_iter(replaced.map(|row| (row.member_id.key(), row.silence_ms)));
-        self.send_retired(peer, replaced);
+        self.send_retired(peer, replaced.map(MemberId::key).collect());
     }
 
-    /// Names those of the `retired` incarnations that `peer` considers down. Each comes with the
-    /// milliseconds for which `peer` has not heard of it.
-    fn send_retired(&mut self, peer: &NodeId, retired: Vec<(MemberKey, u64)>) {
-        let timeout = self.settings.failure_timeout;
-        let down = retired.into_iter().filter(|(_, ms)| timeout <= Duration::from_millis(*ms));
-        let keys = Vec::from_iter(down.take(INCARNATIONS_MAX).map(|(key, _)| key));
+    /// Returns whether a peer considers a member down of which it has not heard for `silence_ms`.
+    fn means_down(&self, silence_ms: u64) -> bool {
+        self.settings.failure_timeout <= Duration::from_millis(silence_ms)
+    }
+
+    fn send_retired(&mut self, peer: &NodeId, mut keys: Vec<MemberKey>) {
+        keys.truncate(INCARNATIONS_MAX);
         if !keys.is_empty() {
             self.send(peer, Message::Retired(keys));
         }

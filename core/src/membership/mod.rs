@@ -319,9 +319,11 @@ impl Membership {
             }
             JoinPhase::Joined => None,
         };
-        let others = [join_deadline, self.rivals.poll_timeout(), self.peers.next_redial()];
-        let always = [self.next_heartbeat, self.timeouts.poll_timeout(self.now)];
-        others.into_iter().flatten().chain(always).min()
+        let mut earliest = self.next_heartbeat.min(self.timeouts.poll_timeout(self.now));
+        for at in [join_deadline, self.rivals.poll_timeout(), self.peers.next_redial()] {
+            earliest = at.map_or(earliest, |at| at.min(earliest));
+        }
+        Some(earliest)
     }
 
     pub(crate) fn poll_output(&mut self) -> Option<MembershipOutput> {

@@ -1,5 +1,5 @@
 //! Connects the registry with the children when names and groups pass from one process to another.
-//! `processes/moves.rs` describes the protocol.
+//! `registry/moves.rs` describes the protocol.
 //!
 //! These writes are carried out at once. Another start or merge may already be queued, and it reads
 //! the journal to see which names are taken.
@@ -28,7 +28,13 @@ impl Node {
 
     /// Gives the starting process `number` the names and groups of its predecessor.
     pub(super) fn inherit_names(&mut self, number: u64) {
-        let Some(key) = self.supervisor.runs().instances().child_of(number) else { return };
+        let Some(instance) = self.supervisor.runs().instances().get(number) else { return };
+        let key = instance.key;
+        // This is the case in all starts but those after a move.
+        let has_none = !self.registry.has_offers(&key) && self.registry.kept_for(&key).is_none();
+        if has_none && instance.claim.inherited.is_empty() {
+            return;
+        }
         let Some(me) = &self.me else { return };
         let is_active = |generation| self.children.is_active(&key, generation);
         let mut writes = VecDeque::new();
@@ -41,6 +47,9 @@ impl Node {
     /// Gives the running process of the child `key` the names and groups that another member has
     /// kept for that child, for example during a partition.
     pub(super) fn inherit_late_names(&mut self, key: ChildKey) {
+        if !self.registry.has_offers(&key) {
+            return;
+        }
         let instances = self.supervisor.runs().instances();
         let is_running = |it: &u64| instances.is_present(*it) && self.registry.is_running(*it);
         let Some(number) = instances.process_of(&key).filter(is_running) else { return };

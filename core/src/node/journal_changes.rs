@@ -285,6 +285,9 @@ impl Node {
 
     /// Acts on a change of the child `key`, and then on what that means for its nested children.
     fn reconcile(&mut self, key: ChildKey) {
+        if !self.children.has_nested() {
+            return self.reconcile_child(key);
+        }
         let mut due = Vec::new();
         let mut done = Set::new();
         let mut next = Some(key);
@@ -311,9 +314,7 @@ impl Node {
         }
         self.release_kept_names(key);
         // The specification of the generation that an offer belongs to can arrive after the offer.
-        if self.registry.has_offers(&key) {
-            self.inherit_late_names(key);
-        }
+        self.inherit_late_names(key);
         let parents = self.children.take_changed_parents();
         let shown = self.with_supervisor(|own, context| own.reconcile(context, key, parents));
         if let Some(shown) = shown {

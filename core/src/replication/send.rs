@@ -117,10 +117,10 @@ impl Replication {
             let targets: Vec<NodeId> = self.peers.keys().cloned().collect();
             targets.iter().for_each(|peer| self.send_more(now, peer, &me));
         }
-        for (peer, closed) in mem::take(&mut self.acks_due) {
+        while let Some((peer, closed)) = self.acks_due.pop_first() {
             self.send_ack(peer, closed.iter(), false);
         }
-        for writer in mem::take(&mut self.acks_wanted) {
+        while let Some(writer) = self.acks_wanted.pop_first() {
             let head = self.closed_head(&writer);
             let peers = self.peers.values().map(|peer| &peer.member_id);
             let behind = peers.filter(|peer| self.acked(&writer, peer) < head);

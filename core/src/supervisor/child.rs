@@ -229,6 +229,12 @@ impl Child {
         self.visible_claims().next().is_some()
     }
 
+    /// Returns whether the child has a specification, has not ended, and has no claim from a member
+    /// that is up.
+    pub(super) fn is_unclaimed(&self) -> bool {
+        self.settings().is_some() && !self.is_claimed()
+    }
+
     /// Returns the member on which a process has received the state of `handover`, or else the
     /// member that has taken the state over.
     pub(super) fn recipient_of(&self, handover: &Handover) -> Option<&MemberId> {
@@ -383,7 +389,7 @@ impl Child {
     pub(super) fn succession(&self) -> (StartReason, u32, u64) {
         let Some(last) = self.last_claim() else {
             // A node that has just met the source of a move never saw its claim.
-            let has_state = self.open_handovers().next().is_some();
+            let has_state = !self.handovers.is_empty() && self.open_handovers().next().is_some();
             return if has_state { (StartReason::Moved, 0, 1) } else { (StartReason::Fresh, 0, 0) };
         };
         // While this node was cut off, another one can have run the child, and now moves it back.

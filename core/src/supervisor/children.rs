@@ -116,6 +116,11 @@ impl Children {
         index.iter().map(entry)
     }
 
+    /// Returns whether any child has a parent.
+    pub(crate) fn has_nested(&self) -> bool {
+        !self.nested.is_empty()
+    }
+
     /// Iterates over the children of `parent`. Skips ended children that no longer have a process.
     pub(crate) fn nested(&self, parent: &ChildKey) -> impl Iterator<Item = ChildKey> {
         let id = |byte| (parent.0, ChildId::from_bytes([byte; 16]));
@@ -136,12 +141,12 @@ impl Children {
         })
     }
 
-    /// Returns the parents of the children that have changed since the last call.
     /// Returns whether the child `key` has specifications for the conflict rule to choose from.
     pub(crate) fn has_several_specs(&self, key: &ChildKey) -> bool {
         self.child(key).is_some_and(|child| child.generations.creations().len() > 1)
     }
 
+    /// Returns the parents of the children that have changed since the last call.
     pub(crate) fn take_changed_parents(&mut self) -> Set<ChildKey> {
         core::mem::take(&mut self.changed_parents)
     }
@@ -370,7 +375,7 @@ impl Indexed {
         Self {
             is_ended: !child.generations.ends().is_empty(),
             is_given_up: child.given_up().next().is_some(),
-            is_unclaimed: child.settings().is_some() && !child.is_claimed(),
+            is_unclaimed: child.is_unclaimed(),
             location: child.location(key.0),
             parents: child.parents().map(|(parent, _)| (key.0, parent)).collect(),
         }

@@ -31,7 +31,8 @@ impl Fetches {
     /// Starts to fetch the latest state of the child that no process has received yet. Returns
     /// `false` if there is no such state.
     pub(super) fn fetch_latest(&mut self, context: &mut Context<'_>, instance: &Instance) -> bool {
-        let Some(child) = context.children.child(&instance.key) else { return false };
+        let child = context.children.child(&instance.key);
+        let Some(child) = child.filter(|child| !child.handovers.is_empty()) else { return false };
         let open = child
             .open_handovers()
             .filter(|handover| !instance.claim.includes.contains(&handover.id()));

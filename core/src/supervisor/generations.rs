@@ -367,6 +367,9 @@ impl Generations {
     /// Drops the specifications that no journal holds any more, unless their generation is active
     /// and `is_claimed`.
     pub(super) fn forget_creations(&mut self, is_claimed: impl Fn(Generation) -> bool) {
+        if self.creations.iter().all(|creation| creation.journal.is_some()) {
+            return;
+        }
         let deleted = self.creations.iter().filter(|creation| creation.journal.is_none());
         let unused = deleted
             .map(Creation::generation)

@@ -153,7 +153,8 @@ impl Supervisor {
         key: ChildKey,
         parents: Set<ChildKey>,
     ) -> Option<Lookup> {
-        let is_unclaimed = context.children.unclaimed().contains(&key);
+        let child = context.children.child(&key);
+        let is_unclaimed = child.is_some_and(Child::is_unclaimed);
         if !is_unclaimed {
             self.placer.handle_placed(&key);
         }
@@ -163,9 +164,11 @@ impl Supervisor {
                 self.moves.recheck_parent(context, number);
             }
         }
-        self.runs.reconcile_handovers(context, key);
+        if let Some(child) = child {
+            self.runs.reconcile_handovers(context, key, child);
+        }
         self.moves.check_move(context, &mut self.runs, key);
-        let Some(child) = context.children.child(&key) else {
+        let Some(child) = child else {
             self.placer.forget(key);
             return None;
         };
@@ -187,18 +190,14 @@ impl Supervisor {
             let change = ViewChange::Child { scope: key.0, child: key.1, view };
             context.effects.push_back(Effect::Emit(Output::View(change)));
         }
-        self.reconcile_generations(context, key);
-        match self.runs.instances().process_of(&key) {
-            Some(number)
-                if self.runs.instances()[number].runs_active_generation(context.children) =>
-            {
-                self.runs.check_suspended_end(context, number);
-            }
-            Some(number) => {
+        self.reconcile_generations(context, key, child);
+        if let Some(number) = self.runs.instances().process_of(&key) {
+            let generation = self.runs.instances()[number].claim.generation();
+            if !child.generations.is_active(generation) {
                 self.runs.stop_nested_first(context, number, StopReason::Terminated);
                 return is_new.then_some(shown);
             }
-            None => (),
+            self.runs.check_suspended_end(context, (key, child), (number, generation));
         }
         if is_unclaimed {
             self.placer.check(key);
@@ -211,8 +210,7 @@ impl Supervisor {
     /// Ends the generations of the child `key` that cannot continue, if this node has their
     /// specification in its journal or runs them. Deletes the specifications of ended generations,
     /// and the end records that have become redundant.
-    fn reconcile_generations(&self, context: &mut Context<'_>, key: ChildKey) {
-        let Some(child) = context.children.child(&key) else { return };
+    fn reconcile_generations(&self, context: &mut Context<'_>, key: ChildKey, child: &Child) {
         let mut ends = Vec::new();
         for creation in child.generations.creations() {
             let generation = creation.generation();

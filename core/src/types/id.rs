@@ -278,8 +278,23 @@ impl fmt::Debug for Scope {
 /// The id is the 128-bit BLAKE2s hash of the child's name, or else of the start request. It is
 /// unique within a supervisor. The hash is collision-resistant, so names may come from untrusted
 /// users.
-#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[derive(Clone, Copy, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ChildId([u8; 16]);
+
+impl Ord for ChildId {
+    /// Orders ids by their bytes. To compare them as one number is quicker than `memcmp`.
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for ChildId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl Hash for ChildId {
     /// Hashes only half of the id. The id is already a hash, so 64 of its bits are enough.

@@ -36,6 +36,7 @@ use crate::spec::{Candidate, ChildOutcome, Choice, Exclusion, Restart};
 use crate::supervisor::Context;
 use crate::supervisor::child::Child;
 use crate::supervisor::failover_pace::FailoverPace;
+use crate::supervisor::generations::Creation;
 use crate::supervisor::instances::Instances;
 use crate::supervisor::loads::Loads;
 use crate::supervisor::placer::contention::{ClaimTurn, Contention, can_claim};
@@ -145,24 +146,24 @@ impl Placer {
             || runs.previous_processes().contains_key(&key);
         // The child may have been claimed or ended since its check was scheduled. A process of this
         // node's previous incarnation must stop first, or the child would run here twice.
-        if has_process || !context.children.unclaimed().contains(&key) {
-            return None;
-        }
+        let child = context.children.child(&key).filter(|it| it.is_unclaimed() && !has_process)?;
+        let creation =
+            child.generations.current().expect("unclaimed children have a specification");
         // `next_due` has removed the key, so remember it until there is room for a lease request.
         if context.config.is_exclusive(key.0) && !may_request {
             self.postponed.insert(key);
             return None;
         }
-        let is_paced = self.may_be_duplicate(context, key);
+        let is_paced = self.may_be_duplicate(context, key, child);
         // This key needs no record, because the next heartbeat checks all unclaimed children if the
         // limit has deferred one.
         if is_paced && !self.failover_pace.admits(starts_at_once) {
             return None;
         }
-        let turn = self.may_start(context, key)?;
+        let turn = self.may_start(context, key, (child, creation))?;
         // If this node is full, its journal tells the other members, and one of them claims the
         // child instead.
-        if is_full || !self.claim_or_assign(context, key, turn) {
+        if is_full || !self.claim_or_assign(context, key, (child, creation), turn) {
             return None;
         }
         // Count the takeover only now, so that the children that belong on other members do not use
@@ -174,8 +175,7 @@ impl Placer {
     }
 
     /// Returns whether the unclaimed child `key` needs no lease, and a silent member claims it.
-    fn may_be_duplicate(&self, context: &Context<'_>, key: ChildKey) -> bool {
-        let (child, _) = context.children.unclaimed_child(&key);
+    fn may_be_duplicate(&self, context: &Context<'_>, key: ChildKey, child: &Child) -> bool {
         child.claims.iter().any(|claim| context.membership.table().is_silent(&claim.member_id))
             && !context.config.is_exclusive(key.0)
     }
@@ -191,8 +191,12 @@ impl Placer {
 
     /// Returns the turn of this node, if it may place the unclaimed child `key` now. Ends the child
     /// if it cannot start.
-    fn may_start(&mut self, context: &mut Context<'_>, key: ChildKey) -> Option<ClaimTurn> {
-        let (child, creation) = context.children.unclaimed_child(&key);
+    fn may_start(
+        &mut self,
+        context: &mut Context<'_>,
+        key: ChildKey,
+        (child, creation): (&Child, &Creation),
+    ) -> Option<ClaimTurn> {
         // A member offers a state of an unknown generation. Wait for that generation's
         // specification, which determines whether the child must start from the state.
         if child.has_unknown_state() {
@@ -250,7 +254,8 @@ impl Placer {
             return None;
         }
         // A nested child must not start once its parent has ended.
-        (!context.end_orphans(key)).then_some(turn)
+        let is_nested = child.generations.active().any(|creation| creation.parent().is_some());
+        (!is_nested || !context.end_orphans(key)).then_some(turn)
     }
 
     /// Returns `true` if the child `key` belongs on this node, and otherwise assigns it to another
@@ -259,9 +264,9 @@ impl Placer {
         &mut self,
         context: &mut Context<'_>,
         key: ChildKey,
+        (child, creation): (&Child, &Creation),
         turn: ClaimTurn,
     ) -> bool {
-        let (child, creation) = context.children.unclaimed_child(&key);
         let spec = creation.settings();
         let is_able = |node: &NodeId| can_claim(context, key.0, node);
         let is_chosen = || child.chosen(context.candidate_set, is_able) == Some(context.me.node());

@@ -13,7 +13,7 @@ use crate::effect::Effect;
 use crate::supervisor::instances::{AfterStop, Instance, RunPhase};
 use crate::supervisor::runs::Runs;
 use crate::supervisor::{Child, Context, Creation};
-use crate::types::ChildKey;
+use crate::types::{ChildKey, Generation};
 use crate::wire::entry::{DeletionReason, Key};
 
 /// What a claim does about an end of its generation that it suspends.
@@ -28,16 +28,13 @@ enum Response {
 }
 
 impl Runs {
-    /// Responds to a suspended end of the generation that the process `number` runs, if it has one.
+    /// Responds to a suspended end of `generation`, which the process `number` runs, if it has one.
     pub(in crate::supervisor) fn check_suspended_end(
         &mut self,
         context: &mut Context<'_>,
-        number: u64,
+        (key, child): (ChildKey, &Child),
+        (number, generation): (u64, Generation),
     ) {
-        let instance = &self.instances[number];
-        let key = instance.key;
-        let generation = instance.claim.generation();
-        let Some(child) = context.children.child(&key) else { return };
         let Some(end) = child.generations.recorded_ends(generation).next() else {
             // A journal lists only its latest changes, so the deletion of the specification can
             // arrive before the end that explains it. Keep the child until that end decides.
@@ -46,7 +43,7 @@ impl Runs {
             }
             return;
         };
-        match response(context, child, instance) {
+        match response(context, child, &self.instances[number]) {
             Response::Outlive => context.effects.push_back(Effect::Outlive { key }),
             Response::Yield => {
                 // Otherwise a member could see the claim go before the end, and start the child.

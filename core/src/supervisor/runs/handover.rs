@@ -226,8 +226,8 @@ impl Runs {
         &mut self,
         context: &mut Context<'_>,
         key: ChildKey,
+        child: &Child,
     ) {
-        let Some(child) = context.children.child(&key) else { return };
         if child.handovers.is_empty() && self.fetches.get(&key).is_none() {
             return;
         }
