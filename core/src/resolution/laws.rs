@@ -1,6 +1,7 @@
 //! Checks that a conflict rule lets all nodes agree on a winner.
 
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 
 use crate::resolution::{ConflictRule, Contender, Rank, Rule};
 use crate::types::LawViolation;
@@ -38,11 +39,13 @@ pub fn check_rule(rule: &dyn ConflictRule, ranks: &[Rank]) -> Result<(), LawViol
                 format_args!("the winner depends on which comes first\na = {a:?}\nb = {b:?}"),
             )?;
             for c in contenders.iter().filter(|c| order.is_le() && rule.compare(b, c).is_le()) {
+                let orders = [order, rule.compare(b, c), rule.compare(a, c)];
+                let [first, second, third] = orders.map(verb);
                 LawViolation::unless(
-                    rule.compare(a, c) == order.then(rule.compare(b, c)),
+                    orders[2] == orders[0].then(orders[1]),
                     "transitive",
                     format_args!(
-                        "a against c contradicts a against b and b against c\n\
+                        "a {first} b, and b {second} c, but a {third} c\n\
                          a = {a:?}\nb = {b:?}\nc = {c:?}"
                     ),
                 )?;
@@ -50,6 +53,15 @@ pub fn check_rule(rule: &dyn ConflictRule, ranks: &[Rank]) -> Result<(), LawViol
         }
     }
     Ok(())
+}
+
+/// Says how a contender fares if a rule puts it in this `order` to another one.
+fn verb(order: Ordering) -> &'static str {
+    match order {
+        Ordering::Less => "beats",
+        Ordering::Equal => "ties with",
+        Ordering::Greater => "loses to",
+    }
 }
 
 /// Checks that all nodes choose the same winner among `claims`, the ranks of different processes.

@@ -35,6 +35,7 @@ mod documents {
         Consistency: "../../src/consistency.md",
         ConflictRules: "../../src/conflict-rules.md",
         Parts: "../../src/parts.md",
+        Embedding: "../../src/embedding.md",
         HostileMembers: "../../src/hostile-members.md",
         InMemory: "../../src/in-memory.md",
         Testing: "../../src/testing.md",

@@ -44,8 +44,8 @@ fn check_merge(case: Case<'_>, merge: &MergeRecord) -> Result<bool, Finding> {
         && let Some(lost) = [0, 1].into_iter().find_map(|side| bench.lost_turn(side))
     {
         let claim = format!("a merge of {child} loses a message:");
-        let advice = "Give the process a `#[ordu(merge)]` hook that keeps the changes of both \
-                      sides, or make it an entity.";
+        let advice = "A `#[ordu(merge)]` hook must keep the changes of both sides. Add that \
+                      hook or correct it, or make the child an entity.";
         return Err(Finding::new(merge.at, &claim, [lost.describe(), merging], advice));
     }
     let again = bench.merged(result, theirs).map_err(|why| {

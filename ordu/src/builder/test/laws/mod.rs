@@ -269,5 +269,6 @@ mod tests {
 
         let broken = check_conflict_rule(&Heaviest).unwrap_err();
         assert!(broken.0.starts_with("the rule is not transitive"), "{broken}");
+        assert!(broken.0.contains("ties with") && broken.0.contains(", but a "), "{broken}");
     }
 }
