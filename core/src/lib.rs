@@ -1,4 +1,4 @@
-//! The state machine of an Ordu node.
+//! The sans-IO state machine of Ordu's distributed supervisor and registry.
 //!
 //! This crate is `no_std`, so that it cannot use a clock, a socket, a thread, or a map with a
 //! random iteration order.

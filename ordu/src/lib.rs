@@ -7,8 +7,8 @@
 //! * [`Groups`] publish values to subscribers on all nodes.
 //! * [`Node::health`] shows how a node is doing, and [`Node::admin`] operates the cluster.
 //! * An [`macro@entity`] is a struct with methods and a key, which never loses an acknowledged
-//!   change. Its state is in a [`store`], and can hold a [`Map`] or a [`Log`] of any size. Entities
-//!   need the Cargo feature `entities`, which the store crates enable.
+//!   change. Its state is in a store, and can hold maps and logs of any size. Entities need the
+//!   Cargo feature `entities`, which the store crates enable.
 //!
 //! When a node shuts down gracefully, its children continue on other nodes with their state. When a
 //! node crashes, other nodes restart its children from their arguments, whereas entities keep their
@@ -222,7 +222,7 @@ pub mod groups {
     pub use crate::api::groups::subscription::{Gap, Subscription};
 }
 
-/// The causes within [`CallError`] and [`EntityError`], and the errors of other operations.
+/// The causes within [`CallError`] and `EntityError`, and the errors of other operations.
 pub mod error {
     pub use ordu_core::{
         CallFailure, ChildError, LeaveError, RequestError, StartChildError, WaitError, WriteError,

@@ -65,7 +65,8 @@
 //! Simulation::new(3)
 //!     .child::<Lobby>(|_| ())
 //!     .client(Duration::from_millis(500), async |client| {
-//!         client.node().supervisor().ensure::<Lobby>("eu", ()).await?.enter(client.id()).await?;
+//!         let lobby = client.node().supervisor().ensure::<Lobby>("eu", ()).await?;
+//!         lobby.enter(client.id()).await?;
 //!         Ok(())
 //!     })
 //!     .seeds(3)

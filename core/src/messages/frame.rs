@@ -51,7 +51,7 @@ pub enum EndReason {
     /// The process ended by itself, without a failure.
     Finished,
     /// The process returned an error or panicked. Contains the error text. The text is truncated to
-    /// 1,024 bytes if it comes from another node or through a [`Router`](super::Router).
+    /// 1,024 bytes if it comes from another node or through a `Router`.
     Failed(String),
     /// The process was told to stop.
     Stopped,

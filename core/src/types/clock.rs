@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::time::WallTime;
 
-/// A timestamp of a [`HybridClock`]: 48 bits of milliseconds since 1970, then a 16-bit counter.
+/// A timestamp of a hybrid clock: 48 bits of milliseconds since 1970, then a 16-bit counter.
 ///
 /// Each new stamp of a node is higher than all its earlier stamps. It is also higher than every
-/// received stamp that was at most [`HybridClock::AHEAD_MAX`] ahead of the node's wall clock.
+/// received stamp that was at most a day ahead of the node's wall clock.
 #[derive(
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]

@@ -108,7 +108,7 @@ pub enum Plane {
     /// [`decode_frame`] first.
     Control,
     /// The frame carries a message for a process, or a reply from a process.
-    /// [`Peer::handle_frame`](crate::messages::peer::Peer::handle_frame) handles the frame.
+    /// `Peer::handle_frame` handles the frame.
     Data,
 }
 
