@@ -66,8 +66,7 @@ impl Finale<'_> {
         self.world.run_for(STABLE_FOR);
         self.assert_still_converged(&core);
         self.world.audit();
-        // It takes minutes of simulated time, so only a few runs make this check.
-        if *others == Fate::Cut && self.plan.seed.is_multiple_of(4) {
+        if *others == Fate::Cut {
             self.check_lasting_partition(&core);
         }
         self.check_leave(&mut core);

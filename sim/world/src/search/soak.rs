@@ -20,8 +20,8 @@ const FAILURES_MAX: usize = 20;
 /// The number of runs from which each check must have applied.
 const COVERING_RUNS: u64 = 300;
 /// Such a soak continues up to so many runs while a check has not applied. The rarest check applies
-/// in about one run in two hundred, so it misses all of them less than once in a million soaks.
-const COVERING_RUNS_MAX: u64 = 3_000;
+/// in about one run in four hundred, so it misses all of them less than once in a million soaks.
+const COVERING_RUNS_MAX: u64 = 6_000;
 
 /// The options of a soak.
 #[derive(Clone, Debug, Eq, PartialEq)]
