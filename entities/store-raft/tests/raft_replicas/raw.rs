@@ -99,7 +99,9 @@ pub(crate) fn copy(source: &Path, target: &Path) {
 
 /// Waits until the node that had `directory` has closed it.
 pub(crate) async fn closed(directory: &Path) {
-    while fs::File::open(directory.join("store/lock")).unwrap().try_lock().is_err() {
+    // The lock is missing if a damaged replica has just closed its store and set it aside.
+    let is_locked = |lock: fs::File| lock.try_lock().is_err();
+    while fs::File::open(directory.join("store/lock")).is_ok_and(is_locked) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
