@@ -30,7 +30,7 @@ impl Node {
     pub(super) fn inherit_names(&mut self, number: u64) {
         let Some(instance) = self.supervisor.runs().instances().get(number) else { return };
         let key = instance.key;
-        // This is the case in all starts but those after a move.
+        // Most starts follow no move, so they have no names to take and no old stamps to clear.
         let has_none = !self.registry.has_offers(&key) && self.registry.kept_for(&key).is_none();
         if has_none && instance.claim.inherited.is_empty() {
             return;
