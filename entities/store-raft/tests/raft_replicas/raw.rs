@@ -99,9 +99,13 @@ pub(crate) fn copy(source: &Path, target: &Path) {
 
 /// Waits until the node that had `directory` has closed it.
 pub(crate) async fn closed(directory: &Path) {
-    // The lock is missing if a damaged replica has just closed its store and set it aside.
-    let is_locked = |lock: fs::File| lock.try_lock().is_err();
-    while fs::File::open(directory.join("store/lock")).is_ok_and(is_locked) {
+    let is_locked = || match fs::File::open(directory.join("store/lock")) {
+        Ok(lock) => lock.try_lock().is_err(),
+        // A damaged replica has just closed its store and set it aside.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
+        Err(error) => panic!("cannot open the lock in {}: {error}", directory.display()),
+    };
+    while is_locked() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
