@@ -56,7 +56,7 @@ fn every_ignored_advisory_has_a_reason() {
 #[test]
 fn kit_is_light() {
     let mut command = cargo();
-    command.args(["tree", "--locked", "--package=partition-tests", "--prefix=none"]);
+    command.args(["tree", "--locked", "--package=ci-partition-tests", "--prefix=none"]);
     let output = command.arg("--format={lib} {f}").current_dir(root()).output().unwrap();
     let words =
         BTreeSet::from_iter(str::from_utf8(&output.stdout).unwrap().split([' ', ',', '\n']));
@@ -83,21 +83,24 @@ fn tour_plain_tests_and_examples_build_no_entity_code() {
     }
 }
 
+/// Returns the features of each package that `cargo tree` lists, without those of the compiler.
+fn features(arguments: &str) -> BTreeMap<String, String> {
+    let mut command = cargo();
+    command.args(["tree", "--locked", "--prefix=none", "--format={p}|{f}|"]);
+    command.arg("--edges=normal,no-proc-macro").args(arguments.split(' '));
+    let output = command.current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let split = |line: &str| {
+        let mut parts = line.split('|').map(str::to_owned);
+        parts.next().zip(parts.next())
+    };
+    str::from_utf8(&output.stdout).unwrap().lines().filter_map(split).collect()
+}
+
 /// One feature more or less in a crate below Ordu would make `cargo test` build all of Ordu again.
 #[test]
 fn tests_reuse_the_build_of_the_tour() {
-    let [tour, tests] = ["--package=tour", "--edges=dev"].map(|selection| {
-        let mut command = cargo();
-        command.args(["tree", "--locked", "--prefix=none", "--format={p}|{f}|", selection]);
-        command.args(["--edges=normal,no-proc-macro"]);
-        let output = command.current_dir(root()).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let features = |line: &str| {
-            let mut parts = line.split('|').map(str::to_owned);
-            parts.next().zip(parts.next())
-        };
-        BTreeMap::from_iter(str::from_utf8(&output.stdout).unwrap().lines().filter_map(features))
-    });
+    let [tour, tests] = ["--package=tour", "--edges=dev"].map(features);
     assert!(tests.keys().any(|package| package.starts_with("ordu-sim ")), "{tests:?}");
     let not_below_ordu = ["clap ", "clap_builder ", "memchr ", "serde_json ", "smallvec "];
     for (package, features) in tour {
@@ -107,6 +110,23 @@ fn tests_reuse_the_build_of_the_tour() {
             "{package} has the features {features:?} in the tour, but {:?} in the tests; add the \
              missing ones to examples/tour/Cargo.toml or tests/fixtures/Cargo.toml",
             tests[&package]
+        );
+    }
+}
+
+/// Otherwise `.ci/run` would still pass, but optimize the core twice.
+#[test]
+fn parts_of_ci_share_the_build_of_the_core() {
+    let quick = features("--edges=dev --features=ordu-tests/shared-build");
+    // The dependencies of a procedural macro have features of their own.
+    let others = features("--edges=dev --workspace --exclude=ordu-macros");
+    let below = features("--package=ordu-core --package=ordu-transport-mem --all-features");
+    assert!(below.keys().any(|package| package.starts_with("tokio ")), "{below:?}");
+    for package in below.keys() {
+        assert_eq!(
+            quick.get(package),
+            others.get(package),
+            "add the missing features of {package} to tests/shared-build/Cargo.toml"
         );
     }
 }
