@@ -161,7 +161,7 @@ impl MailHandler<Mail> for Machine {
             Mail::Transport { input, room: _room, .. } => self.handle_input(input),
             Mail::Request { command, deadline, launch, answer } => {
                 let timeout = deadline.since(self.now);
-                let request_id = self.effects.expect_reply(launch, answer);
+                let request_id = self.effects.expect_reply(launch, answer.accept());
                 self.handle_input(Input::Request { request_id, timeout, command });
             }
             Mail::Inspect(inspect) => {
@@ -228,7 +228,7 @@ impl MailHandler<Mail> for Machine {
 
 #[cfg(test)]
 mod tests {
-    use ordu_core::RequestError;
+    use ordu_core::{Command, RequestError};
     use tokio::sync::oneshot;
 
     use super::*;
@@ -253,6 +253,15 @@ mod tests {
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(open.is_closed(), "the process is dropped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_that_is_still_queued_when_the_node_stops_is_safe_to_retry() {
+        let node = test::node().start().await.unwrap();
+        node.wait_ready().await.unwrap();
+        node.engine().post(Mail::Abort);
+        let reply = node.requests().execute(Command::AwaitMajority, None, Duration::from_secs(1));
+        assert_eq!(reply.await.err(), Some(RequestError::NotReady));
     }
 
     #[tokio::test(start_paused = true)]

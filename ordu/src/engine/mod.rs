@@ -276,11 +276,6 @@ impl<M> Engine<M> {
         drop(mails);
     }
 
-    /// Returns whether the engine rejects all mails, because the node has stopped.
-    pub(crate) fn is_closed(&self) -> bool {
-        lock(&self.queue).is_none()
-    }
-
     pub(crate) async fn closed(&self) {
         let is_closed = |queue: &mut Option<Queue<M>>| queue.is_none().then_some(());
         wait_for(&self.queue, &self.queue_changed, is_closed).await;

@@ -16,7 +16,7 @@ use tracing::Instrument as _;
 
 use crate::engine::Engine;
 use crate::engine::lifecycle::Lifecycle;
-use crate::engine::mail::{Launch, Mail};
+use crate::engine::mail::{Launch, Mail, QueuedAnswer};
 use crate::telemetry::spans;
 
 /// How many times a caller spins for an answer that another thread is about to send. The spinning
@@ -62,11 +62,10 @@ impl Requests {
             if !works_while_joining {
                 self.lifecycle.ready_by(deadline).await.ok_or(RequestError::NotReady)?;
             }
-            if self.engine.is_closed() {
-                return Err(RequestError::NotReady);
-            }
-            let reply =
-                self.send_mail(|answer| Mail::Request { command, deadline, launch, answer });
+            let reply = self.send_mail(|answer| {
+                let answer = QueuedAnswer::new(answer);
+                Mail::Request { command, deadline, launch, answer }
+            });
             match reply.await {
                 Some(Reply::Refused(error)) => Err(error),
                 Some(reply) => Ok(reply),

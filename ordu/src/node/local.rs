@@ -7,7 +7,7 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{CallFailure, Command, Input, Name, ProcessEvent, ProcessId, Start};
 use tokio::sync::oneshot;
 
-use crate::engine::mail::Mail;
+use crate::engine::mail::{Mail, QueuedAnswer};
 use crate::instance::Instance;
 use crate::instance::delivery::Delivery;
 use crate::instance::ending::Ending;
@@ -154,7 +154,7 @@ impl LocalProcess {
             command: Command::Terminate { scope, child },
             deadline: self.node.runtime().now(),
             launch: None,
-            answer: oneshot::channel().0,
+            answer: QueuedAnswer::new(oneshot::channel().0),
         });
     }
 
