@@ -9,6 +9,7 @@
 
 mod call_limit;
 pub(crate) mod credit;
+pub(crate) mod interruptions;
 pub(crate) mod open_calls;
 pub(crate) mod sessions;
 
@@ -29,10 +30,11 @@ use ordu_core::{
     Blob, CallError, CallFailure, MemberId, MemberKey, MemberView, Name, NodeId, ProcessId, Scope,
     Time,
 };
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use crate::encoding::message::RemoteReply;
 use crate::links::credit::{Credit, Credits};
+use crate::links::interruptions::{InterruptionListener, Interruptions};
 use crate::links::sessions::Sessions;
 use crate::telemetry::counters::{FrameCounter, Traffic};
 use crate::util::locks::{lock, read, write};
@@ -57,8 +59,7 @@ pub(crate) struct Links {
     /// Whether a message to a member that is up waits for a session. If not, it fails at once.
     awaits_sessions: bool,
     links: RwLock<Map<NodeId, Arc<Link>>>,
-    /// Changes whenever publications of a peer may have been lost.
-    interruptions: watch::Sender<()>,
+    interruptions: Arc<Interruptions>,
     dropped: AtomicU64,
 }
 
@@ -75,7 +76,7 @@ impl Links {
             sessions: Arc::new(sessions),
             awaits_sessions,
             links: RwLock::default(),
-            interruptions: watch::Sender::default(),
+            interruptions: Arc::default(),
             dropped: AtomicU64::default(),
         }
     }
@@ -84,12 +85,12 @@ impl Links {
         &self.sessions
     }
 
-    pub(crate) fn interruptions(&self) -> watch::Receiver<()> {
-        self.interruptions.subscribe()
+    pub(crate) fn interruptions(&self) -> InterruptionListener {
+        self.interruptions.listen()
     }
 
     pub(crate) fn interrupt(&self) {
-        self.interruptions.send_replace(());
+        self.interruptions.report();
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<Arc<Link>> {

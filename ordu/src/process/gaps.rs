@@ -17,7 +17,8 @@ pub(super) fn report_gaps(local: &LocalProcess) {
         if reason.is_some_and(|reason| reason != StartReason::Fresh) {
             report_move(&process).await;
         }
-        while interruptions.changed().await.is_ok() {
+        loop {
+            interruptions.next().await;
             process.instance().report_gap();
         }
     });

@@ -212,8 +212,8 @@ pub fn linearizable() -> Expectation {
 /// Expects that the first run, and any failing run, behave identically when run a second time.
 ///
 /// Remove this check if your code depends on a static. All other checks still work, but a failing
-/// seed may no longer reproduce its failure. A `select!` without `biased;` follows the seed only in
-/// a build with `--cfg tokio_unstable`.
+/// seed may no longer reproduce its failure. A `select!` without `biased;`, and a `watch` channel
+/// with several receivers, follow the seed only in a build with `--cfg tokio_unstable`.
 pub fn deterministic() -> Expectation {
     Expectation::new("deterministic()", Sort::Deterministic)
 }

@@ -143,9 +143,9 @@ impl Search<'_> {
         let reason = format!(
             "two runs of this seed differ, first at:\n  first run:  {a}\n  second run: {b}\n\
              A process or a client depends on something outside the simulation, such as a static, \
-             a file or `rand` before 0.9. Or a `select!` lacks `biased;`: add that, or build \
-             the tests with `--cfg tokio_unstable`, which seeds it. To accept runs that a \
-             seed cannot reproduce, add `.without(deterministic())`."
+             a file or `rand` before 0.9. Or a `select!` lacks `biased;`, or a `watch` channel \
+             has several receivers: build the tests with `--cfg tokio_unstable`, which seeds \
+             both. To accept runs that a seed cannot reproduce, add `.without(deterministic())`."
         );
         let violation =
             Violation::new(Class::NonDeterminism, deterministic().label(), reason, Time::ZERO);

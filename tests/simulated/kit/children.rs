@@ -10,7 +10,7 @@ use ordu_sim::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::kit::{SECOND, assert_contains, assert_fails, under};
+use crate::kit::{SECOND, assert_contains, assert_fails, first_seed, under};
 
 /// How often each letter has gone out.
 #[derive(Clone, Default, PartialEq)]
@@ -307,7 +307,8 @@ fn child_that_never_answers_again_fails() {
     let simulation = under(importers(true), outage(ServiceCondition::Down));
     assert_fails(simulation.clone(), Class::Liveness, "is stuck in import(waits: true) since");
     let simulation = simulation.expect(children_recover().except::<Importer>());
-    assert_fails(simulation, Class::Liveness, "calls_recover() fails on seed 0: client 1 on n1");
+    let report = format!("calls_recover() fails on seed {}: client ", first_seed());
+    assert_fails(simulation, Class::Liveness, &report);
 }
 
 #[test]

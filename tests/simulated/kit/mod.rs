@@ -22,6 +22,11 @@ use crate::harness::{assert_contains, assert_fails, under};
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Returns the seed that each simulation runs first, which depends on the environment.
+fn first_seed() -> u64 {
+    ordu_sim::seeds(1).start
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct Cart(BTreeSet<u64>);
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::kit::children::{Mail, Statements, office, partition};
 use crate::kit::scripts::{Lobby, lobbies};
-use crate::kit::{SECOND, assert_contains, under};
+use crate::kit::{SECOND, assert_contains, first_seed, under};
 
 #[test]
 fn report_tells_two_processes_apart_and_folds_their_polls() {
@@ -66,7 +66,8 @@ fn passing_run_has_a_timeline_with_its_moves() {
     });
     simulation.timeline(&path).run();
     let timeline = std::fs::read_to_string(path).unwrap();
-    assert_contains(&timeline, &[">Seed 0 passes<", ">move<", ">46 more not shown<", ">frozen<"]);
+    let title = format!(">Seed {} passes<", first_seed());
+    assert_contains(&timeline, &[&title, ">move<", ">46 more not shown<", ">frozen<"]);
     assert!(!timeline.contains("<script") && !timeline.contains("href"));
 }
 

@@ -7,7 +7,7 @@ use ordu::Context;
 use ordu_sim::{Class, Cluster, Fault, Medium, N1, N2, RandomFault, Simulation};
 use serde::{Deserialize, Serialize};
 
-use crate::kit::{SECOND, assert_contains, assert_fails};
+use crate::kit::{SECOND, assert_contains, assert_fails, first_seed};
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Lobby(BTreeSet<String>);
@@ -62,7 +62,8 @@ fn script_fails_by_an_error_a_panic_or_a_wait_in_vain() {
         cluster.node(N1).supervisor().get::<Lobby>("eu").enter("ann".into()).await?;
         Ok(())
     });
-    assert_fails(lookup, Class::Safety, "script() fails on seed 0: it returns an error");
+    let report = format!("script() fails on seed {}: it returns an error", first_seed());
+    assert_fails(lookup, Class::Safety, &report);
     let count = lobbies(2).script(async |cluster| {
         let [_, _, _] = cluster.nodes();
         Ok(())
@@ -147,4 +148,37 @@ fn script_gets_random_faults_only_on_request() {
     let calm = simulation.clone().run();
     assert_eq!(calm.unharmed_runs(), calm.runs());
     assert!(0 < simulation.faults([RandomFault::Crashes]).seeds(40).run().restarts());
+}
+
+/// Enters the lobby after each gap, so the calls show in which order the listeners wake.
+#[derive(Default, Serialize, Deserialize)]
+struct Listener;
+
+#[ordu::child(kind = "listener")]
+impl Listener {
+    #[ordu(gap)]
+    async fn gap(&mut self, cx: &mut Context<Self>) {
+        let lobby = cx.node().supervisor().get::<Lobby>("eu");
+        lobby.enter(cx.name().unwrap().to_string()).await.ok();
+    }
+}
+
+/// The standard expectation `deterministic()` compares two runs.
+#[test]
+fn broken_link_wakes_many_listeners_in_the_same_order_in_each_run() {
+    let simulation = lobbies(2).child::<Listener>(|_| ()).script(async |cluster| {
+        let [a, b] = cluster.nodes();
+        let lobby = a.supervisor().ensure::<Lobby>("eu", ()).await?;
+        for number in 0..16 {
+            a.supervisor().ensure::<Listener>(format!("listener/{number}"), ()).await?;
+        }
+        cluster.partition(&[&a], &[&b]);
+        cluster.sleep(10 * SECOND).await;
+        cluster.heal();
+        cluster.wait_converged().await;
+        cluster.sleep(10 * SECOND).await;
+        assert_eq!(lobby.enter("ann".into()).await?, 17, "each listener has had a gap");
+        Ok(())
+    });
+    simulation.run();
 }

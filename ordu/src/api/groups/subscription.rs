@@ -10,12 +10,12 @@ use futures_util::stream::{BoxStream, Stream, StreamExt, unfold};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{CausalToken, Command, ProcessId, Replicas, Time, WriteError};
 use tokio::select;
-use tokio::sync::watch;
 
 use crate::encoding::Data;
 use crate::encoding::message::GAP_METHOD;
 use crate::instance::Incoming;
 use crate::instance::delivery::Delivery;
+use crate::links::interruptions::InterruptionListener;
 use crate::node::decoder::take_on;
 use crate::node::local::LocalProcess;
 use crate::node::operation::TIMEOUT;
@@ -76,7 +76,7 @@ impl<T> fmt::Debug for Subscription<T> {
 /// Reads the mailbox of the process that is the member of the group, and ends that process.
 pub(super) struct GroupReader {
     local: LocalProcess,
-    interruptions: watch::Receiver<()>,
+    interruptions: InterruptionListener,
     /// Waits for the nodes that had not heard of the subscription when it began.
     late_publishers: Option<BoxFuture<()>>,
 }
@@ -120,7 +120,7 @@ impl GroupReader {
                 self.late_publishers = None;
                 return Some(Err(Gap));
             }
-            Ok(()) = self.interruptions.changed() => return Some(Err(Gap)),
+            () = self.interruptions.next() => return Some(Err(Gap)),
             next = self.local.instance().next() => next,
             () = self.local.instance().ended() => return None,
         };
