@@ -57,10 +57,18 @@ impl<T> FairQueue<T> {
 
     /// Estimates the weight that would be served before a new call to this entity.
     pub(crate) fn weight_ahead(&self, kind: &str, key: &Key, weight: usize) -> usize {
-        let Some(own) = self.kinds.get(&hash64(kind.as_bytes())) else { return self.kinds.len() };
-        let rounds = own.entities.get(&key.hash()).map_or(0, |backlog| backlog.weight) + weight;
-        let in_kind = rounds.saturating_mul(own.entities.len()).min(own.weight);
-        self.kinds.values().map(|other| other.weight.min(in_kind)).sum()
+        let kind = hash64(kind.as_bytes());
+        let Some(own) = self.kinds.get(&kind) else { return self.kinds.len() };
+        let backlog = own.entities.get(&key.hash()).map_or(0, |backlog| backlog.weight);
+        // Usually, only the calls that wait now can be ahead. But later calls to other entities
+        // overtake a backlog that is longer than the average. Assume that at most as many come as
+        // are waiting now, so that a few short backlogs don't multiply the estimate.
+        let others = own.weight - backlog;
+        let overtaking = backlog.saturating_mul(own.entities.len()).saturating_sub(own.weight);
+        let ahead_max = own.weight + overtaking.min(others);
+        let in_kind = (backlog + weight).saturating_mul(own.entities.len()).min(ahead_max);
+        let other_kinds = self.kinds.iter().filter(|(other, _)| **other != kind);
+        in_kind + other_kinds.map(|(_, other)| other.weight.min(in_kind)).sum::<usize>()
     }
 
     pub(crate) fn push(&mut self, kind: &str, key: &Key, call: T, weight: usize) -> QueuePosition {

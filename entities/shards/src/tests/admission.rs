@@ -7,6 +7,7 @@ use core::time::Duration;
 use ordu_core::Time;
 use proptest::prelude::*;
 
+use crate::calls::fair_queue::FairQueue;
 use crate::store::Key;
 use crate::tests::world::ms;
 use crate::{Admission, QueuePosition};
@@ -143,6 +144,22 @@ proptest! {
     }
 }
 
+/// At this rate, the same four keys come first whenever the queue has room, so their backlogs grow.
+#[test]
+fn call_behind_a_long_backlog_of_its_entity_is_refused_at_once() {
+    check_flood(700, 2, ms(100), false);
+}
+
+#[test]
+fn short_backlog_is_not_mistaken_for_a_long_one() {
+    let mut queue = FairQueue::new();
+    for key in (0..100_u8).chain([0; 999]) {
+        queue.push("cart", &Key::new([key]), (), 1);
+    }
+    let ahead = |key: u8| queue.weight_ahead("cart", &Key::new([key]), 1);
+    assert_eq!([ahead(200), ahead(1), ahead(0)], [100, 200, 1_198]);
+}
+
 /// A flood that is spread over all keys of a kind spares only other kinds.
 fn check_flood(capacity: usize, factor: usize, latency: Duration, is_spread: bool) {
     let mut cluster = Cluster::new(capacity as u32, latency);
@@ -167,7 +184,7 @@ fn check_flood(capacity: usize, factor: usize, latency: Duration, is_spread: boo
     // The wait is an estimate from a limit that moves, so a few calls are refused only later.
     let excess = (factor - 1) * capacity * 5;
     let late = cluster.count(Fate::GaveUp) - gave_up_early;
-    assert!(late <= excess / 10, "{late} of {excess} excess calls were not refused at once");
+    assert!(late <= excess / 100, "{late} of {excess} excess calls were not refused at once");
     cluster.pass(5_000);
     assert!(light.iter().all(|call| cluster.calls[*call].fate == Fate::Answered));
     assert_eq!(cluster.count(Fate::TimedOut) + cluster.count(Fate::Pending), 0);
