@@ -47,6 +47,17 @@ provide_tool() {
     RUSTFLAGS='' cargo install --locked --debug --root "$folder" "$1@$2"
 }
 
+# Installs Node.js into the target folder, unless PATH has a version that is new enough. That of
+# Debian is too old.
+provide_node() {
+    local version=26
+    local folder=$target/tools/nodejs-$version
+    [[ $(node -p 'parseInt(process.versions.node)' 2>/dev/null) -lt $version ]] || return 0
+    PATH=$folder/bin:$PATH
+    [[ -x $folder/bin/node ]] || timeout 600 micromamba create --quiet --yes --prefix "$folder" \
+        --override-channels --channel conda-forge "nodejs=$version"
+}
+
 # Runs the function `part_NAME` for each name, or all parts if there is no name. A failed part does
 # not stop the others. Ends with a table of results, fills the array `skips`, and fails if a part
 # has failed. The output of each part stays in the folder `logs`.

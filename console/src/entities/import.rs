@@ -68,7 +68,7 @@ async fn run(
     allows_private_timers: bool,
 ) -> Result<(String, Imported), ApiError> {
     let mut import = Import {
-        timer_methods: Some(admin.methods()?).filter(|_| !allows_private_timers),
+        timer_methods: (!allows_private_timers).then_some(admin.methods()?),
         awaited: None,
         admin: admin.timeout(TURN_TIMEOUT),
         current: Current::None,

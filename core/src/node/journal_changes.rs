@@ -456,7 +456,7 @@ impl Node {
             self.update_given_up((scope, child), node);
         } else if let Some((key, Some(value))) = entry {
             let has_stopped = self.view.has_stopped(&member_id);
-            let after = Some(&value).filter(|_| !has_stopped);
+            let after = (!has_stopped).then_some(&value);
             self.handle_owned(&member_id, key, (Some(&value), after), DeletionReason::NodeLost);
         }
         if !self.view.is_outdated(&member_id) {

@@ -109,24 +109,24 @@ impl ServerCertVerifier for Verifier {
 
 fn parse(certificate: &[u8]) -> Result<TbsCertificate, CertificateError> {
     let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    Ok(parsed.tbs_certificate)
+    Ok(parsed.tbs_certificate().clone())
 }
 
 fn constrains_names(issuer: &[u8]) -> bool {
-    !parse(issuer).is_ok_and(|fields| matches!(fields.get::<NameConstraints>(), Ok(None)))
+    !parse(issuer).is_ok_and(|fields| matches!(fields.get_extension::<NameConstraints>(), Ok(None)))
 }
 
 /// rustls itself reads no key from a certificate of version 1.
 fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
-    let key = parse(certificate)?.subject_public_key_info.to_der();
+    let key = parse(certificate)?.subject_public_key_info().to_der();
     key.map(Into::into).map_err(|_| CertificateError::BadEncoding)
 }
 
 fn verify_period(fields: &TbsCertificate, now: UnixTime) -> Result<(), CertificateError> {
-    if now.as_secs() < fields.validity.not_before.to_unix_duration().as_secs() {
+    if now.as_secs() < fields.validity().not_before.to_unix_duration().as_secs() {
         return Err(CertificateError::NotValidYet);
     }
-    if fields.validity.not_after.to_unix_duration().as_secs() < now.as_secs() {
+    if fields.validity().not_after.to_unix_duration().as_secs() < now.as_secs() {
         return Err(CertificateError::Expired);
     }
     Ok(())
@@ -134,7 +134,7 @@ fn verify_period(fields: &TbsCertificate, now: UnixTime) -> Result<(), Certifica
 
 /// The common name counts only if no alternative name has the type of `host`.
 fn has_common_name(fields: &TbsCertificate, host: &ServerName<'_>) -> bool {
-    let Ok(alternatives) = fields.get::<SubjectAltName>() else { return false };
+    let Ok(alternatives) = fields.get_extension::<SubjectAltName>() else { return false };
     let is_address = matches!(host, ServerName::IpAddress(_));
     let has_its_type = |name: &GeneralName| match is_address {
         true => matches!(name, GeneralName::IpAddress(_)),
@@ -143,7 +143,7 @@ fn has_common_name(fields: &TbsCertificate, host: &ServerName<'_>) -> bool {
     if alternatives.is_some_and(|(_, names)| names.0.iter().any(has_its_type)) {
         return false;
     }
-    let mut attributes = fields.subject.0.iter().flat_map(|part| part.0.iter());
+    let mut attributes = fields.subject().iter();
     let Some(name) = attributes.find(|attribute| attribute.oid == COMMON_NAME) else {
         return false;
     };

@@ -10,8 +10,8 @@ use syn::punctuated::Punctuated;
 use syn::visit_mut::{self, VisitMut};
 use syn::{
     Attribute, Error, Expr, FnArg, GenericArgument, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt,
-    LitStr, Meta, Pat, PatType, PathArguments, PathSegment, Result, ReturnType, Token, Type,
-    Visibility, bracketed, parse_quote,
+    LitStr, Meta, Pat, PatType, PathArguments, PathSegment, ReceiverKind, Result, ReturnType,
+    Token, Type, Visibility, bracketed, parse_quote,
 };
 
 use crate::versions::Versions;
@@ -150,7 +150,7 @@ pub(crate) fn refuse<T>(place: impl ToTokens, advice: &str) -> Result<T> {
 pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) -> Result<Actor> {
     let mut options = options(flavor, arguments)?;
     let ty = (*block.self_ty).clone();
-    if let Some((_, name, _)) = &block.trait_ {
+    if let Some((name, _)) = &block.trait_ {
         return refuse(
             name,
             &format!("put `#[ordu::{flavor}]` on an `impl` block without a trait"),
@@ -359,7 +359,7 @@ fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
             refuse(receiver, "a job runs outside the turns; remove `self`, and call `job.handle()`")
         }
         None if is_job => Ok(role),
-        Some(receiver) if receiver.reference.is_none() => {
+        Some(receiver) if !matches!(receiver.kind, ReceiverKind::Reference(..)) => {
             refuse(receiver, "take `&self` or `&mut self`: the value lives on after the method")
         }
         Some(_) => Ok(role.or(Some(Role::Method(own_name)))),
@@ -378,7 +378,7 @@ fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<
     }
     ReplaceSelf(own).visit_signature_mut(&mut sig);
     let only_reads = sig.inputs.iter().all(|input| match input {
-        FnArg::Receiver(receiver) => receiver.mutability.is_none(),
+        FnArg::Receiver(receiver) => matches!(receiver.kind, ReceiverKind::Reference(_, _, None)),
         FnArg::Typed(input) => {
             !matches!(&*input.ty, Type::Reference(borrow) if borrow.mutability.is_some())
         }

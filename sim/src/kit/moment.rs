@@ -86,8 +86,7 @@ impl Moment<'_> {
         let mut children = BTreeMap::<(Scope, ChildId), Vec<Host>>::new();
         let mut pairs = Vec::new();
         self.live(|process| {
-            let hosts =
-                Some(children.entry(process.child).or_default()).filter(|_| counts(process))?;
+            let hosts = counts(process).then_some(children.entry(process.child).or_default())?;
             pairs.extend(hosts.iter().map(|other| (*other, process.host, process.describe())));
             hosts.push(process.host);
             None::<()>

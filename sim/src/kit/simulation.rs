@@ -426,8 +426,7 @@ impl Simulation {
     /// Draws the upgrade to each later release, and perhaps the rollback of the last one.
     fn draw_deploys(&self, plan: &Plan, random: &mut Random) -> Vec<Step> {
         let last = self.program.releases.len();
-        let back =
-            Some(last - 1).filter(|_| 1 < last && self.may_roll_back && random.below(2) == 0);
+        let back = (1 < last && self.may_roll_back && random.below(2) == 0).then(|| last - 1);
         let waves = Vec::from_iter((2..=last).chain(back));
         let deploys =
             waves.iter().flat_map(|release| plan.hosts().map(|host| Fault::Deploy(host, *release)));

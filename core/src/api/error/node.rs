@@ -261,7 +261,6 @@ fn reason_text(reason: Option<&ExitReason>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use alloc::string::ToString as _;
     use alloc::vec;
 
     use super::*;

@@ -45,7 +45,7 @@ struct Batch<T> {
 }
 
 /// The inline capacity fits a single turn, which holds a marker for itself and its response.
-type HeldOutputs<T> = SmallVec<[T; 2]>;
+type HeldOutputs<T> = SmallVec<T, 2>;
 
 type Writes = Map<(Key, Blob), Option<Row>>;
 
@@ -56,7 +56,7 @@ pub(crate) type Write = (Key, Blob, Option<Row>);
 #[derive(Default)]
 pub(crate) struct WriteSet {
     /// The rows of this shard.
-    pub(crate) writes: SmallVec<[Write; 1]>,
+    pub(crate) writes: SmallVec<Write, 1>,
     /// New messages to entities of any shard.
     pub(crate) messages: Vec<(RowId, Row)>,
     /// See [`Commit::grows`](crate::store::Commit::grows).

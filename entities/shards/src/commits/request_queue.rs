@@ -37,7 +37,7 @@ const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration:
 const SLOW: Duration = Duration::from_secs(1);
 
 /// The items of one batch. Without load, a batch has one request, and needs no allocation.
-pub(crate) type Items<T> = SmallVec<[T; 1]>;
+pub(crate) type Items<T> = SmallVec<T, 1>;
 
 /// A request that shares an operation with others.
 pub(crate) trait Batched {
@@ -157,7 +157,7 @@ impl<T: Batched> RequestQueue<T> {
         // Most calls find nothing. They return here, because even an empty batch is large to move.
         let first = self.new.pop_front().or_else(&mut more)?;
         let mut weight = first.weight();
-        let mut requests = Items::from_buf([first]);
+        let mut requests = Items::from([first]);
         while weight < T::BATCH_WEIGHT
             && requests.len() < self.requests_max
             && let Some(request) = self.new.pop_front().or_else(&mut more)

@@ -57,7 +57,7 @@ fn senders_take_turns() {
         world.pass(700);
         assert_eq!(world.tokens(0).last(), Some(&sender));
     }
-    for sender_queue in [b'1', b'2', b'3'] {
+    for sender_queue in *b"123" {
         // The key of a row ends with the key of its sender, and a stamp.
         let ids = world.deliveries.iter().map(|(_, _, delivery)| &delivery.id);
         let count = ids.filter(|id| id[id.len() - 17] == sender_queue).count();

@@ -45,7 +45,7 @@ fn count(rows: &BTreeMap<RowId, Row>) -> u64 {
 async fn write_until_killed(directory: &Path) {
     let (_node, raft, rows) = start(directory).await;
     let mut writer = Writer::open(&raft).await;
-    for number in count(&rows) + 1.. {
+    for number in count(&rows) + 1..u64::MAX {
         writer.commit(writes(number)).await;
         writeln!(io::stdout(), "\nanswered {number}").unwrap();
     }

@@ -54,7 +54,11 @@ impl Writer {
                 }
             }
             Habit::FreshKey => post(job.env(), fresh_key()).await?,
-            Habit::RetriesWithFreshKey => while post(job.env(), fresh_key()).await.is_err() {},
+            Habit::RetriesWithFreshKey => {
+                while post(job.env(), fresh_key()).await.is_err() {
+                    tokio::time::sleep(SECOND / 2).await;
+                }
+            }
             Habit::Fails => return Err("out of ink".into()),
         }
         Ok(())

@@ -137,7 +137,7 @@ enum ResolvedOutput {
 }
 
 /// Each input of a lone call causes at most two outputs.
-type PendingOutputs = SmallVec<[ResolvedOutput; 2]>;
+type PendingOutputs = SmallVec<ResolvedOutput, 2>;
 
 impl ShardDriver {
     pub(super) fn new(

@@ -155,7 +155,8 @@ impl KindMeter {
         if end <= now {
             let follows = now < end + WINDOW;
             let next = Window { began: if follows { end } else { now }, ..Window::default() };
-            windows.previous = Some(mem::replace(&mut windows.current, next)).filter(|_| follows);
+            let ended = mem::replace(&mut windows.current, next);
+            windows.previous = follows.then_some(ended);
         }
         windows
     }

@@ -88,7 +88,7 @@ impl Visit<'_> for Finder<'_> {
     }
 
     fn visit_item_impl(&mut self, block: &syn::ItemImpl) {
-        let implemented = block.trait_.as_ref().and_then(|(_, path, _)| path.segments.last());
+        let implemented = block.trait_.as_ref().and_then(|(path, _)| path.segments.last());
         let formats =
             implemented.is_some_and(|name| name.ident == "Display" || name.ident == "Debug");
         if !formats && !is_conditional(&block.attrs) {
@@ -124,9 +124,9 @@ impl Visit<'_> for Finder<'_> {
         visit::visit_expr_if(self, branch);
     }
 
-    fn visit_arm(&mut self, arm: &syn::Arm) {
-        self.add(arm.guard.as_ref().and_then(|(_, guard)| operators::condition(guard)));
-        visit::visit_arm(self, arm);
+    fn visit_pat_guard(&mut self, guarded: &syn::PatGuard) {
+        self.add(operators::condition(&guarded.guard));
+        visit::visit_pat_guard(self, guarded);
     }
 
     fn visit_expr_binary(&mut self, binary: &syn::ExprBinary) {

@@ -78,8 +78,8 @@ impl Scale {
 
     /// Returns the middle of each shortened stretch, with its length in seconds.
     pub(super) fn breaks(&self) -> impl Iterator<Item = (f64, f64)> {
-        let quiet = self.knots[1..].chunks_exact(2);
-        quiet.map(|pair| (pair[0].1.midpoint(pair[1].1), pair[1].0 - pair[0].0))
+        let (quiet, _) = self.knots[1..].as_chunks();
+        quiet.iter().map(|[from, to]| (from.1.midpoint(to.1), to.0 - from.0))
     }
 }
 

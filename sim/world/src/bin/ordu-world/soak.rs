@@ -45,7 +45,7 @@ pub(crate) fn soak(args: &Args) -> Outcome {
     });
     bar.finish_and_clear();
     let dead = summary.dead_checks(choice);
-    print_summary(args, &summary, &dead)?;
+    _ = print_summary(args, &summary, &dead)?;
     let class = summary.failures.values().next().map(|violation| violation.class);
     Ok(status(class.or((!dead.is_empty()).then_some(Class::Liveness))))
 }
