@@ -180,6 +180,8 @@ pub enum BindError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn config(listen: &str) -> Config {
@@ -201,7 +203,7 @@ mod tests {
     fn listening_on_every_interface_requires_advertise() {
         let secret = Secret::from_bytes((0..32).collect::<Vec<u8>>()).unwrap();
         let mut config = Config { secret: Some(secret), ..config("0.0.0.0:0") };
-        assert!(matches!(config.check(), Err(BindError::NoAdvertise { .. })));
+        assert_matches!(config.check(), Err(BindError::NoAdvertise { .. }));
         config.advertise = Some(String::from("a.example"));
         assert!(config.check().is_ok());
     }
@@ -227,10 +229,10 @@ mod tests {
         config.limits.unauthenticated = 1;
         assert!(config.check().is_ok());
         config.limits.unauthenticated = 0;
-        assert!(matches!(config.check(), Err(BindError::ZeroLimit { limit: "unauthenticated" })));
+        assert_matches!(config.check(), Err(BindError::ZeroLimit { limit: "unauthenticated" }));
 
         let mut config = self::config("127.0.0.1:0");
         config.cluster = "c".repeat(CLUSTER_BYTES_MAX + 1);
-        assert!(matches!(config.check(), Err(BindError::ClusterName { bytes: 65 })));
+        assert_matches!(config.check(), Err(BindError::ClusterName { bytes: 65 }));
     }
 }

@@ -1,5 +1,6 @@
 //! Mounting, the token, and attacks from other sites.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use axum::Router;
@@ -109,10 +110,10 @@ async fn each_token_opens_only_its_own_routes() {
 #[tokio::test]
 async fn console_is_never_open_by_accident() {
     let console = Console::new(started(builder("a")).await);
-    assert!(matches!(console.clone().router(), Err(ConsoleError::NoToken)));
+    assert_matches!(console.clone().router(), Err(ConsoleError::NoToken));
     for console in [console.clone(), console.clone().without_token(AccessLevel::Monitor)] {
         let refused = console.serve("0.0.0.0:0").await;
-        assert!(matches!(refused, Err(ConsoleError::NotLoopback { .. })), "{refused:?}");
+        assert_matches!(refused, Err(ConsoleError::NotLoopback { .. }));
     }
     for token in ["", "short", "sixteen letters with spaces"] {
         let router = console
@@ -124,13 +125,13 @@ async fn console_is_never_open_by_accident() {
     }
     let console = console.token("ann", AccessLevel::Operator, TOKEN);
     let ambiguous = console.clone().token("ann", AccessLevel::Read, TOKEN).router();
-    assert!(matches!(ambiguous, Err(ConsoleError::InvalidToken)));
+    assert_matches!(ambiguous, Err(ConsoleError::InvalidToken));
     let swapped = console.clone().token(TOKEN, AccessLevel::Read, "support-department").router();
-    assert!(matches!(swapped, Err(ConsoleError::InvalidToken)));
+    assert_matches!(swapped, Err(ConsoleError::InvalidToken));
     assert!(!format!("{console:?}").contains(TOKEN));
     let server = console.clone().serve("0.0.0.0:0").await.unwrap();
     assert!(server.url().starts_with("http://127.0.0.1:"));
-    assert!(matches!(console.serve(server.local_addr()).await, Err(ConsoleError::Listen(_))));
+    assert_matches!(console.serve(server.local_addr()).await, Err(ConsoleError::Listen(_)));
 }
 
 #[tokio::test]

@@ -500,6 +500,8 @@ pub enum ConfigError {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use ordu_fixtures::golden::Samples;
 
     use super::*;
@@ -637,10 +639,10 @@ mod tests {
         assert_eq!(check([1, 3, 12].map(Duration::from_secs)), Ok(()));
         for times in [[1, 0, 12].map(Duration::from_secs), [Duration::MAX; 3]] {
             let refusal = check(times);
-            assert!(matches!(refusal, Err(ConfigError::TooShort { what: "failure_timeout", .. })));
+            assert_matches!(refusal, Err(ConfigError::TooShort { what: "failure_timeout", .. }));
         }
         let refusal = check([Duration::from_secs(1), Duration::MAX / 2, Duration::MAX]);
-        assert!(matches!(refusal, Err(ConfigError::TooShort { what: "forget_after", .. })));
+        assert_matches!(refusal, Err(ConfigError::TooShort { what: "forget_after", .. }));
     }
 
     /// Nodes compare these hashes. The defaults of `Voters` are a part of them.

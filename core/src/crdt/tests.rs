@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use alloc::{format, vec};
+use core::assert_matches;
 
 use proptest::prelude::*;
 
@@ -154,7 +155,7 @@ fn replacement_from_outdated_senders_does_not_take_a_copy_back() {
         let mut sender = history[head - 1].clone();
         sender.collect_tombstones(Version::MAX);
         let delta = sender.delta(&member(0, 1), from, DeltaLimits { entries, bytes: 1_000 });
-        assert!(matches!(copy.apply(delta.unwrap()), Ok(Applied::Staged(_))));
+        assert_matches!(copy.apply(delta.unwrap()), Ok(Applied::Staged(_)));
     }
     assert_eq!(copy.head(), 5);
 }

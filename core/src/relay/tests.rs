@@ -1,5 +1,6 @@
 use alloc::collections::BTreeMap;
 use alloc::vec;
+use core::assert_matches;
 
 use ordu_fixtures::golden::Samples;
 
@@ -355,7 +356,7 @@ fn full_session_of_the_carrier_slows_the_sender_and_loses_nothing() {
     let send = |net: &mut Network<Host>, bytes| {
         net.with(0, |host, _| host.send(&id(1), Lane::Bulk, bytes))
     };
-    assert!(matches!(send(&mut net, FRAME_BYTES_MAX + 1), Err(SendError::TooLong { .. })));
+    assert_matches!(send(&mut net, FRAME_BYTES_MAX + 1), Err(SendError::TooLong { .. }));
     net[2].is_full = true;
     for _ in 0..=SendQueue::BULK_BYTES / (FRAME_BYTES_MAX + FRAME_COST_BYTES) {
         send(&mut net, FRAME_BYTES_MAX).unwrap();

@@ -1,5 +1,6 @@
 //! Laws of journals and their copies.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use ordu_core::crdt::strategies::incarnations;
@@ -265,7 +266,7 @@ fn late_deltas_do_not_take_a_copy_back() {
     put(&mut owner, "e", "1");
     owner.collect_tombstones(5);
     for delta in [part(&owner, 0), late_part, late_whole] {
-        assert!(matches!(copy.apply(delta), Ok(Applied::Staged(_))));
+        assert_matches!(copy.apply(delta), Ok(Applied::Staged(_)));
         assert_eq!(copy.head(), 4);
     }
     complete(&mut copy, rest(&owner, 0), &owner);

@@ -1,5 +1,6 @@
 //! Tests of a `Node` together with its `Router`. The simulator tests faults.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ordu_core::driver::Driver;
@@ -89,7 +90,7 @@ fn named_child_is_callable_from_every_node() {
         cluster.run_for(DELAY * 5);
         for node in 0..3 {
             let again = request(&mut cluster, node, start.clone());
-            assert!(matches!(&again, Reply::Start(Ok(again)) if again.found), "{again:?}");
+            assert_matches!(&again, Reply::Start(Ok(again)) if again.found);
             let target = Target::Child(scope, child.child);
             assert_eq!(call(&mut cluster, node, target), Ok(Blob::from("2").into()));
         }
@@ -100,9 +101,9 @@ fn named_child_is_callable_from_every_node() {
         let process = child.process;
         let value = Blob::default();
         let register = Command::Register { scope, name, process, value, replicas: Replicas::All };
-        assert!(matches!(request(&mut cluster, 1, register), Reply::Write(Ok(_))));
+        assert_matches!(request(&mut cluster, 1, register), Reply::Write(Ok(_)));
         let terminate = Command::Terminate { scope, child: child.child };
-        assert!(matches!(request(&mut cluster, 2, terminate), Reply::Terminate(Ok(_))));
+        assert_matches!(request(&mut cluster, 2, terminate), Reply::Terminate(Ok(_)));
         cluster.run_for(DELAY * 5);
         let called = call(&mut cluster, 0, Target::Name(scope, alias));
         assert_eq!(called, Err(CallError::NotFound));
@@ -145,7 +146,7 @@ fn spawned_process_is_callable_until_it_ends() {
     let event = ProcessEvent::Exited { failure: None };
     cluster.with(0, |host, now| host.planes.handle(now, Input::Process { number, event }));
     let called = call(&mut cluster, 1, target);
-    assert!(matches!(called, Err(CallError::Failed { .. })), "{called:?}");
+    assert_matches!(called, Err(CallError::Failed { .. }));
 }
 
 /// Frames that a newer version could send, in hexadecimal, and whether the session survives them.

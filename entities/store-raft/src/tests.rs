@@ -2,6 +2,7 @@
 
 mod memory;
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +77,7 @@ async fn log_and_reads_wait_for_no_checkpoint_compaction_or_slow_read() {
     });
     log.save_vote(&Vote::new(1.into(), 1)).await.unwrap();
     let found = machine.query(Query::Export { after: None, limit: 9 }).await;
-    assert!(matches!(found, Ok(Response::Rows(rows)) if rows.len() == 1));
+    assert_matches!(found, Ok(Response::Rows(rows)) if rows.len() == 1);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The handles, the turns and the settings of entities.
 
+use std::assert_matches;
 use std::error::Error;
 use std::time::Duration;
 
@@ -111,10 +112,10 @@ async fn key_over_the_limit_fails_each_use_of_the_handle() {
         EntityError::from(ordu::error::RequestError::from(invalid.as_handle().key().unwrap_err()));
     assert_eq!(invalid.read().await, Err(error.clone()));
     assert_eq!(invalid.as_handle().exists().await, Err(error));
-    assert!(matches!(
+    assert_matches!(
         longest.remind(invalid).await,
         Err(EntityError::NotRun(NotRunCause::Undelivered(_)))
-    ));
+    );
 }
 
 #[tokio::test(start_paused = true)]

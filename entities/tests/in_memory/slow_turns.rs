@@ -1,5 +1,6 @@
 //! Entities with slow turns: in an overload, in a move, and when their work is dropped.
 
+use std::assert_matches;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -289,7 +290,7 @@ async fn each_dropped_turn_message_and_task_has_a_log_line_and_a_metric() {
     let node = started(Shop { config, ..Shop::new(1) }.node("a")).await;
     let error = customer(&node, 1).charge(HOUR).await.unwrap_err();
     let expected = RollbackCause::TimedOut { timeout: 2 * SECOND };
-    assert!(matches!(error, EntityError::RolledBack { cause, .. } if cause == expected));
+    assert_matches!(error, EntityError::RolledBack { cause, .. } if cause == expected);
     let clerk = node.supervisor().get::<Counter>("nobody");
     customer(&node, 2).call_clerk(clerk).await.unwrap();
     customer(&node, 3).start_endless_work().await.unwrap_err();

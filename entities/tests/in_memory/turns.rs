@@ -1,5 +1,6 @@
 //! Entities, on a store in memory.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -255,10 +256,7 @@ async fn failed_turn_leaves_no_trace() {
     assert_eq!((sums.next().await, other.sum().await), (Some(Ok(42)), Ok(1)));
     assert_eq!(process.sum().await, Ok(0));
     let circle = tally.ask(tally.clone()).await;
-    assert!(
-        matches!(circle, Ok(Err(EntityError::NotRun(NotRunCause::WouldDeadlock { .. })))),
-        "{circle:?}"
-    );
+    assert_matches!(circle, Ok(Err(EntityError::NotRun(NotRunCause::WouldDeadlock { .. }))));
 }
 
 #[tokio::test(start_paused = true)]

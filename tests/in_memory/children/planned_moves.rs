@@ -1,5 +1,6 @@
 //! Rebalancing, drains and leaves are invisible to the application.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -340,7 +341,7 @@ async fn names_stay_usable_during_a_move() {
             sleep(SECOND / 100).await;
         }
         let theft = registry.register(nick(0), &thief).await;
-        assert!(matches!(theft, Err(WriteError::NameTaken { .. })), "{theft:?}");
+        assert_matches!(theft, Err(WriteError::NameTaken { .. }));
         let (score, added, updated) = tokio::join!(
             registry.get::<Player>(nick(0)).score(),
             registry.register("second", &players[0]),

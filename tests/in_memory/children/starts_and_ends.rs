@@ -1,5 +1,6 @@
 //! Starts, restarts, ends and quarantines of children.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -157,9 +158,9 @@ async fn repeatedly_crashing_child_is_quarantined_and_released() {
 
     assert_eq!(supervisor.child(id).restart().await, Err(ChildError::Quarantined { child: id }));
     let found = supervisor.ensure::<Starter>("poison", Plan::Nest(0)).await;
-    assert!(matches!(found, Err(StartChildError::Quarantined { .. })), "{found:?}");
+    assert_matches!(found, Err(StartChildError::Quarantined { .. }));
     let taken = supervisor.ensure::<Counter>("poison", ()).await.unwrap_err();
-    assert!(matches!(taken, StartChildError::OtherKind { .. }), "{taken:?}");
+    assert_matches!(taken, StartChildError::OtherKind { .. });
 
     // After its release the child is started again, keeps crashing, and returns to quarantine.
     supervisor.release(id).await.unwrap();

@@ -3,6 +3,7 @@
 //! The page on the state of a child has a table of these losses. Each test causes one of them, and
 //! the last one checks that the table and the tests name the same reports.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -155,7 +156,7 @@ async fn leave_with_an_oversized_state() {
     let mut scene = Scene::new(Mode::Eventual).await;
     scene.note.grow(17 << 20).await.unwrap();
     scene.nodes[0].leave().await.unwrap_err();
-    assert!(matches!(scene.losses()[..], [StateLoss::TooLarge { .. }]));
+    assert_matches!(scene.losses()[..], [StateLoss::TooLarge { .. }]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! What the success of a request promises in each mode, when its node is cut off.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -71,7 +72,7 @@ async fn minority_cannot_terminate_however_often_it_tries() {
         office.network.partition(&[a, d], &[b, c, e]);
         for node in [a, a, d] {
             let result = child_on(node).terminate().await;
-            assert!(matches!(result, Err(ChildError::TimedOut { .. })), "{result:?}");
+            assert_matches!(result, Err(ChildError::TimedOut { .. }));
         }
         a.abort().await;
         d.abort().await;
@@ -89,7 +90,7 @@ async fn request_that_has_timed_out_takes_effect_after_the_partition() {
         child_on(a).terminate().await.unwrap_err();
         office.network.heal();
         assert!(!office.is_billing().await);
-        assert!(matches!(child_on(a).terminate().await, Err(ChildError::Unknown { .. })));
+        assert_matches!(child_on(a).terminate().await, Err(ChildError::Unknown { .. }));
     }
 }
 
@@ -120,7 +121,7 @@ async fn only_the_majority_replaces_arguments() {
         };
         office.network.partition(&[a, d], &[b, c, e]);
         let error = replace(a, 2).await.unwrap_err();
-        assert!(matches!(error, StartChildError::TimedOut { .. }), "{error:?}");
+        assert_matches!(error, StartChildError::TimedOut { .. });
         replace(b, 3).await.unwrap();
     }
 }
@@ -152,5 +153,5 @@ async fn retry_on_another_node_of_the_minority_fails_too() {
     replace(a).await.unwrap_err();
     a.abort().await;
     let error = replace(d).await.unwrap_err();
-    assert!(matches!(error, StartChildError::TimedOut { .. }), "{error:?}");
+    assert_matches!(error, StartChildError::TimedOut { .. });
 }

@@ -1,5 +1,6 @@
 //! The readiness of voters, and children that need a quorum of them.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -125,7 +126,7 @@ async fn children_run_while_enough_nodes_are_up() {
         (carts.quorum().await.unwrap().may_run, cart.as_handle().process_id()),
         (false, None)
     );
-    assert!(matches!(ensure().await, Err(StartChildError::NoQuorum { up: 1, of: 2, .. })));
+    assert_matches!(ensure().await, Err(StartChildError::NoQuorum { up: 1, of: 2, .. }));
 
     started(node("b").seeds(["a"])).await;
     wait_until("the child to run again", async || cart.as_handle().process_id().is_some()).await;
@@ -172,7 +173,7 @@ async fn start_that_keeps_trying_creates_one_unnamed_child() {
     pass(30).await;
 
     assert_eq!(supervisor.count(), 1);
-    assert!(matches!(start.await.unwrap(), Err(StartChildError::NoEligibleMember { .. })));
+    assert_matches!(start.await.unwrap(), Err(StartChildError::NoEligibleMember { .. }));
 }
 
 /// Nodes with different voter sets could each find a majority.

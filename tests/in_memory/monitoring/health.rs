@@ -1,5 +1,6 @@
 //! Each wrong configuration appears in the health report, and disappears with its cause.
 
+use std::assert_matches;
 use std::io::ErrorKind::{TimedOut, WouldBlock};
 use std::io::{Write as _, copy, sink};
 use std::net::{TcpListener, TcpStream};
@@ -296,7 +297,7 @@ async fn children_wait_and_are_reported_while_too_few_members_are_up() {
     let a = started(node("a")).await;
     let start = a.supervisor().ensure::<Puppet>("early", ());
     let early = start.timeout(Duration::from_secs(1)).await;
-    assert!(matches!(early, Err(ordu::error::StartChildError::TimedOut { .. })), "{early:?}");
+    assert_matches!(early, Err(ordu::error::StartChildError::TimedOut { .. }));
     let found = problems(&a).await;
     let [Problem::Delayed { count: 1, delay: StartDelay::TooFewMembers, .. }] = found[..] else {
         panic!("{found:?}")

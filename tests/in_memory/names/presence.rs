@@ -1,5 +1,6 @@
 //! Subscriptions that tell who is in a group.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ async fn members_come_and_go_with_their_subscriptions_and_their_nodes() {
     rig.hub().cut(a.id(), c.id());
     rig.hub().cut(b.id(), c.id());
     assert_eq!(news(&mut ann).await, "-cem");
-    assert!(matches!(&*news(&mut cem).await, "-ann -robert" | "-robert -ann"));
+    assert_matches!(&*news(&mut cem).await, "-ann -robert" | "-robert -ann");
     drop(bob);
     assert_eq!(news(&mut ann).await, "-robert");
     rig.hub().heal();

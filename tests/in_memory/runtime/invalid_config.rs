@@ -1,5 +1,6 @@
 //! Invalid configurations, which are rejected before the node starts.
 
+use std::assert_matches;
 use std::error::Error;
 use std::iter::successors;
 use std::net::Ipv4Addr;
@@ -69,23 +70,23 @@ async fn error_names_the_invalid_setting() {
 async fn inconsistent_settings_are_refused() {
     let fast = || isolated_node().failure_timeout(Duration::from_secs(1));
     let error = config_error(fast()).await;
-    assert!(matches!(error, ConfigError::TooShort { what: "failure_timeout", .. }), "{error:?}");
+    assert_matches!(error, ConfigError::TooShort { what: "failure_timeout", .. });
     let consistent = fast().configure(|of| of.heartbeat_interval = Duration::from_millis(100));
     consistent.start().await.unwrap();
     config_error(isolated_node().configure(|of| of.tuning.starts_at_once = 0)).await;
 
     let error = Node::builder("a").role(Role::Client).start().await.unwrap_err();
-    assert!(matches!(error, StartNodeError::NoSeeds), "{error:?}");
+    assert_matches!(error, StartNodeError::NoSeeds);
 }
 
 #[tokio::test]
 async fn invalid_voters_and_lease_settings_are_refused() {
     let tills = || SupervisorConfig::with_quorum("tills", Quorum::Voters);
     let error = isolated_node().supervisor(tills()).start().await.unwrap_err();
-    assert!(matches!(error, StartNodeError::NoVoters { supervisor } if supervisor == "tills"));
+    assert_matches!(error, StartNodeError::NoVoters { supervisor } if supervisor == "tills");
     let aborting = tills().on_lease_expiry(OnLeaseExpiry::Abort);
     let error = isolated_node().voters(["a"]).supervisor(aborting).start().await.unwrap_err();
-    assert!(matches!(error, StartNodeError::NotExclusive { supervisor } if supervisor == "tills"));
+    assert_matches!(error, StartNodeError::NotExclusive { supervisor } if supervisor == "tills");
 
     let refusal = async |voters: Voters| {
         let error = config_error(isolated_node().voters(voters)).await;
@@ -93,8 +94,8 @@ async fn invalid_voters_and_lease_settings_are_refused() {
         refusal
     };
     let short = Voters { lease: Duration::from_millis(1), ..Voters::new([node_id("a")]) };
-    assert!(matches!(refusal(short).await, VotersError::Lease { .. }));
+    assert_matches!(refusal(short).await, VotersError::Lease { .. });
     let wild = Voters { rate_error_ppm: 1_000_000, ..Voters::new([node_id("a")]) };
-    assert!(matches!(refusal(wild).await, VotersError::RateError { .. }));
-    assert!(matches!(refusal(Voters::new([])).await, VotersError::Count { count: 0, .. }));
+    assert_matches!(refusal(wild).await, VotersError::RateError { .. });
+    assert_matches!(refusal(Voters::new([])).await, VotersError::Count { count: 0, .. });
 }

@@ -1,5 +1,7 @@
 //! The network of `ordu::test`. The guide tests a split and a heal.
 
+use std::assert_matches;
+
 use ordu::error::StartNodeError;
 use ordu::test::Network;
 
@@ -11,7 +13,7 @@ async fn name_is_free_once_its_node_has_stopped() {
     let [a, b] = network.cluster(["a", "b"], |node| node).await;
     for name in ["b", ""] {
         let refused = network.node(name).start().await;
-        assert!(matches!(refused, Err(StartNodeError::Invalid { .. })), "{refused:?}");
+        assert_matches!(refused, Err(StartNodeError::Invalid { .. }));
     }
 
     b.abort().await;

@@ -1,5 +1,6 @@
 //! Secrets and certificates of running nodes, on real sockets.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs};
@@ -116,7 +117,7 @@ async fn invalid_file_keeps_the_old_credentials() {
         assert_eq!(codes(&node).await, ["invalid-credentials"]);
         assert!(admits(OLD).await && !admits(NEW).await);
         let error = watching("a", &paths).start().await.unwrap_err();
-        assert!(matches!(error, StartNodeError::Invalid { .. }), "{error:?}");
+        assert_matches!(error, StartNodeError::Invalid { .. });
 
         fs::remove_file(&paths[0]).unwrap();
         wait_until("the missing file", async || reports("os error").await).await;

@@ -1,5 +1,6 @@
 //! Real nodes survive the faults of their machines, on both transports.
 
+use std::assert_matches;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
@@ -155,7 +156,7 @@ fn newer_node_supersedes_older_with_same_id() {
         };
         cluster.until("the node to stop", has_stopped).await;
         let reason = original.wait_stopped().await;
-        assert!(matches!(reason, Some(ExitReason::Superseded { .. })), "{reason:?}");
+        assert_matches!(reason, Some(ExitReason::Superseded { .. }));
         let took = cluster.now().since(before);
         assert!(took < Duration::from_secs(2), "the older node stopped only after {took:?}");
 

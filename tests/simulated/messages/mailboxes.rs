@@ -1,5 +1,6 @@
 //! Each message that a mailbox has accepted is handled, returned to its caller, or counted.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ordu::error::{CallFailure, LeaveError};
@@ -137,7 +138,7 @@ fn stuck_process_refuses_only_its_own_senders() {
             }
             assert!(sent < 2_000, "the sender never waits");
         };
-        assert!(matches!(refusal, CallError::Failed { failure: CallFailure::Overloaded, .. }));
+        assert_matches!(refusal, CallError::Failed { failure: CallFailure::Overloaded, .. });
 
         let free = node.supervisor().ensure::<Slow>("free", ());
         let free = free.needs_node(host.id()).await.unwrap();

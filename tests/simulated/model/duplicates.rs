@@ -1,6 +1,7 @@
 //! Duplicates on embedded nodes. `tests/in_memory/conflicts/duplicates.rs` has the same stories for
 //! ordinary nodes.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ordu_core::placement::Rebalance;
@@ -80,7 +81,7 @@ impl Scene {
             replicas: Replicas::One,
         };
         let answer = self.ask(host, Request::Command(command, TIMEOUT)).await;
-        assert!(matches!(answer, Answer::Reply(Reply::Write(Ok(_)))), "{answer:?}");
+        assert_matches!(answer, Answer::Reply(Reply::Write(Ok(_))));
     }
 
     async fn assert_sum(&mut self, host: Host, (to, more): (Target, u64), sum: u64) {

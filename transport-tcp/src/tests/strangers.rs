@@ -1,5 +1,6 @@
 //! A member on a slow link connects while strangers compete for the handshakes of its seed.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -124,5 +125,5 @@ async fn failing_listener_closes_the_connections_of_strangers() {
     let mut stranger = net.connect(target.local_address().as_str()).await.unwrap();
     assert!(soon(stranger.read(&mut [0])).await.is_none());
     net.listeners.lock().unwrap().clear();
-    assert!(matches!(soon(stranger.read(&mut [0])).await, Some(Ok(0))));
+    assert_matches!(soon(stranger.read(&mut [0])).await, Some(Ok(0)));
 }

@@ -1,5 +1,6 @@
 //! The limits on connections, and addresses in use.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ async fn error_contains_the_address_in_use() {
     let again = || Config { listen, ..config("b") };
     let net = Arc::new(TokioNet::current());
     let error = Tcp::bind(Arc::clone(&net), again()).await.map(|_| ()).unwrap_err();
-    assert!(matches!(error, BindError::AddrInUse { .. }), "{error:?}");
+    assert_matches!(error, BindError::AddrInUse { .. });
     assert!(error.to_string().contains(a.local_address().as_str()), "{error}");
 
     // After `close`, the address is free at once.

@@ -1,5 +1,6 @@
 //! Connections that the transport must reject.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ordu_core::Address;
@@ -25,7 +26,7 @@ async fn both_sides_report_that_their_secrets_differ() {
         let outgoing = event(&a).await;
         let incoming = event(&b).await;
         let loopback = Some([127, 0, 0, 1].into());
-        assert!(matches!(incoming, TransportEvent::Rejected { from, .. } if from == loopback));
+        assert_matches!(incoming, TransportEvent::Rejected { from, .. } if from == loopback);
         let reasons = [rejection(outgoing, Some(b.local_address())), rejection(incoming, None)];
         for (reason, words) in reasons.iter().zip(expected) {
             assert!(reason.contains(words) && !reason.contains("drawn for"), "{reason}");

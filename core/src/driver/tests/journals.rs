@@ -1,5 +1,7 @@
 //! Deltas and digests that try to corrupt journals, or to fill memory.
 
+use core::assert_matches;
+
 use super::*;
 use crate::types::limits::JOURNAL_ENTRY_BYTES_MAX;
 
@@ -288,5 +290,5 @@ fn down_member_does_not_keep_a_journal_full_of_end_records() {
     c.run_for(20 * SECOND);
     assert_eq!((ends(&c), c.status("x")), (0, None));
     assert!(c.seen.refusals[0].contains("forgets it"), "{:?}", c.seen.refusals);
-    assert!(matches!(c.request("a", c.register("last", bytes(0))), Reply::Write(Ok(_))));
+    assert_matches!(c.request("a", c.register("last", bytes(0))), Reply::Write(Ok(_)));
 }

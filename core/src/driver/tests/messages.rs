@@ -1,5 +1,7 @@
 //! Invalid calls, replies and monitors.
 
+use core::assert_matches;
+
 use super::*;
 use crate::codec::decode_prefix;
 use crate::messages::{EndReason, TraceContext};
@@ -70,7 +72,7 @@ const MESSAGES: &[Row] = &[
         let name = name("remote");
         let id = c.submit("a", Command::Register { scope, name, process, value, replicas });
         c.send(Message::Forwarded(Forwarded { id, result: Err(Refusal::NoProcess) }));
-        assert!(matches!(c.reply(id), Reply::Write(Ok(_))));
+        assert_matches!(c.reply(id), Reply::Write(Ok(_)));
     }),
     ("G-4", "calls that a process never answers", Ignored, |c| {
         (0..OPEN_MAX + 10).for_each(|key| call(c, cart(c), key, b""));

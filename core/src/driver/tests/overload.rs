@@ -1,5 +1,7 @@
 //! A node that has much to do, or is behind with its messages, must not add to the load.
 
+use core::assert_matches;
+
 use super::*;
 use crate::crdt::DeltaLimits;
 use crate::node::TimerKind;
@@ -127,7 +129,7 @@ fn heartbeat_leaves_unfinished_work_to_other_inputs() {
     let delta = c.journal.delta(&c.x, head, DeltaLimits::default()).unwrap();
     let names_after = |c: &mut Cluster, message| {
         c.input(Input::Message { from: id("x"), envelope: c.envelope(message) });
-        assert!(matches!(c.node("a").poll_timeout(), Some((_, TimerKind::Backlog))));
+        assert_matches!(c.node("a").poll_timeout(), Some((_, TimerKind::Backlog)));
         c.node("a").names().count()
     };
     let names = names_after(&mut c, Message::Delta(delta));

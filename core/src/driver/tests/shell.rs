@@ -1,6 +1,7 @@
 //! Tests of the [`Driver`], in which the test is the shell and makes mistakes.
 
 use alloc::collections::{BTreeSet, VecDeque};
+use core::assert_matches;
 use core::mem;
 use core::time::Duration;
 use std::vec;
@@ -114,7 +115,7 @@ impl Pair {
         pair.run(2);
         pair.request(0, start("cart"));
         pair.run(1);
-        assert!(matches!(pair.responses()[..], [Response::Command(Reply::Start(Ok(_)))]));
+        assert_matches!(pair.responses()[..], [Response::Command(Reply::Start(Ok(_)))]);
         pair.log.clear();
         pair
     }
@@ -399,7 +400,7 @@ fn replies_beyond_the_limit_of_the_queue_fail_only_their_calls() {
     assert_eq!(responses.len(), 40);
     assert!(responses[..33].iter().all(|response| matches!(response, Response::Call(Ok(_)))));
     for response in &responses[33..] {
-        assert!(matches!(response, Response::Call(Err(error)) if !error.is_safe_to_retry()));
+        assert_matches!(response, Response::Call(Err(error)) if !error.is_safe_to_retry());
     }
 }
 
@@ -558,7 +559,7 @@ fn heartbeats_overtake_the_messages_that_the_shell_has_not_delivered() {
     let driver = &mut pair.drivers[0];
     driver.handle(now(pair.elapsed), Input::Request { tag: (), request: call() });
     driver.handle(now(pair.elapsed + Duration::from_millis(500)), Input::Tick);
-    assert!(matches!(driver.poll_output(), Some(Output::Send { .. })));
+    assert_matches!(driver.poll_output(), Some(Output::Send { .. }));
 }
 
 #[test]
@@ -1002,7 +1003,7 @@ fn payload_that_equals_a_question_is_delivered_or_refused() {
     pair.request(1, Request::Call { to: cart(), payload: ASK_CAPACITY.into(), timeout: TIMEOUT });
     pair.run(1);
     assert_eq!(pair.deliveries(), 1);
-    assert!(matches!(pair.responses()[..], [Response::Sent(Ok(_)), Response::Call(Err(_))]));
+    assert_matches!(pair.responses()[..], [Response::Sent(Ok(_)), Response::Call(Err(_))]);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests how a node handles invalid children and forged leases.
 
+use core::assert_matches;
+
 use super::*;
 use crate::resolution::Origin;
 use crate::spec::{Budget, Requirement};
@@ -50,7 +52,7 @@ const CHILDREN: &[Row] = &[
         c.request("a", start_named("job", ChildSpec::new("cart", "")));
         let end = Command::Terminate { scope: scope(), child: child("job") };
         for request_id in ["a", "b"].map(|node| c.submit(node, end.clone())) {
-            assert!(matches!(c.reply(request_id), Reply::Terminate(Ok(_))));
+            assert_matches!(c.reply(request_id), Reply::Terminate(Ok(_)));
         }
         assert_eq!((c.node("a").children().count(), c.seen.starts), (0, 1));
     }),
@@ -201,7 +203,7 @@ fn voter_grants_no_new_lease_for_a_generation_that_has_ended() {
         let key = Key::Claim(scope, child);
         let mut claim = ClaimEntry::decode(c.copy(&c.a).get(&key.encode()).unwrap()).unwrap();
         let reply = c.request("a", Command::Terminate { scope, child });
-        assert!(matches!(reply, Reply::Terminate(Ok(_))), "{reply:?}");
+        assert_matches!(reply, Reply::Terminate(Ok(_)));
 
         claim.running = is_running;
         claim.rank_inputs.fencing_token =

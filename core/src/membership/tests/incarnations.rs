@@ -1,6 +1,8 @@
 //! Tests the incarnations of one node: restarts, rivals (other processes with the same node id),
 //! and how long other members remember an incarnation.
 
+use core::assert_matches;
+
 use super::*;
 use crate::wire::entry::EvictionEntry;
 use crate::wire::message::Excluded;
@@ -189,7 +191,7 @@ fn delayed_frame_of_stopped_node_does_not_stop_its_successor() {
     assert!(peer.at(later).handle_known_incarnation(&member(2, 1), ms(0)));
 
     let stopped = Incarnation { counter: 1, nonce: 3 };
-    assert!(matches!(peer.handle_sender(&id(2), stopped, 1), SenderStatus::Member(_)));
+    assert_matches!(peer.handle_sender(&id(2), stopped, 1), SenderStatus::Member(_));
     assert_eq!(next_greeting(peer).superseded, None);
 }
 
@@ -203,7 +205,7 @@ fn older_of_two_nodes_with_one_id_stops() {
     let peer = cluster.of_mut(1);
     peer.handle_disconnected(&id(2));
     peer.meet(2, RULE);
-    assert!(matches!(peer.handle_sender(&id(2), later, 1), SenderStatus::Member(_)));
+    assert_matches!(peer.handle_sender(&id(2), later, 1), SenderStatus::Member(_));
     assert!(!peer.may_take_over(peer.now), "the older one still runs its children");
     let greeting = next_greeting(peer);
     assert_eq!(greeting.superseded, Some((older, later)));

@@ -1,5 +1,6 @@
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use super::*;
 use crate::api::{Holder, MemberStatus, MemberView};
@@ -340,5 +341,5 @@ fn session_with_itself_does_not_disturb_local_calls() {
     net.handle(0, call(1, 0));
     assert_eq!(net.handle(0, RouterInput::Connected { peer: id(0) }), []);
     assert_eq!(net.handle(0, RouterInput::Disconnected { peer: id(0) }), []);
-    assert!(matches!(net.handle(0, call(2, 0))[..], [(0, RouterOutput::Deliver { .. })]));
+    assert_matches!(net.handle(0, call(2, 0))[..], [(0, RouterOutput::Deliver { .. })]);
 }

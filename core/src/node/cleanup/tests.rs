@@ -1,5 +1,7 @@
 //! Takes away one condition of the safety argument at a time. The tombstone must then stay.
 
+use core::assert_matches;
+
 use super::*;
 use crate::api::Output;
 use crate::node::Node;
@@ -189,7 +191,7 @@ fn node_neither_replies_nor_takes_a_snapshot_while_a_departed_peer_is_connected(
     fixture.node.replication.handle_peer(Time::ZERO, &departed);
     fixture.node.complete_input();
     fixture.survey(|reply| assert_eq!(reply.survey, None));
-    assert!(matches!(fixture.cleanup.phase, Phase::FirstSurvey(_)));
+    assert_matches!(fixture.cleanup.phase, Phase::FirstSurvey(_));
 
     fixture.node.replication.handle_disconnected(departed.node());
     fixture.survey(|_| ());

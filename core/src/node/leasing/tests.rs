@@ -1,5 +1,6 @@
 //! Tests of what the voter, the holder and the acceptor learn from the rest of the node.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use super::*;
@@ -304,7 +305,7 @@ fn replies_to_previous_incarnation_grant_nothing() {
     };
     assert_eq!(answer(&earlier), None);
     let granted = answer(&present);
-    assert!(matches!(granted, Some(LeaseOutput::Granted { number: 1, .. })), "{granted:?}");
+    assert_matches!(granted, Some(LeaseOutput::Granted { number: 1, .. }));
 }
 
 /// If the majority is already gone, the leases expire whether or not this voter stays. Its leave

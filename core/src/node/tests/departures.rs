@@ -1,5 +1,7 @@
 //! Whole nodes that leave, are drained or fall silent, and what the others learn of that.
 
+use core::assert_matches;
+
 use super::*;
 use crate::api::{
     Event, ExitReason, MemberStatus, ProcessEvent, Replicas, Reply, StartedChild, StateLoss,
@@ -257,7 +259,7 @@ fn new_node_never_takes_a_long_silent_member_for_up() {
     let end = cluster.now + ms(5_000);
     while cluster.step(end) {
         let status = cluster.status(2, 1);
-        assert!(matches!(status, None | Some(MemberStatus::Down)), "{status:?}");
+        assert_matches!(status, None | Some(MemberStatus::Down));
     }
     assert_eq!(cluster.status(2, 1), Some(MemberStatus::Down));
 }

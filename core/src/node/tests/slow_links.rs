@@ -1,6 +1,7 @@
 //! Whole nodes whose bulk frames lag far behind their heartbeats.
 
 use alloc::format;
+use core::assert_matches;
 
 use super::*;
 use crate::api::{Replicas, Reply, StartReason};
@@ -70,7 +71,7 @@ impl Cluster {
 
     fn terminate(&mut self, number: usize, child: ChildId) {
         let reply = self.request(number, Command::Terminate { scope: scope(), child });
-        assert!(matches!(reply, Reply::Terminate(Ok(_))), "{reply:?}");
+        assert_matches!(reply, Reply::Terminate(Ok(_)));
     }
 
     fn starts_of(&self, child: ChildId) -> usize {

@@ -1,5 +1,7 @@
 //! One request of a faulty member has a huge call number. All other callers are correct.
 
+use core::assert_matches;
+
 use ordu_core::WallTime;
 
 use crate::tests::model::{Do, code};
@@ -22,7 +24,7 @@ fn assert_works(world: &mut World, origin: u64, key: u64) {
             world.call_ids.get_mut(&origin).unwrap().open(origin, &key, wall, min);
         response = world.repeat(call);
     }
-    assert!(matches!(response, Response::Reply(_)), "{response:?}");
+    assert_matches!(response, Response::Reply(_));
 }
 
 /// Returns a shard that has restarted 15 minutes after the deletion of an unknown key.

@@ -2,6 +2,7 @@
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use ordu_core::{CallError, Name, NodeId, Time, WallTime};
 
@@ -54,7 +55,7 @@ fn error_is_safe_to_retry_only_if_no_attempt_may_have_taken_effect() {
         for (first, is_safe) in [(Response::NotOwner, true), (Response::Interrupted, false)] {
             let mut retries = retries(0);
             let next = retries.handle(Time::ZERO, Ok(first));
-            assert!(matches!(next, Next::Retry { correction: None, .. }));
+            assert_matches!(next, Next::Retry { correction: None, .. });
             let error = error_of(retries.handle(DEADLINE, last.clone()));
             assert_eq!(error.is_safe_to_retry(), is_safe, "{error}");
             assert!(error.to_string().contains(text), "{error}");
@@ -72,10 +73,10 @@ fn call_gets_a_new_number_only_while_no_attempt_is_in_doubt() {
         (Response::Interrupted, None),
     ] {
         let next = retries.handle(Time::ZERO, Ok(response));
-        assert!(matches!(next, Next::Retry { correction, .. } if correction == expected));
+        assert_matches!(next, Next::Retry { correction, .. } if correction == expected);
     }
     let error = error_of(retries.handle(Time::ZERO, Ok(Response::BelowWatermark(9))));
-    assert!(matches!(error, EntityError::Unknown(UnknownCause::ReplyLost { .. })));
+    assert_matches!(error, EntityError::Unknown(UnknownCause::ReplyLost { .. }));
 }
 
 #[test]

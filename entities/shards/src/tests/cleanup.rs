@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use ordu_core::{Time, WallTime};
 
@@ -109,7 +110,7 @@ fn damaged_key_fails_its_calls_until_all_keys_have_expired() {
     world.ask(0, keyed(&read(), 2));
     world.pass(RETENTION_MS - 1);
     let response = world.ask(0, keyed(&read(), 1));
-    assert!(matches!(response, Response::RolledBack(RollbackCause::Undecodable { .. })));
+    assert_matches!(response, Response::RolledBack(RollbackCause::Undecodable { .. }));
     world.pass(1);
     assert_eq!(keys(&world), 0);
 }
@@ -239,7 +240,7 @@ fn replies_of_a_deleted_entity_go_after_a_minute_and_those_of_its_next_life_stay
     world.pass(59_999);
     assert_eq!(world.ask(0, keyed(&push(1), "old")), reply(&[1]));
     world.pass(1);
-    assert!(matches!(world.ask(0, keyed(&push(1), "old")), Response::ReplyLost(_)));
+    assert_matches!(world.ask(0, keyed(&push(1), "old")), Response::ReplyLost(_));
     assert_eq!(world.ask(0, keyed(&push(2), "new")), reply(&[2]));
     assert_eq!(world.tokens(0), [2]);
 }

@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use crate::tests::messages::{apart, breaking};
 use crate::tests::model::{Do, ask, code, push, read, tell};
@@ -99,7 +100,7 @@ fn retry_that_meets_the_removal_of_the_record_does_not_run_again() {
     world.set_fate(Fate::Answer(20, 20));
     assert!(world.store.records.contains_key(&world.entity(0)));
     while world.millis() < 600_300 {
-        assert!(matches!(world.repeat(call), Response::BelowWatermark(_)));
+        assert_matches!(world.repeat(call), Response::BelowWatermark(_));
         world.pass(5);
     }
     assert!(!world.store.records.contains_key(&world.entity(0)));

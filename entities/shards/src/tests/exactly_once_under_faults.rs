@@ -7,6 +7,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 use core::ops::Range;
 
 use ordu_core::internal::Random;
@@ -394,13 +395,13 @@ fn recover(world: &mut World, leaving: &[usize]) {
             break;
         }
         let call = world.begin_control(key, Control::SetPaused(false));
-        assert!(matches!(world.wait(call), Response::Exists(_)));
-        assert!(matches!(world.ask(key, Action::SetPaused(false)), Response::Exists(_)));
+        assert_matches!(world.wait(call), Response::Exists(_));
+        assert_matches!(world.ask(key, Action::SetPaused(false)), Response::Exists(_));
     }
     world.settle_with(operate);
     for key in 0..KEYS {
         let disarm = code(Vec::from_iter(SHARED_TIMERS.map(Do::Disarm)));
-        assert!(matches!(world.call(key, &disarm), Response::Reply(_)));
+        assert_matches!(world.call(key, &disarm), Response::Reply(_));
     }
     world.pass(SLEEP_MS + 2_000);
 }
@@ -413,7 +414,7 @@ fn check_budgets(world: &mut World, node: usize) {
     // It leaves less room than the smallest message needs.
     steps.push(tell(0, code([carry(INBOX_BYTES - 700)])));
     world.pass(100);
-    assert!(matches!(world.call(0, &code(steps)), Response::Reply(_)));
+    assert_matches!(world.call(0, &code(steps)), Response::Reply(_));
     assert_eq!(world.running_jobs(), PERMITS);
     world.settle();
 }
@@ -476,7 +477,7 @@ fn check_calls(world: &World, methods: &[Method]) {
 /// Deletes all entities and stops all nodes.
 fn check_nothing_is_left(world: &mut World) {
     for key in 0..KEYS {
-        assert!(matches!(world.call(key, &push(0)), Response::Reply(_)));
+        assert_matches!(world.call(key, &push(0)), Response::Reply(_));
     }
     for key in 0..KEYS {
         world.ask(key, Action::Delete);

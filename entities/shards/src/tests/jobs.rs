@@ -2,6 +2,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use ordu_core::WallTime;
 
@@ -361,7 +362,7 @@ fn superseded_attempt_can_neither_call_its_entity_nor_end_its_job() {
     let message = world.sending(&push(6), None);
     assert_eq!(ask_as(&mut world, 0, message), Response::Superseded);
     world.pass(400);
-    assert!(matches!(world.attempts[0].report, JobReport::Finished(_)));
+    assert_matches!(world.attempts[0].report, JobReport::Finished(_));
     assert_eq!(ask_as(&mut world, 0, action(&push(6))), Response::Superseded);
     assert_eq!(ask_as(&mut world, 1, action(&push(7))), reply(&[5, 7]));
     assert_eq!(endings(&mut world), [Ending::Done]);
@@ -497,7 +498,7 @@ fn jobs_count_towards_the_size_of_their_turn_but_not_of_their_entity() {
     let large = JobCode { on_outcome: code([Do::Carry(vec![0; 800_000].into())]), ..job(100) };
     let starts = Vec::from_iter((0..6).map(|name| Do::Start(name, large.clone())));
     let response = world.call(0, &code(starts.clone()));
-    assert!(matches!(response, Response::RolledBack(RollbackCause::WritesTooLarge { .. })));
+    assert_matches!(response, Response::RolledBack(RollbackCause::WritesTooLarge { .. }));
     for half in starts.chunks(3) {
         assert_eq!(world.call(0, &code(half)), reply(&[]));
     }

@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::string::ToString;
+use core::assert_matches;
 
 use crate::bounds::EPOCHS_MAX;
 use crate::stored_calls::message::inbox_rows;
@@ -26,7 +27,7 @@ fn lose(world: &mut World, work: impl FnOnce(&mut World)) {
 }
 
 fn write(world: &mut World) {
-    assert!(matches!(world.call(0, &push(2)), Response::Reply(_)));
+    assert_matches!(world.call(0, &push(2)), Response::Reply(_));
 }
 
 fn refusal(world: &World) -> Response {

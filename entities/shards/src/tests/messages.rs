@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use ordu_core::Blob;
 
@@ -173,7 +174,7 @@ fn turn_that_sends_too_much_is_discarded() {
     let Response::RolledBack(cause) = world.call(0, &large(TURN_BYTES_MAX / 8 - 128)) else {
         panic!("the turn commits");
     };
-    assert!(matches!(cause, RollbackCause::WritesTooLarge { limit: TURN_BYTES_MAX, .. }));
+    assert_matches!(cause, RollbackCause::WritesTooLarge { limit: TURN_BYTES_MAX, .. });
     assert_eq!(world.call(0, &large(TURN_BYTES_MAX / 8 - 150)), reply(&[]));
     world.settle();
     assert_eq!(deliveries(&world, 1).len(), 8);
@@ -291,7 +292,7 @@ fn undecodable_row_holds_its_sender_queue_until_it_is_discarded() {
     let failed = world.report().stuck.remove(0);
     assert!(failed.reason().starts_with("cannot decode its row"), "{}", failed.reason());
     let response = world.ask(far, repair(&failed.id, false));
-    assert!(matches!(response, Response::RolledBack(RollbackCause::Undecodable { .. })));
+    assert_matches!(response, Response::RolledBack(RollbackCause::Undecodable { .. }));
     assert_eq!(world.tokens(far), []);
     assert_eq!(world.ask(far, repair(&failed.id, true)), Response::Exists(true));
     assert_eq!(world.tokens(far), [2]);

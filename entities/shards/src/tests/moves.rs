@@ -1,6 +1,7 @@
 //! A shard is released, or another owner takes it.
 
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use crate::store::Operation;
 use crate::tests::model::{Do, code, push, read};
@@ -212,7 +213,7 @@ fn release_keeps_the_pause_of_a_failed_timer_and_takes_no_capacity_for_further_o
     world.pass(80);
     world.own(0, &world.shard());
     world.pass(1_000);
-    assert!(matches!(runs_of(&world, Routine::Timer)[..], [0, 100, 550..=1_050]));
+    assert_matches!(runs_of(&world, Routine::Timer)[..], [0, 100, 550..=1_050]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use ordu_core::wire::encode;
 
@@ -121,7 +122,7 @@ fn discarded_question_pauses_its_ask_until_an_operator_supplies_the_reply() {
     let open = world.view(CallRole::Ask);
     let answer = correct(encode(&push(2)).into());
     let early = world.repair(&open, answer.clone());
-    assert!(matches!(early, Response::NotRun(NotRunCause::Invalid { .. })));
+    assert_matches!(early, Response::NotRun(NotRunCause::Invalid { .. }));
     assert_eq!(world.repair(&world.view(CallRole::Message), Repair::Discard), CHANGED);
     for _ in 0..2 {
         let [ask] = &world.report().stuck[..] else { panic!("health shows only the ask") };

@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 use core::ops::RangeInclusive;
 
 use ordu_core::internal::Random;
@@ -67,13 +68,13 @@ fn address(world: &mut World, key: u64) {
 fn commit(world: &mut World, key: u64, work: &Code) -> RangeInclusive<u64> {
     address(world, key);
     let began = world.millis();
-    assert!(matches!(world.call(key, work), Response::Reply(_)));
+    assert_matches!(world.call(key, work), Response::Reply(_));
     began..=world.millis()
 }
 
 fn pause_shard(world: &mut World, key: u64, is_paused: bool) {
     let call = world.begin_control(key, Control::SetPaused(is_paused));
-    assert!(matches!(world.wait(call), Response::Exists(_)));
+    assert_matches!(world.wait(call), Response::Exists(_));
 }
 
 fn pause_entity(world: &mut World, key: u64, is_paused: bool) {
@@ -207,7 +208,7 @@ fn timer_rests_if_the_clock_goes_back_during_its_scan() {
     world.pass(10_000);
     assert!(world.operations.len() < 100, "{} operations", world.operations.len());
     world.settle();
-    assert!(matches!(runs_of(&world, Routine::Timer)[..], [50_100..50_110]));
+    assert_matches!(runs_of(&world, Routine::Timer)[..], [50_100..50_110]);
 }
 
 #[test]

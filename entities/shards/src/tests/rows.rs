@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use ordu_core::Blob;
 use proptest::collection::{btree_map, vec};
@@ -98,7 +99,7 @@ fn outage_piles_up_no_reads_of_ended_turns() {
         }
     });
     let response = world.call(0, &code([Do::ReadRows]));
-    assert!(matches!(response, Response::RolledBack(RollbackCause::TimedOut { .. })));
+    assert_matches!(response, Response::RolledBack(RollbackCause::TimedOut { .. }));
     world.pass(1_000);
     world.operations.clear();
     world.pass(1_500);
@@ -198,7 +199,7 @@ fn feed_that_nobody_empties_closes_and_holds_up_no_turn() {
     let mut cursor = Some(open_feed(&mut world));
     for token in 0..20 {
         let large = Do::Fill { id: 0, rows: 1, bytes: TURN_BYTES_MAX / 5 - 100 };
-        assert!(matches!(world.call(0, &code([Do::Push(token), large])), Response::Reply(_)));
+        assert_matches!(world.call(0, &code([Do::Push(token), large])), Response::Reply(_));
     }
     let mut pages = Vec::new();
     while let Some(next) = cursor {

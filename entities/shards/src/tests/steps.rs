@@ -2,6 +2,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use ordu_core::Blob;
 
@@ -65,7 +66,7 @@ fn outcome_keeps_its_steps_until_it_is_handled() {
     world.pass(20_000);
     let Action::Call { message, .. } = action(&push(1)) else { unreachable!() };
     let refusal = world.repair(&world.view(CallRole::Message), correct(message));
-    assert!(matches!(refusal, Response::NotRun(NotRunCause::Invalid { .. })), "{refusal:?}");
+    assert_matches!(refusal, Response::NotRun(NotRunCause::Invalid { .. }));
 
     let sound = core::mem::take(first_step(&mut world));
     world.is_broken = false;

@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use ordu_core::internal::Random;
 use ordu_core::{Blob, Time};
@@ -84,7 +85,7 @@ fn locked_rows_stop_only_their_own_shards() {
             if is_locked(&call.entity.shard) {
                 assert_eq!(call.response, Some(Response::StoreUnavailable("refused".into())));
             } else {
-                assert!(matches!(call.response, Some(Response::Reply(_))));
+                assert_matches!(call.response, Some(Response::Reply(_)));
                 assert!(call.answered_at - began <= limit, "{}", call.answered_at);
             }
         }
@@ -218,7 +219,7 @@ fn damaged_record_fails_the_calls_that_need_it_and_stays() {
         world.store.records.insert(damaged.clone(), record.clone());
         world.own(0, &world.shard());
         let response = world.call(0, &push(1));
-        assert!(matches!(response, Response::RolledBack(RollbackCause::Undecodable { .. })));
+        assert_matches!(response, Response::RolledBack(RollbackCause::Undecodable { .. }));
         // The shard reports its own record, and so does each entity that needs it.
         let reports = world.times(|kind| matches!(kind, EventKind::RecordDamaged(_)));
         assert_eq!(reports.len(), 1 + usize::from(is_own));
@@ -336,7 +337,7 @@ fn full_store_wakes_an_entity_unless_its_start_hook_adds_rows() {
     world.input(0, Input::StoreFull(true));
 
     world.start_hook = code([Do::Fill { id: 0, rows: 3, bytes: 100 }]);
-    assert!(matches!(world.call(0, &read()), Response::RolledBack(_)));
+    assert_matches!(world.call(0, &read()), Response::RolledBack(_));
     world.start_hook = code([Do::Pad(100), Do::Arm(0, 1_000, read())]);
     assert_eq!(world.call(0, &read()), reply(&[1]));
 }

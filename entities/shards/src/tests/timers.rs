@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::assert_matches;
 use core::iter::from_fn;
 
 use ordu_core::internal::Random;
@@ -69,7 +70,7 @@ fn start_hook_neither_postpones_nor_loses_the_timer_that_wakes_its_entity() {
     world.pass(5_000);
     world.start_hook = hook;
     world.pass(2_000);
-    assert!(matches!(runs_of(&world, Routine::Timer)[..], [6_500..=7_000]));
+    assert_matches!(runs_of(&world, Routine::Timer)[..], [6_500..=7_000]);
 }
 
 #[test]

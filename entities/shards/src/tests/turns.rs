@@ -2,6 +2,7 @@
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use crate::rollback::RollbackCause;
 use crate::store::Operation;
@@ -178,7 +179,7 @@ fn key_whose_message_was_erased_cannot_tell_a_retry_from_another_call() {
     world.pass(180_000);
     let send = world.sending(&push(2), Some("key"));
     for action in [with_key(&push(2)), send] {
-        assert!(matches!(world.ask(0, action), Response::ReplyLost(_)));
+        assert_matches!(world.ask(0, action), Response::ReplyLost(_));
     }
     assert_eq!(world.tokens(0), []);
 }
@@ -229,7 +230,7 @@ fn discarded_turn_leaves_no_trace_and_keeps_the_unconfirmed_turn_before_it() {
 #[test]
 fn largest_reply_leaves() {
     let response = World::simple().call(0, &code([Do::PadReply(REPLY_BYTES_MAX)]));
-    assert!(matches!(&response, Response::Reply(reply) if reply.len() == 3_141_568));
+    assert_matches!(&response, Response::Reply(reply) if reply.len() == 3_141_568);
 }
 
 #[test]
@@ -259,10 +260,10 @@ fn start_hook_fails_the_call_that_wakes_its_entity_and_cannot_sleep_before_it() 
     world.start_hook = code([Do::Fail]);
     assert_eq!(world.call(0, &push(1)), Response::RolledBack(failure()));
     world.start_hook = code([Do::Delete]);
-    assert!(matches!(
+    assert_matches!(
         world.call(0, &push(1)),
         Response::RolledBack(RollbackCause::StartFailed { .. })
-    ));
+    );
     world.start_hook = code([Do::Push(5), Do::Sleep]);
     assert_eq!(world.call(0, &push(1)), reply(&[5, 1]));
     assert_eq!(world.report().awake, 0);
@@ -299,7 +300,7 @@ fn later_reply_blocks_no_turn_and_is_not_kept() {
     assert_eq!(world.call(0, &push(2)), reply(&[1, 2]));
     assert_eq!(world.millis(), 0);
     assert_eq!(world.wait(later), reply(&[1]));
-    assert!(matches!(world.repeat(later), Response::ReplyLost(_)));
+    assert_matches!(world.repeat(later), Response::ReplyLost(_));
 }
 
 #[test]

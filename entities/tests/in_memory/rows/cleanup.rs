@@ -1,5 +1,6 @@
 //! Idempotency keys, and what leaves the store after a deletion.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -126,10 +127,7 @@ async fn deletion_leaves_nothing_but_the_keys_and_a_repetition_has_no_effect() {
         room.join("ann".into(), "secret".into()).idempotency_key("join").await,
         room.close("secret".into()).idempotency_key("close").await,
     ] {
-        assert!(
-            matches!(repeated, Err(EntityError::Unknown(UnknownCause::ReplyLost { .. }))),
-            "{repeated:?}"
-        );
+        assert_matches!(repeated, Err(EntityError::Unknown(UnknownCause::ReplyLost { .. })));
     }
     assert_eq!((room.sizes().await, codes(&node).await), (Ok((2, 0)), vec![]));
 }

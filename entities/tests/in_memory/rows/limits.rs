@@ -1,5 +1,6 @@
 //! The cost of a write, and what happens just beyond each limit.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -46,7 +47,7 @@ async fn turn_beyond_a_limit_is_discarded_with_the_remedy() {
     assert_eq!(too_large, RollbackCause::EntryTooLarge { bytes: limit + 1, limit });
 
     let too_much = cause(room.fill(4, limit - 5).await);
-    assert!(matches!(too_much, RollbackCause::WritesTooLarge { limit: 8_388_608, .. }));
+    assert_matches!(too_much, RollbackCause::WritesTooLarge { limit: 8_388_608, .. });
     assert!(too_much.to_string().ends_with("spread the work over several turns"));
 
     room.join("x".repeat(888), String::new()).await.unwrap();
@@ -113,7 +114,7 @@ async fn health_names_an_entity_that_nears_its_limit() {
     assert_eq!(codes(&node).await, [""; 0]);
     page.resize(1_600_000).await.unwrap();
     let problems = problems(&node).await;
-    assert!(matches!(&problems[..], [Problem::EntityNearLimit { kind, .. }] if kind == "page"));
+    assert_matches!(&problems[..], [Problem::EntityNearLimit { kind, .. }] if kind == "page");
     assert!(problems[0].to_string().starts_with("entity 7 of kind \"page\" has 1600"));
     assert!(cause(page.resize(2 << 20).await).to_string().ends_with("into a `Map` or a `Log`"));
     page.resize(0).await.unwrap();

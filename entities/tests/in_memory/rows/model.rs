@@ -1,5 +1,6 @@
 //! Compares a map with a `BTreeMap`, and a log with a `Vec`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 
@@ -323,7 +324,7 @@ async fn check(mut steps: Vec<Step>) {
                 {
                     match model.run(all, *end) {
                         Some(expected) => assert_eq!(seen, Ok(expected), "{all:?}"),
-                        None => assert!(matches!(seen, Err(EntityError::RolledBack { .. }))),
+                        None => assert_matches!(seen, Err(EntityError::RolledBack { .. })),
                     }
                 }
                 continue;

@@ -1,5 +1,7 @@
 //! Followers of logs.
 
+use std::assert_matches;
+
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use ordu::collections::PositionError;
@@ -96,10 +98,10 @@ async fn lost_reply_fails_only_the_subscribers_that_have_waited_for_it() {
     let mut late = client.entity::<Room>("7").messages();
     expect(&mut late, [1, 2]).await;
     let (failed, ()) = tokio::join!(early.next(), expect_silence(&mut late, 15));
-    assert!(matches!(
+    assert_matches!(
         failed,
         Some(Err(SubscribeError::Call(EntityError::Unknown(UnknownCause::TimedOut { .. }))))
-    ));
+    );
     room.fill(1, 0).await.unwrap();
     expect(&mut early, [2, 3]).await;
     expect(&mut late, [3]).await;
@@ -236,8 +238,8 @@ async fn entry_that_the_store_has_lost_is_an_error() {
 
     let mut subscriber = room.messages();
     expect(&mut subscriber, [1]).await;
-    assert!(matches!(subscriber.next().await, Some(Err(SubscribeError::Undecodable { .. }))));
-    assert!(matches!(room.read(Position::START).await, Err(EntityError::RolledBack { .. })));
+    assert_matches!(subscriber.next().await, Some(Err(SubscribeError::Undecodable { .. })));
+    assert_matches!(room.read(Position::START).await, Err(EntityError::RolledBack { .. }));
     assert_eq!(codes(&node).await, ["undecodable"]);
 }
 
@@ -245,9 +247,9 @@ async fn entry_that_the_store_has_lost_is_an_error() {
 async fn invalid_key_ends_a_subscriber() {
     let (_rig, node, _) = lone_room().await;
     let mut subscriber = node.entity::<Room>("").messages().after(None);
-    assert!(matches!(
+    assert_matches!(
         subscriber.next().await,
         Some(Err(SubscribeError::Call(EntityError::NotRun(NotRunCause::Undelivered(_)))))
-    ));
+    );
     assert_eq!(subscriber.next().await, None);
 }

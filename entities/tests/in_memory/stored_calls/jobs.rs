@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -172,10 +173,10 @@ async fn long_job_outlasts_the_sleep_of_its_entity_and_writes_nothing_meanwhile(
     agent(&node, 1).begin(Task::Wait(70 * SECOND)).await.unwrap();
     assert_eq!(agent(&node, 1).outcomes().await, Ok(vec![]));
     let view = node.admin().entities("agent").read("1").await.unwrap();
-    assert!(matches!(
+    assert_matches!(
         (&*view.calls[0].name, view.calls[0].state),
         ("work", CallState::Running { .. })
-    ));
+    );
     let records = node.stats().entities.committed_records as u32;
     pass(65).await;
     check(
@@ -222,10 +223,10 @@ async fn job_without_a_result_ends_in_doubt_with_its_cause() {
     let hurried = Policy { max_attempts: None, timeout: Some(5 * SECOND) };
     assert_eq!(outcome(Task::Wait(HOUR), hurried).await, attempts.in_doubt(JobEnd::Deadline));
     let large = outcome(Task::ReturnBytes(3 << 20), Policy::default()).await;
-    assert!(matches!(large, JobOutcome::InDoubt { cause: JobEnd::Broken { .. }, .. }), "{large:?}");
+    assert_matches!(large, JobOutcome::InDoubt { cause: JobEnd::Broken { .. }, .. });
     // The entity keeps each outcome in its state.
     let largest = outcome(Task::ReturnBytes(2_040 << 10), Policy::default()).await;
-    assert!(matches!(largest, JobOutcome::Done(_)));
+    assert_matches!(largest, JobOutcome::Done(_));
 }
 
 #[tokio::test(start_paused = true)]
@@ -262,7 +263,7 @@ async fn second_job_of_one_name_discards_its_turn() {
     agent(&node, 1).begin(Task::Wait(SECOND)).await.unwrap();
     let error = agent(&node, 1).begin(Task::Decline).await.unwrap_err();
     let expected = RollbackCause::JobExists { name: "work".into() };
-    assert!(matches!(error, EntityError::RolledBack { cause, .. } if cause == expected));
+    assert_matches!(error, EntityError::RolledBack { cause, .. } if cause == expected);
     pass(2).await;
     assert_eq!((agent(&node, 1).outcomes().await, attempts.count()), (Ok(vec![done()]), 1));
 }

@@ -1,5 +1,6 @@
 //! Stored calls wait, run, back off or are paused. Health reports them, and operators repair them.
 
+use std::assert_matches;
 use std::future::pending;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -308,7 +309,7 @@ async fn job_keeps_its_id_through_a_restart_and_a_correction() {
     pass(2).await;
 
     let refused = admin.correct_call("1", &job.id, pack(&json!({ "plan": "Typo" }))).await;
-    assert!(matches!(refused, Err(EntityAdminError::Invalid { .. })), "{refused:?}");
+    assert_matches!(refused, Err(EntityAdminError::Invalid { .. }));
     let arguments = pack(&json!({ "plan": "Succeed" }));
     assert_eq!(admin.correct_call("1", &job.id, arguments).await, Ok(true));
     pass(2).await;

@@ -1,5 +1,6 @@
 //! The ways that could change an entity twice, or wait for ever.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -111,10 +112,7 @@ async fn turn_that_awaits_a_write_is_discarded_before_any_effect() {
         assert!(error.is_safe_to_retry() && error.to_string().contains(advice), "{error}");
     }
     let later = till(&node, 0).pay_later().await;
-    assert!(
-        matches!(later, Ok(Err(EntityError::NotRun(NotRunCause::WriteInTurn { .. })))),
-        "{later:?}"
-    );
+    assert_matches!(later, Ok(Err(EntityError::NotRun(NotRunCause::WriteInTurn { .. }))));
     pass(2).await;
     assert_eq!((till(&node, 0).coins().await, till(&node, "other").coins().await), (Ok(0), Ok(1)));
 }

@@ -1,5 +1,6 @@
 //! A turn is a transaction: `Ok` commits it, and `Err` rolls it back.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -356,11 +357,11 @@ async fn options_that_would_be_ignored_are_refused() {
         (Misuse::AskWithoutError, "remove `ignore_error`"),
     ] {
         let error = ann.misuse(misuse).await.unwrap_err();
-        assert!(matches!(error, EntityError::RolledBack { .. }), "{error:?}");
+        assert_matches!(error, EntityError::RolledBack { .. });
         assert!(error.to_string().contains(advice), "{error}");
     }
     let error = ann.deposit(60).ignore_error().await.unwrap_err();
-    assert!(matches!(error, EntityError::NotRun(NotRunCause::Invalid { .. })), "{error:?}");
+    assert_matches!(error, EntityError::NotRun(NotRunCause::Invalid { .. }));
     pass(5).await;
     assert_eq!(ann.balance().await, Ok(100));
 }

@@ -1,5 +1,6 @@
 //! The steps of jobs, their writes to entities, and jobs without a reply method.
 
+use std::assert_matches;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -331,7 +332,7 @@ async fn error_of_a_write_ends_the_job() {
     sleep(SECOND / 10).await;
     assert_eq!(outcome(&node).await, Some(JobOutcome::Failed("not enough money".into())));
     let outside = account(&node, "ann").withdraw(0).step("out").await;
-    assert!(matches!(outside, Err(JobError::Retry(reason)) if reason.contains("only a job")));
+    assert_matches!(outside, Err(JobError::Retry(reason)) if reason.contains("only a job"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -359,7 +360,7 @@ async fn timeout_around_a_write_cannot_create_money() {
     assert!(first_problem(&node).await.contains("has dropped its write \"credit\""));
     node.admin().entities("account").resume("slow").await.unwrap();
     pass(30).await;
-    assert!(matches!(outcome(&node).await, Some(JobOutcome::Done(_))));
+    assert_matches!(outcome(&node).await, Some(JobOutcome::Done(_)));
     assert_eq!(account(&node, "slow").bookings().await, Ok(1));
     assert_eq!(account(&node, "ann").bookings().await, Ok(0));
 }

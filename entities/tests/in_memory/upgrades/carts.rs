@@ -1,5 +1,6 @@
 //! After a rollback, an entity keeps each new field with its own value, or discards the turn.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use ordu::Turn;
@@ -128,7 +129,7 @@ async fn turn_that_may_lose_a_new_field_is_discarded_and_reported() {
         cart.park(),
     ] {
         let cause = cause(call.await);
-        assert!(matches!(cause, RollbackCause::Misread { field, .. } if field == "lines.gift"));
+        assert_matches!(cause, RollbackCause::Misread { field, .. } if field == "lines.gift");
     }
     cart.put(vec![OldLine { sku: 9, count: 1 }]).await.unwrap();
     let problems = node.health().await.problems;

@@ -1,5 +1,6 @@
 //! A map refuses keys that it would misread or misorder, and there is always a way out.
 
+use std::assert_matches;
 use std::cmp::Reverse;
 use std::mem;
 use std::task::Poll;
@@ -183,7 +184,7 @@ async fn range_refuses_keys_with_an_order_of_their_own() {
     let tasks = deploys.next::<Tasks>().await.entity::<Tasks>("1");
     for has_bounds in [false, true] {
         let cause = cause(tasks.list(has_bounds).await);
-        assert!(matches!(cause, RollbackCause::Failed { reason } if reason.contains("order")));
+        assert_matches!(cause, RollbackCause::Failed { reason } if reason.contains("order"));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Releases of one kind follow each other on one store, and each entity stays usable.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use ordu::admin::EntityAdminError;
@@ -180,7 +181,7 @@ async fn only_one_version_counts_against_the_limit() {
     let page = deploys.next::<Second>().await.entity::<Second>("0");
     page.append(1).await.unwrap();
     page.append(STORED_BYTES_MAX - 1_100_101).await.unwrap();
-    assert!(matches!(cause(page.append(100).await), RollbackCause::StateTooLarge { .. }));
+    assert_matches!(cause(page.append(100).await), RollbackCause::StateTooLarge { .. });
 
     let page = deploys.next::<First>().await.entity::<First>("0");
     assert_eq!(page.append(0).await, Ok(STORED_BYTES_MAX - 100));

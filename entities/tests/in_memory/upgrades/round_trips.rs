@@ -1,5 +1,6 @@
 //! A value that would read back as another one is refused wherever it would be stored.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -121,5 +122,5 @@ async fn downgrade_of_a_state_must_keep_the_order_of_its_lists() {
     let node = deploys.next::<Crowd>().await;
     assert_eq!(node.entity::<Crowd>("sorted").count().await, Ok(2));
     let cause = cause(node.entity::<Crowd>("unsorted").count().await);
-    assert!(matches!(cause, RollbackCause::Undecodable { .. }));
+    assert_matches!(cause, RollbackCause::Undecodable { .. });
 }

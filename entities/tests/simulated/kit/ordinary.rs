@@ -1,5 +1,6 @@
 //! Ordinary code runs in the kit: tokio, the clocks of the system, and random numbers.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -93,7 +94,7 @@ async fn use_everything() -> String {
     assert!(began.elapsed() < LATENESS, "a task does not wait for a tick");
 
     let began = Instant::now();
-    assert!(matches!(timeout(SECOND, tokio::spawn(sleep(SECOND / 10))).await, Ok(Ok(()))));
+    assert_matches!(timeout(SECOND, tokio::spawn(sleep(SECOND / 10))).await, Ok(Ok(())));
     assert!(timeout(SECOND / 10, sleep(SECOND)).await.is_err());
     assert!((SECOND / 5..SECOND / 5 + 2 * LATENESS).contains(&began.elapsed()));
     let numbers = [rand::random::<u64>(), fastrand::u64(..)];

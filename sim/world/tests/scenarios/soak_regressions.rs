@@ -1,5 +1,7 @@
 //! Regression tests for bugs that the soak test found, each as short as possible.
 
+use std::assert_matches;
+
 use ordu_core::internal::NodeInternals;
 
 use crate::*;
@@ -65,7 +67,7 @@ fn leaving_node_terminates_children_wherever_they_run() {
         let _ = world.request(host, Command::Leave);
         let terminate = |child| Command::Terminate { scope: scope(), child };
         for request_id in [own, other].map(|child| world.request(host, terminate(child))) {
-            assert!(matches!(world.answer(request_id), Reply::Terminate(Ok(_))));
+            assert_matches!(world.answer(request_id), Reply::Terminate(Ok(_)));
         }
         settle(&mut world);
         assert_eq!([own, other].map(|child| world.running_child(child)), [[], []]);

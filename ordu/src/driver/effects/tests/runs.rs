@@ -1,5 +1,6 @@
 //! Tests of the ways in which a process starts and ends.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
@@ -92,7 +93,7 @@ async fn function_has_arguments_and_no_methods_and_its_tasks_end_with_it() {
     let code = (kind_of::<function>(()), process_code::<function>());
     harness.effects.kinds.insert("puppet".into(), code);
     harness.output(Output::Start(Start { args: encode(&"ninety"), ..start() }));
-    assert!(matches!(harness.event().await, ProcessEvent::StartFailed { .. }));
+    assert_matches!(harness.event().await, ProcessEvent::StartFailed { .. });
     harness.run(Start { args: encode(&90), ..start() }).await;
     let unknown = CallFailure::UnknownMethod { method: "obey".into() };
     assert_eq!(harness.call(Do::Add(1)).await, Err(unknown));

@@ -1,5 +1,7 @@
 //! Tests of the state that a process passes on and receives.
 
+use std::assert_matches;
+
 use ordu_core::{ClaimKey, Name, NameConflict};
 use serde_json::json;
 
@@ -122,5 +124,5 @@ async fn panic_while_merging_fails_the_winner() {
     harness.output(Output::Merge { number: 1, state: state(13).unwrap() });
     assert!(!harness.is_merged().await, "the loser would offer its state again");
     let event = harness.event().await;
-    assert!(matches!(event, ProcessEvent::Exited { failure: Some(_) }), "{event:?}");
+    assert_matches!(event, ProcessEvent::Exited { failure: Some(_) });
 }

@@ -1,5 +1,7 @@
 //! Named children that end, and are created again.
 
+use std::assert_matches;
+
 use ordu_core::StateLoss;
 use ordu_core::internal::NodeInternals;
 use ordu_core::placement::Requirement;
@@ -77,7 +79,7 @@ fn failed_start_on_one_side_spares_the_generation_of_the_other() {
         let running = world.start_child(N1, named("job", "job")).unwrap();
         for _ in 0..2 {
             let failed = world.start_child(N2, named("job", "job"));
-            assert!(matches!(failed, Err(StartChildError::Failed { .. })), "{failed:?}");
+            assert_matches!(failed, Err(StartChildError::Failed { .. }));
         }
 
         heal(&mut world);
@@ -225,7 +227,7 @@ fn replaced_arguments_apply_to_a_child_that_several_nodes_have_created() {
         let kind = cart().kind;
         let replace = Command::ReplaceArgs { scope: scope(), child, kind, args: "7".into() };
         let request = world.request(N1, replace);
-        assert!(matches!(world.answer(request), Reply::Write(Ok(_))));
+        assert_matches!(world.answer(request), Reply::Write(Ok(_)));
         world.restart_child(N1, child).unwrap();
         assert_eq!(world.count(N1, "cart", 0), Ok(7));
     }

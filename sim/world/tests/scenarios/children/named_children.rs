@@ -1,5 +1,7 @@
 //! Children that are started, or found, by name. A name lets callers repeat a start.
 
+use std::assert_matches;
+
 use ordu_core::placement::Placement;
 
 use crate::leases::drift::{run_until_voters_grant, with_clock_drift};
@@ -89,7 +91,7 @@ fn ensure_replaces_ending_child() {
         let next = world.start_child(N3, named("slow-stop", "cart")).expect("a new child starts");
         assert!(!next.found && next.child == started.child);
         assert!(started.generation.stamp() < next.generation.stamp());
-        assert!(matches!(world.answer(end), Reply::Terminate(Ok(_))));
+        assert_matches!(world.answer(end), Reply::Terminate(Ok(_)));
         world.run_until_converged(CONVERGENCE);
         assert!(!world.runs()[0].overlaps(&world.runs()[1]));
         home(&world, next.child);

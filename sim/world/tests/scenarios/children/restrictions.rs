@@ -1,5 +1,7 @@
 //! Cordons, drains and rollouts.
 
+use std::assert_matches;
+
 use ordu_core::placement::{Cordon, Exclusion};
 
 use crate::children::handovers::{assert_intact, leave, start_counters};
@@ -53,7 +55,7 @@ fn child_that_starts_while_a_cordon_changes_starts_once() {
             let hosts = [N1, N2, N3].repeat(10);
             let starts = Vec::from_iter(hosts.into_iter().map(|at| world.request(at, start())));
             for request_id in starts {
-                assert!(matches!(world.answer(request_id), Reply::Start(Ok(_))));
+                assert_matches!(world.answer(request_id), Reply::Start(Ok(_)));
             }
             world.run_for(LONG);
         }

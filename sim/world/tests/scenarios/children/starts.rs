@@ -1,5 +1,7 @@
 //! How children start, and how the cluster lists them.
 
+use std::assert_matches;
+
 use crate::*;
 
 /// B1, B2, B5, B14 to B16. Each start of one specification creates a child, and its answer names a
@@ -68,7 +70,7 @@ fn hanging_start_times_out() {
     let hasty = |_, config: &mut Config| config.start_timeout = secs(2);
     for mut world in clusters_with(3, 3, |builder| builder.configure(hasty)) {
         let answer = world.start_child(N1, spec("hangs"));
-        assert!(matches!(answer, Err(StartChildError::Failed { .. })), "{answer:?}");
+        assert_matches!(answer, Err(StartChildError::Failed { .. }));
     }
 }
 

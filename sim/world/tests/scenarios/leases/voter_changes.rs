@@ -3,6 +3,8 @@
 //! Every world checks that each epoch has one voter set (S44) and that no two leases overlap (S19),
 //! with clocks at the limits of the allowed drift.
 
+use std::assert_matches;
+
 use ordu_core::{ChangeVotersError, NodeId, VoterChange, VoterSet, VoterStore};
 
 use crate::leases::drift::{
@@ -169,7 +171,7 @@ fn concurrent_voter_changes_both_succeed() {
         let second = begin_change(&mut world, N5, add(N5), secs(30));
         for request_id in [first, second] {
             let reply = world.answer(request_id);
-            assert!(matches!(reply, Reply::ChangeVoters(Ok(_))), "{reply:?}");
+            assert_matches!(reply, Reply::ChangeVoters(Ok(_)));
         }
         world.run_for(secs(1));
         let voter_set = reported_voters(&world, N2).expect("n2 reports the voters");

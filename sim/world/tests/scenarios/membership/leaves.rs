@@ -1,5 +1,7 @@
 //! How nodes leave a cluster.
 
+use std::assert_matches;
+
 use crate::*;
 
 /// A node writes after its final leave message. No member acknowledges that write, so the leave
@@ -19,7 +21,7 @@ fn write_after_leave_message_does_not_delay_leave() {
         }
         let unregister = Command::Unregister { scope: scope(), name: name("late"), process };
         let unregister = world.request(N1, unregister);
-        assert!(matches!(world.answer(unregister), Reply::Write(Ok(_))));
+        assert_matches!(world.answer(unregister), Reply::Write(Ok(_)));
         assert_eq!(world.answer(leave), Reply::Leave(Ok(())));
         assert!(world.now().since(left) < secs(1));
     }

@@ -1,5 +1,7 @@
 //! Messages reach their process, or the sender receives an error. Monitors report its end.
 
+use std::assert_matches;
+
 use ordu_core::messages::EndReason;
 use ordu_core::{CallFailure, Target};
 use ordu_world::MessageResult;
@@ -93,7 +95,7 @@ fn monitors_and_calls_end_with_their_node() {
         let [here, ..] = ends(&world, &second.1);
         assert_eq!(here, Some(EndReason::NodeDown));
         let result = world.result(call);
-        assert!(matches!(result, Some(MessageResult::Reply(Err(_)))), "{result:?}");
+        assert_matches!(result, Some(MessageResult::Reply(Err(_))));
     }
 }
 

@@ -1,5 +1,7 @@
 //! A reply counts only the members that store the write.
 
+use std::assert_matches;
+
 use ordu_core::Output;
 use ordu_core::internal::message::Message;
 
@@ -57,7 +59,7 @@ fn replacing_equal_arguments_waits_for_all_members_that_are_up() {
         world.run_for(millis(20));
 
         let request = world.request(N2, replace);
-        assert!(matches!(world.answer(request), Reply::Write(Ok(_))));
+        assert_matches!(world.answer(request), Reply::Write(Ok(_)));
         assert!(secs(1) <= world.now().since(began), "n3 cannot have the arguments yet");
     }
 }

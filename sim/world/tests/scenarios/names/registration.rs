@@ -1,5 +1,7 @@
 //! Registered names: holders, values, refusals, conflicts and losses.
 
+use std::assert_matches;
+
 use ordu_core::DeletionReason;
 use ordu_world::register;
 
@@ -30,7 +32,7 @@ fn registration_on_all_members_times_out_during_partition() {
         isolate(&mut world, N3);
         let request = world.request_within(N1, register("cart", &process, Replicas::All), secs(1));
         let answer = world.answer(request);
-        assert!(matches!(answer, Reply::Write(Err(WriteError::TimedOut { .. }))), "{answer:?}");
+        assert_matches!(answer, Reply::Write(Err(WriteError::TimedOut { .. })));
     }
 }
 
