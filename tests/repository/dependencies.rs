@@ -131,6 +131,23 @@ fn parts_of_ci_share_the_build_of_the_core() {
     }
 }
 
+/// The features of `syn` reach the core too, through the procedural macros that it uses.
+#[test]
+fn builds_that_share_the_core_share_syn() {
+    let syn = |selection: &str| {
+        let mut command = cargo();
+        command.args(["tree", "--locked", "--prefix=none", "--format={p}|{f}|", selection]);
+        let output = String::from_utf8(command.current_dir(root()).output().unwrap().stdout);
+        let output = output.unwrap().replace(" (*)", "");
+        let lines = output.lines().filter(|line| line.starts_with("syn "));
+        let versions = BTreeSet::from_iter(lines.map(str::to_owned));
+        assert!(!versions.is_empty(), "`cargo tree {selection}` lists no syn");
+        versions
+    };
+    assert_eq!(syn("--package=tour"), syn("--edges=normal,build,dev"));
+    assert_eq!(syn("--features=ordu-tests/shared-build"), syn("--workspace"));
+}
+
 /// The fuzzers build the world without `--cfg madsim`, and it must also compile for Windows.
 #[test]
 fn world_needs_neither_madsim_nor_the_shell() {

@@ -36,7 +36,8 @@ pub fn example(name: &str) -> PathBuf {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "cannot build the example {name}: {errors}");
     let test = env::current_exe().expect("the test has a path");
-    test.ancestors().nth(2).expect("a test is in `debug/deps`").join("examples").join(name)
+    let profile = test.ancestors().find(|folder| folder.ends_with("debug"));
+    profile.expect("a test is below the folder `debug`").join("examples").join(name)
 }
 
 /// Returns the text of each file with one of `extensions` below `folder` of the repository, by its

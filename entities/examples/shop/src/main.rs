@@ -23,6 +23,9 @@ use std::time::Duration;
 
 use ordu::{EntityConfig, Node};
 use ordu_console::{AccessLevel, Console};
+// Only the drill uses it, and cargo would warn whenever that test is not built.
+#[cfg(test)]
+use ordu_launcher as _;
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
 use tokio::net::TcpListener;
