@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu::CallError;
 use ordu::internal::parts_of;
-use ordu_core::{Blob, ChildId, Time};
+use ordu_core::{Blob, ChildId, MemberView, Time};
 
 use crate::kit::history::{
     CallRecord, Caller, ChildRecord, History, TurnRecord, line, seconds, show_message,
@@ -28,11 +28,16 @@ pub(super) fn children(excepted: Vec<&'static str>) -> MomentCheck {
         let now = moment.now();
         let late_from = *late_from.get_or_insert(now + LATE_TURNS_AFTER);
         let without_process = children_without_process(moment);
+        let members = moment.nodes().pop_first().map_or_else(Vec::new, |(_, node)| node.members());
         let is_checked = |process: &&ChildRecord| !excepted.contains(&process.kind.as_str());
         moment.witness.read(|history| {
             for id in without_process {
                 let last = history.processes.iter().rfind(|process| process.child.1 == id);
-                last.filter(is_checked).map_or(Ok(()), |last| check_restart(history, last))?;
+                if let Some(last) = last.filter(is_checked)
+                    && !waits_for_room(last, &members)
+                {
+                    check_restart(history, last)?;
+                }
             }
             let is_suspect = |began: Time| began < late_from && began + SUSPECT_AFTER <= now;
             let open = history.requests.iter().filter(|request| request.ended.is_none());
@@ -67,6 +72,13 @@ fn children_without_process(moment: &Moment<'_>) -> Vec<ChildId> {
     let supervisors = names.filter_map(|name| node.supervisor_named(&name).ok());
     let children = supervisors.flat_map(|supervisor| supervisor.children());
     children.filter(|child| child.process.is_none()).map(|child| child.id).collect()
+}
+
+/// Returns whether the child may be waiting for a member with room, which is not its own fault. A
+/// stress run can set `max_children` as low as one. One full member is enough, because it may be
+/// the only one with the labels that the child needs.
+fn waits_for_room(last: &ChildRecord, members: &[MemberView]) -> bool {
+    !last.has_failed() && members.iter().any(|it| it.full && it.kinds.contains(&last.kind))
 }
 
 /// Fails unless `last`, the latest process of a child that does not run, has ended in good order.

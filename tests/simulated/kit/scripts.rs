@@ -182,3 +182,19 @@ fn broken_link_wakes_many_listeners_in_the_same_order_in_each_run() {
     });
     simulation.run();
 }
+
+#[test]
+fn child_that_waits_for_room_after_a_crash_is_not_accused() {
+    let simulation = lobbies(2).configure(|builder| builder.max_children(1));
+    let simulation = simulation.script(async |cluster| {
+        let supervisor = cluster.node(N1).supervisor();
+        for number in 0..20 {
+            let start = supervisor.ensure::<Lobby>(format!("lobby/{number}"), ());
+            assert_eq!(start.timeout(SECOND).await.is_ok(), number < 2);
+        }
+        cluster.restart(N2).await;
+        cluster.sleep(30 * SECOND).await;
+        Ok(())
+    });
+    simulation.seeds(24).run();
+}
