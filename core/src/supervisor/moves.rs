@@ -80,7 +80,9 @@ impl Moves {
         shared_entries: &SharedEntries,
         runs: &Runs,
     ) -> bool {
-        !self.due.is_empty() || self.misplaced(planner, shared_entries, runs).next().is_some()
+        // While the window is full, `due` can list processes that have ended in the meantime.
+        self.due.iter().any(|number| runs.instances().get(*number).is_some())
+            || self.misplaced(planner, shared_entries, runs).next().is_some()
     }
 
     /// Returns the configured `stable_for` if rebalancing may move children now, or else `None`.
