@@ -87,11 +87,20 @@ impl<N: Nodes> Simulated<N> {
         members.filter(|member| member.status == MemberStatus::Alive).count() == HOSTS.len()
     }
 
-    /// Waits until all nodes see each other, and say that the cluster has converged.
+    /// Returns whether the node on `host` needs no relay. A link that has failed twice in a row
+    /// stays on its relay for a while, and the calls on it fail if the relaying node leaves.
+    async fn has_direct_links(&self, host: Host) -> bool {
+        let links = self.nodes.inspect(&self.cluster, host, Node::links).await;
+        links.iter().all(|link| !link.broken)
+    }
+
+    /// Waits until all nodes see each other directly, and say that the cluster has converged.
     pub(super) async fn wait_until_repaired(&mut self) -> CheckResult {
         let all_see_all = async || HOSTS.into_iter().all(|host| self.sees_all(host));
         self.cluster.until("all nodes to see each other", CONVERGENCE_TIMEOUT, all_see_all).await;
         for host in HOSTS {
+            let is_direct = async || self.has_direct_links(host).await;
+            self.cluster.until("the links to be direct", CONVERGENCE_TIMEOUT, is_direct).await;
             let ticket =
                 self.begin(host, Request::Command(Command::Converged, CONVERGENCE_TIMEOUT));
             let answer = self.wait(ticket, 2 * CONVERGENCE_TIMEOUT).await;
