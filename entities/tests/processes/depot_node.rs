@@ -133,7 +133,9 @@ async fn forward(listener: TcpListener, socket: PathBuf) {
 }
 
 pub(super) fn run() {
-    let Some(Setup { host, ips, url, shards, history }) = ordu_launcher::setup() else { return };
+    let Some(Setup { host, ips, url, shards, history, .. }) = ordu_launcher::setup() else {
+        return;
+    };
     let seeds = Vec::from_iter(ips.iter().map(|ip| format!("{ip}:{PORT}")));
     let requests = ordu_launcher::requests(&seeds[host]);
     tracing_subscriber::fmt()

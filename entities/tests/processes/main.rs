@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use std::{env, fs, iter, process, thread};
 
@@ -144,6 +144,8 @@ struct Run<'a> {
     /// The test that is the program of each node.
     program: &'static str,
     shards: Mutex<u32>,
+    /// If set, replaces the default of the nodes.
+    turn_timeout: OnceLock<Duration>,
     /// A restore has undone the writes of this period.
     undone: Mutex<Range<Duration>>,
 }
@@ -184,7 +186,9 @@ impl Run<'_> {
         let url = self.url(host);
         let ips = self.network.ips.clone();
         let shards = *self.shards.lock().unwrap();
-        let setup = Setup { host, ips, url, shards, history: self.folder.join("history") };
+        let history = self.folder.join("history");
+        let turn_timeout = self.turn_timeout.get().copied();
+        let setup = Setup { host, ips, url, shards, history, turn_timeout };
         let log = fs::File::options().create(true).append(true).open(self.folder.join("log"));
         let test = format!("node::{}", self.program);
         let mut command = self.network.test_on(host, &test);
@@ -372,12 +376,17 @@ impl<'a> Run<'a> {
             program,
             shards: SHARDS.into(),
             undone: Mutex::default(),
+            turn_timeout: OnceLock::new(),
         }
     }
 
     /// Runs the nodes through `fault`. The first node gets the request `prelude` just before it.
     fn record<E: DeserializeOwned>(&self, fault: Fault, prelude: &Request) -> Record<E> {
         println!("{fault:?} runs in {}", self.folder.display());
+        if fault == Fault::BlockedRuntime {
+            // The node keeps its shards for this long, which is less than the timeout of a call.
+            self.turn_timeout.set(Duration::from_secs(3)).unwrap();
+        }
         self.record_with(prelude, |host| self.inject(fault, host))
     }
 

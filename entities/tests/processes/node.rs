@@ -80,6 +80,7 @@ pub(super) struct Setup {
     pub(super) url: String,
     pub(super) shards: u32,
     pub(super) history: PathBuf,
+    pub(super) turn_timeout: Option<Duration>,
 }
 
 /// The entry point of a node. It does nothing when it runs as an ordinary test.
@@ -126,12 +127,18 @@ fn run<E: Serialize + 'static>(adds_bank: bool)
 where
     Load<E>: Workload,
 {
-    let Some(Setup { host, ips, url, shards, history }) = ordu_launcher::setup() else { return };
+    let Some(Setup { host, ips, url, shards, history, turn_timeout }) = ordu_launcher::setup()
+    else {
+        return;
+    };
     let seeds = Vec::from_iter(ips.iter().map(|ip| format!("{ip}:{PORT}")));
     // The test does not wait for the start, which can need the other nodes.
     let requests = ordu_launcher::requests(&seeds[host]);
     let runtime = runtime(WORKERS);
     let load = new_load::<E>(host, &runtime, &history);
+    if let Some(timeout) = turn_timeout {
+        load.turn_timeout.set(timeout).unwrap();
+    }
     let books = history.with_file_name("books");
     let bank = adds_bank.then(|| new_load::<books::Event>(host, &runtime, &books));
     let raft = Raft::new(&url).replicas((0..ips.len()).map(|host| host.to_string()));

@@ -16,7 +16,7 @@ pub mod history;
 mod lists;
 pub mod probes;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ordu::config::Runtime;
@@ -44,6 +44,8 @@ pub struct Load<E> {
     pub host: usize,
     pub runtime: Arc<dyn Runtime>,
     pub clock: fn() -> Duration,
+    /// If set, replaces the default turn timeout of the entities.
+    pub turn_timeout: OnceLock<Duration>,
     sink: Box<dyn Fn(Entry<E>) + Send + Sync>,
     stopped: SetOnce<()>,
 }
@@ -56,7 +58,8 @@ impl<E> Load<E> {
         clock: fn() -> Duration,
         sink: impl Fn(Entry<E>) + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Arc::new(Self { host, runtime, clock, sink: Box::new(sink), stopped: SetOnce::new() })
+        let (turn_timeout, stopped) = (OnceLock::new(), SetOnce::new());
+        Arc::new(Self { host, runtime, clock, turn_timeout, sink: Box::new(sink), stopped })
     }
 
     pub fn stop(&self) {
@@ -69,7 +72,11 @@ impl<E> Load<E> {
 
     pub fn draw_config(&self) -> EntityConfig {
         let idle = Duration::from_millis([0, 100, 5_000, 60_000][self.below(4) as usize]);
-        EntityConfig::new().sleep_after(idle)
+        let config = EntityConfig::new().sleep_after(idle);
+        match self.turn_timeout.get() {
+            Some(timeout) => config.turn_timeout(*timeout),
+            None => config,
+        }
     }
 
     pub fn record(&self, event: E) {
