@@ -318,15 +318,27 @@ impl<S: Subject> Trial<'_, S> {
             let able = explanation.candidates.iter().filter(|member| member.exclusion.is_none());
             let able = BTreeSet::from_iter(able.filter_map(|member| Host::of(&member.node)));
             require!(able, able if *able == self.eligible(&child));
-            for member in &explanation.candidates {
-                let is_there = |counter: &&Counter| {
-                    counter.id().is_some_and(|other| other != id)
-                        && counter.host() == Host::of(&member.node)
-                };
-                let others = self.state.counters.iter().filter(is_there).count();
-                require!(member, member if member.children == others);
+            // A terminated child counts until its claim is deleted, which no view shows.
+            if self.check_loads(host, id).await.is_err() {
+                self.subject.pass(PROMPT).await;
+                self.check_loads(host, id).await?;
             }
         }
         Ok(Outcome::Taken)
+    }
+
+    /// Checks how many children other than `id` the node on `host` counts on each member.
+    async fn check_loads(&mut self, host: Host, id: ChildId) -> CheckResult {
+        let result = self.subject.inspect(host, move |node| node.explain(scope(), id)).await;
+        let explanation = require!(result, Ok(explanation) => explanation.clone());
+        for member in &explanation.candidates {
+            let is_there = |counter: &&Counter| {
+                counter.id().is_some_and(|other| other != id)
+                    && counter.host() == Host::of(&member.node)
+            };
+            let others = self.state.counters.iter().filter(is_there).count();
+            require!(member, member if member.children == others);
+        }
+        Ok(())
     }
 }
