@@ -58,8 +58,14 @@ impl<E> Load<E> {
         clock: fn() -> Duration,
         sink: impl Fn(Entry<E>) + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (turn_timeout, stopped) = (OnceLock::new(), SetOnce::new());
-        Arc::new(Self { host, runtime, clock, turn_timeout, sink: Box::new(sink), stopped })
+        Arc::new(Self {
+            host,
+            runtime,
+            clock,
+            turn_timeout: OnceLock::new(),
+            sink: Box::new(sink),
+            stopped: SetOnce::new(),
+        })
     }
 
     pub fn stop(&self) {
