@@ -281,16 +281,22 @@ fn is_ahead_elsewhere(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
     cluster.others().any(|peer| head < replication.held_by(writer, peer))
 }
 
-/// Returns whether this node is a client, and no member has the journal of the stopped `writer`.
+/// Returns whether this node is a client, and no member has or is fetching the journal of the
+/// stopped `writer`.
 ///
 /// A client can fetch a journal just before the members delete it, when they have already cleaned
 /// up the tombstones that they had adopted from it. Nobody adopts these again. It can also fetch
 /// later entries from an evicted writer, which the members ignore. Until the client deletes its
 /// copy, its view differs from theirs, so it does not wait for members that are down.
+///
+/// But after all members have restarted, the client may have the only record that a child has
+/// ended. If it broke off their transfer, that child would return.
 fn is_only_on_this_client(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
+    let up = || cluster.others().filter(|peer| cluster.membership.table().is_visible(peer));
     !cluster.config.role.counts()
         && cluster.view.has_stopped(writer)
-        && cluster.others().any(|peer| cluster.membership.table().is_visible(peer))
+        && up().next().is_some()
+        && !up().any(|peer| cluster.replication.is_listed_by(writer, peer))
         && cluster.others().all(|peer| cluster.replication.held_by(writer, peer) == 0)
 }
 
@@ -400,13 +406,13 @@ mod tests {
             // This member is down, and acknowledges nothing.
             node.replication.admit(node.now, &member(3, 1), Duration::from_secs(60));
             node.complete_input();
-            let mut deletes_journal_in_the_end = |has_peer_it: bool| {
+            let mut deletes_journal_in_the_end = |head_on_peers: Option<Version>| {
                 for peer in &others {
-                    let listed =
-                        [peer.clone(), member(1, 1)].into_iter().take(1 + usize::from(has_peer_it));
-                    let row = |member_id| DigestRow {
+                    let copy = head_on_peers.map(|head| (member(1, 1), head));
+                    let listed = [(peer.clone(), 1)].into_iter().chain(copy);
+                    let row = |(member_id, head)| DigestRow {
                         member_id,
-                        head: 1,
+                        head,
                         fingerprint: 0,
                         floor: 0,
                         silence_ms: 0,
@@ -418,8 +424,9 @@ mod tests {
                 node.adoption.writers.values_mut().for_each(|it| it.stand_ins = STAND_INS_MAX);
                 deletes_journal(&mut node)
             };
-            assert!(!deletes_journal_in_the_end(true));
-            assert_eq!(deletes_journal_in_the_end(false), role == Role::Client);
+            assert!(!deletes_journal_in_the_end(Some(1)));
+            assert!(!deletes_journal_in_the_end(Some(0)), "the peers are still fetching it");
+            assert_eq!(deletes_journal_in_the_end(None), role == Role::Client);
             assert_eq!(node.adoption.pending(role), usize::from(role == Role::Worker));
         }
     }

@@ -50,6 +50,12 @@ impl Acks {
         listed.get(&journal.key()).map_or(0, |head| acked.min(*head))
     }
 
+    /// Returns whether the last digest of `by` lists `journal`, even as an empty copy.
+    pub(super) fn is_listed(&self, journal: &MemberId, by: &MemberId) -> bool {
+        let listed = self.members.get(&by.key()).and_then(|reports| reports.listed.as_ref());
+        listed.is_some_and(|listed| listed.contains_key(&journal.key()))
+    }
+
     pub(super) fn set_listed(&mut self, by: &MemberId, journals: Map<MemberKey, Version>) {
         self.members.get_or_default(by.key()).listed = Some(journals);
     }

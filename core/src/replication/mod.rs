@@ -361,6 +361,12 @@ impl Replication {
         self.acks.held(journal, peer)
     }
 
+    /// Returns whether `peer` has a copy of `journal` by its last digest. That includes a copy
+    /// that it is still fetching, for which [`held_by`](Self::held_by) returns 0.
+    pub(crate) fn is_listed_by(&self, journal: &MemberId, peer: &MemberId) -> bool {
+        self.acks.is_listed(journal, peer)
+    }
+
     pub fn fingerprint(&self, member_id: &MemberId) -> u64 {
         self.journal(member_id).map_or(0, Journal::fingerprint)
     }
