@@ -8,7 +8,7 @@ use ordu_core::{
     ChildId, Command, Event, LeaveError, MemberStatus, Node, NodeId, Reply, StateLoss,
 };
 use ordu_sim::Host;
-use ordu_sim::internal::{Ending, Fate, pairs};
+use ordu_sim::internal::{Ending, Fate, Tuning, pairs};
 
 use crate::base::coverage::Precondition;
 use crate::base::shorthands::{name, scope};
@@ -28,6 +28,8 @@ const TERMINATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a node may take to leave after it has handed over its last child. This is less than a
 /// heartbeat interval.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The longest round trip of a repaired network.
+const ROUND_TRIP: Duration = Duration::from_millis(12);
 /// The name that a node unregisters after it has announced that it leaves.
 const LATE_NAME: &str = "late";
 /// How long the nodes of a converged core may take to copy a new entry.
@@ -259,6 +261,19 @@ impl Finale<'_> {
         }
     }
 
+    /// Returns how much longer the core needs to copy the latest writes of `host` if the plan has
+    /// shrunk the deltas. Each write can then take a round trip of its own.
+    fn delay_of_small_deltas(&self, host: Host, core: &Core) -> Duration {
+        let limits = |tuning: &Tuning| (tuning.delta_entries_max, tuning.max_delta_bytes);
+        let has_small_deltas = limits(&self.plan.setup.tuning) != limits(&Tuning::usual());
+        let writer = self.world.node(host).and_then(Node::member_id);
+        let Some(writer) = writer.filter(|_| has_small_deltas) else { return Duration::ZERO };
+        let head_on = |host: &Host| Some(self.world.node(*host)?.journal(writer)?.head());
+        let written = head_on(&host).unwrap_or(0);
+        let copied = core.hosts.iter().filter_map(head_on).min().unwrap_or(written);
+        ROUND_TRIP * (written - copied) as u32
+    }
+
     /// Checks that a graceful leave completes promptly, even if the node writes once more after
     /// announcing that it is leaving.
     fn check_leave(&mut self, core: &mut Core) {
@@ -316,6 +331,7 @@ impl Finale<'_> {
         // Without pushes, the announcement waits for the next digest.
         let is_pushed = self.plan.profile != Profile::DigestsOnly;
         let most = if is_pushed { LEAVE_TIMEOUT } else { REQUEST_TIMEOUT };
+        let most = most + self.delay_of_small_deltas(host, core);
         let has_replied = |world: &World| world.reply(leave).is_some();
         self.world.run_until(most, has_replied);
         let is_needed = was_needed || is_needed(self.world);
