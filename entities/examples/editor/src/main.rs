@@ -12,7 +12,8 @@ use std::{env, fs};
 use anyhow::{Context as _, Result, ensure};
 use axum::Router;
 use axum::extract::{self, State, WebSocketUpgrade};
-use axum::response::{Html, Response};
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse as _, Response};
 use axum::routing::get;
 use axum::serve::ListenerExt as _;
 use ordu::Node;
@@ -106,6 +107,10 @@ async fn connect(
     extract::Path(name): extract::Path<String>,
     upgrade: WebSocketUpgrade,
 ) -> Response {
+    // A socket that opened now would soon be closed again. The client retries with backoff.
+    if !node.is_in_service() {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    }
     // This leaves room for an edit that is too large, so that its author gets the reason.
     let upgrade = upgrade.max_message_size(8 * DOCUMENT_BYTES_MAX).read_buffer_size(4_096);
     upgrade.on_upgrade(|socket| socket::serve(node, name, socket))

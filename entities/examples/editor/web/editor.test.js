@@ -53,6 +53,11 @@ async function ownerOfNotes() {
   return (await reply.json()).location.node;
 }
 
+async function isBalanced() {
+  const plans = await Promise.all(NODES.map(async (node) => (await get(node, "api/plan")).json()));
+  return plans.every((plan) => plan.moves.length === 0);
+}
+
 async function committedRecords() {
   const pages = await Promise.all(NODES.map(async (node) => (await get(node, "metrics")).text()));
   const counts = pages.map((page) => Number(/^ordu_committed_records_total\S* (\S+)/m.exec(page)[1]));
@@ -115,13 +120,9 @@ test("two windows type while the document's node is killed", async () => {
   const first = await connect("a", "First");
   first.text.insert(0, "Agenda\n\n");
   first.provider.awareness.setLocalState(null);
-  // A new cluster can rebalance its shards after ten seconds.
-  let owner;
-  await until("a steady owner", async () => {
-    owner = await ownerOfNotes();
-    await sleep(12_000);
-    return owner === (await ownerOfNotes());
-  });
+  // A new cluster first rebalances its shards, which can move the document.
+  await until("a balanced cluster", isBalanced);
+  const owner = await ownerOfNotes();
   const others = NODES.filter((node) => node !== owner);
   const browser = await launch();
   const [ann, bob] = [await openWindow(browser, others[0], "Ann"), await openWindow(browser, others[1], "Bob")];
@@ -160,7 +161,8 @@ test("two windows type while the document's node is killed", async () => {
 
 test("ten clients edit through compactions and a rolling restart", async () => {
   const clients = await Promise.all(Array.from({ length: 10 }, (_, at) => connect(NODES[at % 3], `User ${at}`)));
-  const pastes = new Map([[500, 400_000], [1_200, 1_000_000]]);
+  // Edits at random places add up to 620 kB of metadata, and a document can have 2 MB.
+  const pastes = new Map([[500, 300_000], [1_200, 1_000_000]]);
   let hasRestarted = false;
   const edit = async ({ text }, at) => {
     for (let round = 0; round < 2_000; round++) {
@@ -182,7 +184,7 @@ test("ten clients edit through compactions and a rolling restart", async () => {
   }
   hasRestarted = true;
   await editing;
-  const length = 20_000 - 2 + 1_400_000;
+  const length = 20_000 - 2 + 1_300_000;
   await until("all edits", () => clients.every(({ text }) => text.length === length));
   const late = await connect("b", "Late");
   for (const client of clients) {
