@@ -18,6 +18,7 @@ fn viewers_of_both_sides_of_a_partition_are_merged() {
         .script(async |cluster| {
             let [a, b, c] = cluster.nodes();
             let page = a.supervisor().ensure::<Viewers>("page/7", ()).await?;
+            let original = page.as_handle().process_id().expect("the child has started");
 
             cluster.partition(&[&a], &[&b, &c]);
             cluster.sleep(10 * SECOND).await;
@@ -27,6 +28,7 @@ fn viewers_of_both_sides_of_a_partition_are_merged() {
 
             cluster.heal();
             cluster.wait_converged().await;
+            assert_eq!(page.as_handle().process_id(), Some(original), "the original must survive");
             assert_eq!(page.add(3).await?, 3);
             Ok(())
         })
