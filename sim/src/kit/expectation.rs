@@ -305,7 +305,7 @@ pub fn effects_once() -> Expectation {
 /// A method may run forever if nothing waits for it, as with a loop that one message starts. It is
 /// stuck if a caller has awaited its reply, if other messages wait behind it, or if it is the tick
 /// of a timer. A child that is an `async fn` only has to run. A child that has not failed may wait
-/// while a member has reached its `max_children`.
+/// while all members with the same labels have reached their `max_children`.
 ///
 /// No request of a child to a [fake](crate::Fake) may still hang. And periodic work must go on
 /// after a failure: if a timer or a loop stops for three minutes after a failed request or call, a

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu::CallError;
 use ordu::internal::parts_of;
-use ordu_core::{Blob, ChildId, MemberView, Time};
+use ordu_core::{Blob, ChildId, MemberStatus, MemberView, Time};
 
 use crate::kit::history::{
     CallRecord, Caller, ChildRecord, History, TurnRecord, line, seconds, show_message,
@@ -34,7 +34,7 @@ pub(super) fn children(excepted: Vec<&'static str>) -> MomentCheck {
             for id in without_process {
                 let last = history.processes.iter().rfind(|process| process.child.1 == id);
                 if let Some(last) = last.filter(is_checked)
-                    && !waits_for_room(last, &members)
+                    && (last.has_failed() || !may_lack_room(&last.kind, &members))
                 {
                     check_restart(history, last)?;
                 }
@@ -74,11 +74,17 @@ fn children_without_process(moment: &Moment<'_>) -> Vec<ChildId> {
     children.filter(|child| child.process.is_none()).map(|child| child.id).collect()
 }
 
-/// Returns whether the child may be waiting for a member with room, which is not its own fault. A
-/// stress run can set `max_children` as low as one. One full member is enough, because it may be
-/// the only one with the labels that the child needs.
-fn waits_for_room(last: &ChildRecord, members: &[MemberView]) -> bool {
-    !last.has_failed() && members.iter().any(|it| it.full && it.kinds.contains(&last.kind))
+/// Returns whether a child of `kind` may be waiting for a member with room, which is not its own
+/// fault. A stress run can set `max_children` as low as one.
+///
+/// A full member may be the only one with the labels that the child needs. But it is no excuse if
+/// a member with the same labels has room, because the child could run there just as well.
+fn may_lack_room(kind: &str, members: &[MemberView]) -> bool {
+    let able = || {
+        let alive = members.iter().filter(|member| member.status == MemberStatus::Alive);
+        alive.filter(|member| member.kinds.iter().any(|own| own == kind))
+    };
+    able().any(|member| able().all(|other| other.full || other.labels != member.labels))
 }
 
 /// Fails unless `last`, the latest process of a child that does not run, has ended in good order.
@@ -194,5 +200,34 @@ impl ClientRecord {
 
     pub(super) fn works(&self) -> bool {
         self.recent.iter().all(|has_succeeded| *has_succeeded)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordu_core::Incarnation;
+
+    use super::*;
+    use crate::base::host::N1;
+
+    fn member(zone: &str, is_full: bool) -> MemberView {
+        let mut member = MemberView::new(N1.id(), Incarnation::default(), MemberStatus::Alive);
+        member.kinds = vec!["lobby".into()];
+        member.labels.insert("zone", zone).unwrap();
+        member.full = is_full;
+        member
+    }
+
+    #[test]
+    fn full_member_is_an_excuse_only_if_no_member_like_it_has_room() {
+        assert!(may_lack_room("lobby", &[member("a", true), member("a", true)]));
+        assert!(may_lack_room("lobby", &[member("a", true), member("b", false)]));
+        assert!(!may_lack_room("lobby", &[member("a", true), member("a", false)]));
+        assert!(!may_lack_room("lobby", &[member("a", false)]));
+        assert!(!may_lack_room("cart", &[member("a", true)]));
+
+        let mut down = member("a", false);
+        down.status = MemberStatus::Down;
+        assert!(may_lack_room("lobby", &[member("a", true), down]));
     }
 }
