@@ -1,6 +1,9 @@
 //! The arguments and the results of the procedures in the folder `sql`.
 //!
-//! Each operation of the store is one call of a procedure.
+//! Each operation of the store is one call of a procedure. The same procedures serve batches and
+//! lone calls: special ones for a single shard and row would save about a tenth of a millisecond,
+//! which does not pay for a second code path. Checking the store inside each statement, instead of
+//! at the start of the procedure, saves nothing.
 
 use ordu::internal::store::{
     Commit, CommitId, Due, DueQuery, DueRow, HeartbeatUpdate, Key, Manifest, PAGE_BYTES, Page,

@@ -346,6 +346,8 @@ impl Replica {
     /// an exhausted store are rejected. Commits without writes are only checked, after the rest of
     /// the batch has been applied, because by then the state machine has every previously
     /// acknowledged command.
+    ///
+    /// The batch goes to the log at once. Waiting 2 ms to collect larger appends lowers the rate.
     async fn commit(&self, commits: Arc<[Commit]>) -> Option<Response> {
         let is_exhausted = self.has_pressure(Pressure::Exhausted);
         let is_refused = |commit: &Commit| is_exhausted && commit.grows;
@@ -377,6 +379,10 @@ impl Replica {
 
     /// Waits until the state machine has every previously acknowledged command, which makes the
     /// next read linearizable. Does not rely on clocks.
+    ///
+    /// A leader's lease would save this round trip, but safety would then depend on clocks, for a
+    /// gain of at most 14 % when nearly every call wakes its entity. Letting a wake skip the round
+    /// trip, with its commit as the proof, gains even less.
     async fn catch_up(&self) -> Option<()> {
         // `ReadIndex` gives followers only one election timeout to respond, so fall back to a
         // write.

@@ -3,6 +3,9 @@
 //! Each time lasts until all nodes see each other, and each child has one process. It is exact to
 //! half a second. The transport of each node drops the frames that would cross the split, and
 //! counts the others, without their encryption.
+//!
+//! If the cluster stops recovering, count the inputs of a node by type, together with their wait in
+//! the queue. That shows causes which a flat profile hides.
 
 use std::time::{Duration, Instant};
 

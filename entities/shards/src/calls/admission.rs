@@ -131,6 +131,8 @@ impl<T> Admission<T> {
         }
         self.round.has_waiters = true;
         // An admitted call meets the target delay, and must not run out of time on the way.
+        // Ending the wait at about half of the timeout would leave fewer outcomes unknown, but
+        // much of the excess would then be refused late instead of at once.
         let for_call = self.target().saturating_mul(2).min(deadline.since(now) / 2);
         let until = CallWindow { arrival: now, deadline }.latest_start(for_call);
         Some((self.waiting.push(kind, key, caller, weight), until))

@@ -2,7 +2,8 @@
 //!
 //! If 10,000 calls are queued for one hot entity, a call to another entity waits for one of them
 //! instead of for all. Within a kind, this is self-clocked fair queueing (Golestani, 1994), so a
-//! light call overtakes heavy ones.
+//! light call overtakes heavy ones. Counting only calls, and not their sizes, would let a flood of
+//! large messages make the small calls of other users fail.
 
 use alloc::collections::BTreeMap;
 use core::ops::Bound::{Excluded, Unbounded};

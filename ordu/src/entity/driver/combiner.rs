@@ -5,6 +5,10 @@
 //! with other tasks. The thread that runs the machine handles that input too. This is flat
 //! combining (Hendler, Incze, Shavit and Tzafrir, 2010).
 //!
+//! A dedicated task that owns the machine and takes its inputs in batches is no faster. Several
+//! machines on one node would use more cores, but they would have to share budgets, permits and
+//! batches, and both real stores are far slower than one machine.
+//!
 //! The queue is bounded by the open calls, the running turns and the operations of the store.
 
 use std::mem;

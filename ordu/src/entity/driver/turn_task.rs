@@ -1,4 +1,8 @@
 //! The run of one turn, and the signals that the machine gives it.
+//!
+//! Each turn has a task of its own, because long-lived workers are not clearly faster. A turn does
+//! not run in its caller's task, where the method would see the caller's runtime and task-local
+//! values.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,6 +3,9 @@
 //! A thousand subscribers should not cost a thousand calls. So one task per log polls a feed of the
 //! entity and fills this cache, the **tail**, from which all subscribers that have caught up read.
 //! A subscriber that falls behind the tail goes back to reading its own pages.
+//!
+//! A broadcast channel in place of the tail is hardly faster, because the kernel and the clients
+//! take most of the time.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
