@@ -12,7 +12,7 @@
 //! ```
 //!
 //! The program launches copies of itself: `process` starts them, and `servers` has their code.
-//! `docs/contributing/measurements.md` explains the rows.
+//! `docs/src/benchmarks.md` explains the rows.
 //!
 //! Times depend on the machine, so compare them only with other times of the same run.
 //! `benches/peers` runs this benchmark beside ractor, kameo and bare tokio.
