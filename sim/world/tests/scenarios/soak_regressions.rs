@@ -1,4 +1,4 @@
-//! Regression tests for bugs that the soak test found, each as short as possible.
+//! Rare orders of events that random runs seldom reach, each as short as possible.
 
 use std::assert_matches;
 
@@ -7,8 +7,8 @@ use ordu_core::internal::NodeInternals;
 use crate::*;
 
 /// A node that restarts during a partition finds no peer that knows its previous incarnation, and
-/// may choose a lower one. Peers used to reject it forever. Now they report the higher incarnation,
-/// and the node chooses one above it.
+/// may choose a lower one. After the heal, its peers report the higher incarnation, and the node
+/// rejoins with one above it.
 #[test]
 fn node_restarted_during_partition_rejoins() {
     for mut world in clusters(20, 3) {
@@ -38,7 +38,7 @@ fn two_nodes_restarted_during_partition_rejoin() {
 }
 
 /// A partitioned node that never saw the claim of a running child starts the child too. If this
-/// start failed, it used to end the child on all nodes.
+/// start fails, the child keeps running on the other side.
 #[test]
 fn failed_start_during_partition_keeps_remote_child() {
     let flaky = Behaviour::fails_on(&[2]);
@@ -75,7 +75,7 @@ fn leaving_node_terminates_children_wherever_they_run() {
 }
 
 /// The child started without a name, and its process got one later. If the process loses that name,
-/// the child restarts without it. It used to end.
+/// the child restarts without it.
 #[test]
 fn child_survives_the_loss_of_an_alias() {
     for mut world in clusters(10, 2) {
@@ -92,7 +92,7 @@ fn child_survives_the_loss_of_an_alias() {
     }
 }
 
-/// Repeated frames used to repeat calls, and changes that one node makes for another.
+/// A frame that arrives twice repeats neither a call nor a change that one node makes for another.
 #[test]
 fn repeated_frames_take_effect_once() {
     for mut world in clusters(10, 3) {
@@ -136,9 +136,9 @@ fn unreachable_child_survives_younger_one_of_its_name() {
     }
 }
 
-/// A restarted node announces its previous incarnation. If it stopped before it learned that no
-/// peer needs the old journal, that journal used to be kept forever, since each new node requested
-/// all of them.
+/// A restarted node announces its previous incarnation, and can stop again before it learns that no
+/// peer needs the old journal. Such journals are still removed, instead of being copied to each new
+/// incarnation.
 #[test]
 fn journals_of_repeatedly_restarted_nodes_are_removed() {
     for mut world in clusters(3, 4) {
