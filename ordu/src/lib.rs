@@ -440,9 +440,10 @@ pub use ordu_macros::Versioned;
 /// | `#[ordu(merge)] fn(&mut self, other: Self)` | When the process has won a conflict. |
 /// | `#[ordu(inspect)] fn(&self) -> Option<String>` | For [operators](Child::inspect). |
 ///
-/// The first four can be `async` and take the context. The first two can return a `Result` with a
-/// [`StartError`]. Both sides of a merge can have started from the same state, so the hook should
-/// not count the common part twice: a union of sets is right, and a sum of counters is not.
+/// All except `merge` and `inspect` can be `async` and take the context. `new` and `start` can
+/// return a `Result` with a [`StartError`]. Both sides of a merge can have started from the same
+/// state, so the hook should not count the common part twice: a union of sets is right, and a sum
+/// of counters is not.
 ///
 /// If `new` has several parameters, `ensure` takes their values as a tuple.
 pub use ordu_macros::child;
