@@ -147,7 +147,7 @@ impl<'a> Job<'a> {
         command.envs(self.seed_factor.map(|factor| ("ORDU_SEED_FACTOR", factor)));
         command.envs(self.seed_base.map(|base| ("ORDU_SEED_BASE", base.to_string())));
         command.env("CARGO_MANIFEST_DIR", &self.program.folder);
-        // A test that runs cargo would build the copy again, with other settings. This fails it.
+        // A test that runs cargo would build the copy again, with other settings, so make it fail.
         command.env("CARGO", "false");
         // Nobody reads these failures, and a case that one bug has saved must not kill the next.
         command.env("RUST_BACKTRACE", "0").env("PROPTEST_MAX_SHRINK_ITERS", "0");
