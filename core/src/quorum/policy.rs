@@ -225,9 +225,11 @@ mod tests {
     }
 
     proptest! {
-        /// Behaviour B35 in `BEHAVIOURS.md`: after a clean partition, exactly one side has a
-        /// quorum. There are two exceptions. With [`Quorum::Voters`], both sides may lack a quorum.
-        /// If all members are leaving, no side has a quorum.
+        /// After a clean partition, exactly one side has a quorum. There are two exceptions. With
+        /// [`Quorum::Voters`], both sides may lack a quorum. If all members are leaving, no side
+        /// has a quorum.
+        ///
+        /// Covers B35 in `tests/BEHAVIOURS.md`.
         #[test]
         fn at_most_one_side_of_split_has_quorum(
             members in vec((any::<bool>(), prop::bool::weighted(0.2)), 2..12),

@@ -50,7 +50,9 @@ fn shares(ring: &Ring, keys: u64) -> BTreeMap<&NodeId, u32> {
     shares
 }
 
-/// B33 in `BEHAVIOURS.md`.
+/// A ring without members has no owner and no candidates.
+///
+/// Covers B33 in `tests/BEHAVIOURS.md`.
 #[test]
 fn empty_ring_has_no_owner() {
     for ring in [Ring::default(), ring_of([])] {
@@ -69,9 +71,11 @@ fn repeated_member_has_its_last_weight() {
     assert_eq!(ring.points.len(), 14);
 }
 
-/// B131. The ring gives the busiest member at most 3 % more keys than a random assignment would. In
-/// the tested cases, random assignment gives the busiest member 1.006, 1.019 and 1.10 times its
-/// fair share.
+/// The ring gives the busiest member at most 3 % more keys than a random assignment would. In the
+/// tested cases, random assignment gives the busiest member 1.006, 1.019 and 1.10 times its fair
+/// share.
+///
+/// Covers B131 in `tests/BEHAVIOURS.md`.
 #[test]
 fn members_share_keys_evenly() {
     for (members, most) in [(3, 1.036), (16, 1.049), (128, 1.133)] {
@@ -157,7 +161,9 @@ fn members_of_very_different_weights_are_ordered_by_distance() {
 }
 
 proptest! {
-    /// B32 in `BEHAVIOURS.md`.
+    /// The owner of a key is its first candidate, and the candidates match a plain scan.
+    ///
+    /// Covers B32 in `tests/BEHAVIOURS.md`.
     #[test]
     fn owner_has_the_nearest_point(members in members(), key in any::<[u8; 8]>()) {
         let ring = ring_with(&members);

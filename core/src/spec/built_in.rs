@@ -268,8 +268,10 @@ mod tests {
     }
 
     proptest! {
-        /// Behaviours B32, B33 and B34 in `BEHAVIOURS.md`: a strategy chooses a member that can run
-        /// the child. A strategy returns `None` only if no member can run the child.
+        /// A strategy chooses a member that can run the child. A strategy returns `None` only if no
+        /// member can run the child.
+        ///
+        /// Covers B32 to B34 in `tests/BEHAVIOURS.md`.
         #[test]
         fn strategies_choose_an_able_member(placement in ours(), rows in rows(), chance: u64) {
             let (chosen, able) = choose(&placement, &rows, chance);

@@ -96,8 +96,10 @@ proptest! {
         }
     }
 
-    /// B110, B111, B129. Copies converge to the owner's journal under any size limit for deltas,
-    /// and although deltas are lost, reordered and repeated.
+    /// Copies converge to the owner's journal under any size limit for deltas, and although deltas
+    /// are lost, reordered and repeated.
+    ///
+    /// Covers B110, B111, B129 in `tests/BEHAVIOURS.md`.
     #[test]
     fn copies_converge_under_any_delta_order(turns in vec(turns(), 0..120)) {
         let mut copy_model = CopyModel::new(member(0, 1));
@@ -134,7 +136,9 @@ proptest! {
         prop_assert_eq!(second.journal().fingerprint(), first.owner().fingerprint());
     }
 
-    /// B104, B106 to B109, B120. Puts and deletes have the same results as in a plain map.
+    /// Puts and deletes have the same results as in a plain map.
+    ///
+    /// Covers B104, B106 to B109, B120 in `tests/BEHAVIOURS.md`.
     #[test]
     fn journal_behaves_like_a_map(writes in vec(writes(), 0..100)) {
         let mut journal = Journal::new();

@@ -71,7 +71,9 @@ async fn placement_respects_labels_and_max_children() {
     assert_eq!(start().needs_node(node_id("b")).await.unwrap().host().await.unwrap(), "b");
 }
 
-/// B34, B39. 200 children with random placement are started at once, and all of them run.
+/// 200 children with random placement are started at once, and all of them run.
+///
+/// Covers B34, B39 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn built_in_and_custom_strategies_place_children() {
     let configure = |name: &str, node: NodeBuilder| match name {

@@ -91,8 +91,9 @@ async fn ensure_returns_the_existing_child() {
     assert_eq!(found.unwrap_err(), StartChildError::OtherKind { child, kind, expected });
 }
 
-/// B139. The handle of a child remains valid after a restart, but the id of its old process does
-/// not.
+/// The handle of a child remains valid after a restart, but the id of its old process does not.
+///
+/// Covers B139 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn panicked_child_restarts_but_finished_child_does_not() {
     let [a] = nodes().await;
@@ -113,7 +114,9 @@ async fn panicked_child_restarts_but_finished_child_does_not() {
     assert_eq!(supervisor.children(), []);
 }
 
-/// B136. A process that does not stop by itself is stopped by force.
+/// A process that does not stop by itself is stopped by force.
+///
+/// Covers B136 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn handle_follows_its_child_until_it_ends() {
     let [a, b] = nodes().await;
@@ -172,7 +175,9 @@ async fn repeatedly_crashing_child_is_quarantined_and_released() {
     assert_eq!(supervisor.release(id).await.unwrap_err(), ChildError::Unknown { child: id });
 }
 
-/// B24. Nested children restart when they end. The next process of their parent finds them again.
+/// Nested children restart when they end. The next process of their parent finds them again.
+///
+/// Covers B24 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn nested_children_end_with_their_parent() {
     let [a, b] = nodes().await;

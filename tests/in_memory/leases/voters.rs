@@ -103,7 +103,9 @@ async fn only_a_restarted_voter_waits_and_it_needs_no_majority() {
     assert!(node.health().await.is_ready);
 }
 
-/// B124. Children stop when the second voter is lost, and start again when it returns.
+/// Children stop when the second voter is lost, and start again when it returns.
+///
+/// Covers B124 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn children_run_while_enough_nodes_are_up() {
     let rig = Rig::new();

@@ -11,7 +11,9 @@ use ordu::internal::inspect::LinkStatus;
 
 use crate::harness::{Counter, Rig, lone_node, node_id, pass};
 
-/// B41, B42. The member list can be configured when a node starts.
+/// The member list can be configured when a node starts.
+///
+/// Covers B41, B42 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn member_list_can_be_configured_at_start() {
     let rig = Rig::new();

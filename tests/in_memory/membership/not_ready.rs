@@ -87,7 +87,9 @@ async fn operations_on_a_stopped_node_fail_immediately() {
     node.abort().await;
 }
 
-/// B40. A monitor can read the view of a node before it has joined and after it has stopped.
+/// A monitor can read the view of a node before it has joined and after it has stopped.
+///
+/// Covers B40 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn reads_succeed_before_join_and_after_stop() {
     let node = isolated_node().child::<Counter>(()).start().await.unwrap();

@@ -82,7 +82,9 @@ async fn callers_on_all_nodes_notice_a_slow_process() {
     }
 }
 
-/// B149.
+/// A local and a remote monitor report the same reason, for a finish and for a panic.
+///
+/// Covers B149 in `tests/BEHAVIOURS.md`.
 #[tokio::test]
 async fn monitors_on_all_nodes_report_why_a_process_ends() {
     let [a, b] = two_nodes().await;

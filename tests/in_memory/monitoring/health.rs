@@ -105,7 +105,9 @@ async fn stranger_has_one_entry_for_each_code() {
     assert_eq!((strangers(&node).await, codes(&node).await), (vec!["incompatible"], vec![]));
 }
 
-/// B136. A node that has left closes its port.
+/// A node that has left closes its port.
+///
+/// Covers B136 in `tests/BEHAVIOURS.md`.
 #[tokio::test]
 async fn invalid_connections_are_closed_without_effect() {
     let node = started(with_secret("a", 1).child::<Counter>(())).await;

@@ -26,8 +26,10 @@ pub(crate) async fn assert_name_is_refused(
     assert_eq!(counter.as_handle().process_id(), None);
 }
 
-/// B3. A name can consist of any bytes. A name that is given as text must not contain control
+/// A name can consist of any bytes. A name that is given as text must not contain control
 /// characters.
+///
+/// Covers B3 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn every_operation_refuses_invalid_names() {
     let node = lone_node().await;
@@ -54,8 +56,10 @@ async fn every_operation_refuses_invalid_names() {
     assert_eq!(node.registry().lookup(b"a\x07\xff").unwrap().process, process);
 }
 
-/// B88. A registry or a namespace of groups that no member declares is an error, unless it still
-/// has contents.
+/// A registry or a namespace of groups that no member declares is an error, unless it still has
+/// contents.
+///
+/// Covers B88 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn registry_and_groups_must_be_declared_by_a_member_or_in_use() {
     let declare = |name: &str, node: NodeBuilder| match name {
@@ -77,7 +81,9 @@ async fn registry_and_groups_must_be_declared_by_a_member_or_in_use() {
     assert!(b.registry_named("tills").is_err());
 }
 
-/// B127. A node that has caught up with the token of a write shows this write.
+/// A node that has caught up with the token of a write shows this write.
+///
+/// Covers B127 in `tests/BEHAVIOURS.md`.
 #[tokio::test(start_paused = true)]
 async fn causal_token_makes_writes_visible_elsewhere() {
     let rig = Rig::new();

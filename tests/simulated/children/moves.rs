@@ -82,7 +82,9 @@ async fn grow(node: &Node, name: &str, bytes: usize) -> usize {
     document.expect("the child starts").grow(bytes).await.expect("the child answers")
 }
 
-/// B30. All stops together take 9 s. That exceeds the grace period, and the timeout of the leave.
+/// All stops together take 9 s. That exceeds the grace period, and the timeout of the leave.
+///
+/// Covers B30 in `tests/BEHAVIOURS.md`.
 #[test]
 fn leave_with_many_states() {
     script(two_nodes(), 1, async |cluster| {

@@ -61,9 +61,11 @@ async fn register_on_both_sides(cluster: &Cluster) -> [(ProcessId, RecordedReaso
     [first, second]
 }
 
-/// B63. After a partition, one of two holders keeps a contested name on all nodes, and the other
-/// receives the winner in its stop reason. B64. The loser's other names are free, and the winner
-/// keeps its own. B128. The older process wins. B99. Subscribers receive the loss of the name.
+/// After a partition, one of two holders keeps a contested name on all nodes, and the other
+/// receives the winner in its stop reason. The loser's other names are free, and the winner keeps
+/// its own. The older process wins. Subscribers receive the loss of the name.
+///
+/// Covers B63, B64, B99, B128 in `tests/BEHAVIOURS.md`.
 #[test]
 fn older_holder_wins_name_conflict() {
     on_machines(async |cluster, [a, b]| {
@@ -99,7 +101,9 @@ fn older_holder_wins_name_conflict() {
     });
 }
 
-/// B143. A loser that ignores the stop notice is killed after its grace period.
+/// A loser that ignores the stop notice is killed after its grace period.
+///
+/// Covers B143 in `tests/BEHAVIOURS.md`.
 #[test]
 fn unresponsive_loser_is_killed_after_grace_period() {
     on_machines(async |cluster, [a, b]| {
@@ -120,7 +124,9 @@ fn unresponsive_loser_is_killed_after_grace_period() {
     });
 }
 
-/// B144. A name stays with the winner, even if the loser ends while the conflict is resolved.
+/// A name stays with the winner, even if the loser ends while the conflict is resolved.
+///
+/// Covers B144 in `tests/BEHAVIOURS.md`.
 #[test]
 fn winner_keeps_name_when_loser_ends() {
     on_machines(async |cluster, [a, b]| {

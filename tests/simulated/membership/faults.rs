@@ -105,8 +105,10 @@ fn frozen_node_handles_no_request() {
     });
 }
 
-/// B100, B102. Each side runs all children. One process of each remains after the heal, and all
-/// nodes agree on it. B101. The child survives the node that ran it.
+/// Each side runs all children. One process of each remains after the heal, and all nodes agree on
+/// it. The child survives the node that ran it.
+///
+/// Covers B100 to B102 in `tests/BEHAVIOURS.md`.
 #[test]
 fn counts_of_both_partition_sides_are_merged() {
     script_on_transports(three_nodes(), 5, async |cluster| {
@@ -140,8 +142,8 @@ fn counts_of_both_partition_sides_are_merged() {
     });
 }
 
-/// F14. A second node starts with the id of a running node. It supersedes the older node, which
-/// stops at once with a reason. No child runs twice in the meantime.
+/// A second node starts with the id of a running node. It supersedes the older node, which stops at
+/// once with a reason. No child runs twice in the meantime.
 #[test]
 fn newer_node_supersedes_older_with_same_id() {
     script(three_nodes().medium(Medium::Tcp), 5, async |cluster| {

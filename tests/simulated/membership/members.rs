@@ -10,8 +10,10 @@ use ordu_sim::N3;
 
 use crate::transports::{Clerk, id, members, on_all_transports, on_machines, spawn_idle};
 
-/// B41, B42, B52, B53, B59, B60, B115. Nodes that start with one seed discover all members, and
-/// list themselves. B55. A member that leaves disappears from the view.
+/// Nodes that start with one seed discover all members, and list themselves. A member that leaves
+/// disappears from the view.
+///
+/// Covers B41, B42, B52, B53, B55, B59, B60, B115 in `tests/BEHAVIOURS.md`.
 #[test]
 fn discovered_nodes_list_all_members() {
     on_all_transports(async |harness, [a, b, c]| {
@@ -26,9 +28,11 @@ fn discovered_nodes_list_all_members() {
     });
 }
 
-/// B43 to B48. A member list can be set repeatedly and may contain absent nodes, and every call
-/// succeeds. B49, B50, B96. A member that is removed from the list leaves, and its names are freed.
-/// B51. A child starts right after a node has reduced the list to itself.
+/// A member list can be set repeatedly and may contain absent nodes, and every call succeeds. A
+/// member that is removed from the list leaves, and its names are freed. A child starts right after
+/// a node has reduced the list to itself.
+///
+/// Covers B43 to B51, B96 in `tests/BEHAVIOURS.md`.
 #[test]
 fn member_list_determines_membership() {
     on_all_transports(async |harness, [a, b, c]| {
@@ -72,7 +76,9 @@ fn member_list_determines_membership() {
     });
 }
 
-/// B138. An eviction ends one incarnation. A list keeps a node out until the list is lifted.
+/// An eviction ends one incarnation. A list keeps a node out until the list is lifted.
+///
+/// Covers B138 in `tests/BEHAVIOURS.md`.
 #[test]
 fn removed_node_can_join_again() {
     on_machines(async |cluster, [a, b, c]| {
@@ -103,8 +109,10 @@ fn removed_node_can_join_again() {
     });
 }
 
-/// B140. A node that restarts under its name is a new incarnation, and the names of the previous
-/// one are free. B54. All nodes see a member that joins later.
+/// A node that restarts under its name is a new incarnation, and the names of the previous one are
+/// free. All nodes see a member that joins later.
+///
+/// Covers B54, B140 in `tests/BEHAVIOURS.md`.
 #[test]
 fn restarted_node_is_a_new_incarnation() {
     on_machines(async |cluster, [a, b, c]| {

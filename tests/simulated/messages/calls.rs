@@ -43,8 +43,10 @@ impl Method<AnyKind> for Add {
     }
 }
 
-/// B150. A caller that does not have the type of a process can still call it. B155. Each message
-/// has its own type of reply.
+/// A caller that does not have the type of a process can still call it. Each message has its own
+/// type of reply.
+///
+/// Covers B150, B155 in `tests/BEHAVIOURS.md`.
 #[test]
 fn process_can_be_called_without_its_type() {
     on_all_transports(async |_, [a, b]| {
@@ -73,8 +75,9 @@ impl Counter {
     }
 }
 
-/// B151. The send fails if there is no room until its timeout. The process receives each message
-/// once.
+/// The send fails if there is no room until its timeout. The process receives each message once.
+///
+/// Covers B151 in `tests/BEHAVIOURS.md`.
 #[test]
 fn sender_can_wait_for_room_in_a_full_mailbox() {
     on_all_transports(async |harness, [a, b]| {
@@ -127,7 +130,9 @@ impl Relay {
     }
 }
 
-/// B152.
+/// A call that a method makes has at most the time that is left of the outer call.
+///
+/// Covers B152 in `tests/BEHAVIOURS.md`.
 #[test]
 fn inner_call_inherits_deadline() {
     on_all_transports(async |_, [a, b]| {
@@ -170,7 +175,9 @@ impl Gate {
     }
 }
 
-/// B153. The caller receives only the later reply. A message without a caller needs no reply.
+/// The caller receives only the later reply. A message without a caller needs no reply.
+///
+/// Covers B153 in `tests/BEHAVIOURS.md`.
 #[test]
 fn process_can_reply_after_other_messages() {
     on_all_transports(async |harness, [a, b]| {
@@ -225,7 +232,9 @@ impl Ticker {
     }
 }
 
-/// B154. A slow process skips messages of its timer.
+/// A slow process skips messages of its timer.
+///
+/// Covers B154 in `tests/BEHAVIOURS.md`.
 #[test]
 fn process_can_send_itself_messages_later() {
     on_all_transports(async |harness, [a, b]| {

@@ -6,8 +6,10 @@ use ordu::{Blob, Name, Node, Replicas};
 
 use crate::transports::on_all_transports;
 
-/// B91, B92. A metadata entry can be read after it is put, and a missing entry reads as `None`.
-/// B93, B94, B113. Any node can replace or delete the entry, and all nodes see the change.
+/// A metadata entry can be read after it is put, and a missing entry reads as `None`. Any node can
+/// replace or delete the entry, and all nodes see the change.
+///
+/// Covers B91 to B94, B113 in `tests/BEHAVIOURS.md`.
 #[test]
 fn metadata_is_the_same_on_every_node() {
     on_all_transports(async |_, [a, b, c]| {
@@ -60,7 +62,9 @@ fn metadata_is_the_same_on_every_node() {
     });
 }
 
-/// B94. An aborted node has sent the writes of all completed requests.
+/// An aborted node has sent the writes of all completed requests.
+///
+/// Covers B94 in `tests/BEHAVIOURS.md`.
 #[test]
 fn metadata_outlives_its_writer() {
     on_all_transports(async |harness, nodes: [Node; 3]| {
@@ -83,8 +87,10 @@ fn metadata_outlives_its_writer() {
     });
 }
 
-/// B90. Of the metadata that nodes propose at startup, one value per key is kept, and all nodes
-/// read the same one. It can be replaced like any other metadata.
+/// Of the metadata that nodes propose at startup, one value per key is kept, and all nodes read the
+/// same one. It can be replaced like any other metadata.
+///
+/// Covers B90 in `tests/BEHAVIOURS.md`.
 #[test]
 fn nodes_agree_on_startup_metadata() {
     on_all_transports(async |_, nodes: [Node; 3]| {

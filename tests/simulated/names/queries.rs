@@ -5,11 +5,12 @@ use ordu::{Name, Node, Replicas};
 
 use crate::transports::{on_all_transports, spawn_idle};
 
-/// B70, B71. A query returns all names with their holders and values, on every member (B75), and
-/// nothing from an empty registry. B72, B73, B74, B81, B82. Names can be selected by prefix and by
-/// a filter on name, holder and value, to be listed or counted. The filter is a closure, so it
-/// cannot be malformed (B76). B79. The caller's closure runs if a name has a holder, and does not
-/// run otherwise.
+/// A query returns all names with their holders and values, on every member, and nothing from an
+/// empty registry. Names can be selected by prefix and by a filter on name, holder and value, to be
+/// listed or counted. The filter is a closure, so it cannot be malformed. The caller's closure runs
+/// if a name has a holder, and does not run otherwise.
+///
+/// Covers B70 to B76, B79, B81, B82 in `tests/BEHAVIOURS.md`.
 #[test]
 fn queries_return_same_names_on_every_node() {
     on_all_transports(async |_, [a, b, c]| {

@@ -9,10 +9,11 @@ use ordu::{Blob, CallError, Name, Recipient, Replicas};
 
 use crate::transports::{Clerk, on_all_transports, spawn_idle};
 
-/// B61, B62. A registered name cannot be registered again, neither by its holder nor by another
-/// process, but the holder can register a second name. B66, B67, B80, B85. Lookups return the value
-/// with the name at once, and names are counted. B127. A node reads its own writes at once, and all
-/// nodes read fully replicated ones.
+/// A registered name cannot be registered again, neither by its holder nor by another process, but
+/// the holder can register a second name. Lookups return the value with the name at once, and names
+/// are counted. A node reads its own writes at once, and all nodes read fully replicated ones.
+///
+/// Covers B61, B62, B66, B67, B80, B85, B127 in `tests/BEHAVIOURS.md`.
 #[test]
 fn registered_name_has_one_holder_on_all_nodes() {
     on_all_transports(async |_, [a, b, c]| {
@@ -39,10 +40,12 @@ fn registered_name_has_one_holder_on_all_nodes() {
     });
 }
 
-/// B69. A process holds all names that it registered, through any node. B68. Other processes hold
-/// none of them. B77. An unregistered name disappears from the local node at once, and from the
-/// others soon after. B78. A matching unregistration frees only names of the given process. B135. A
-/// process cannot unregister the name of another one.
+/// A process holds all names that it registered, through any node. Other processes hold none of
+/// them. An unregistered name disappears from the local node at once, and from the others soon
+/// after. A matching unregistration frees only names of the given process. A process cannot
+/// unregister the name of another one.
+///
+/// Covers B68, B69, B77, B78, B135 in `tests/BEHAVIOURS.md`.
 #[test]
 fn only_holder_can_unregister_its_names() {
     on_all_transports(async |harness, [a, b, c]| {
@@ -101,9 +104,10 @@ fn only_holder_can_unregister_its_names() {
     });
 }
 
-/// B83. The holder updates its value and receives the old and the new one, and lookups return the
-/// new value at once. B84, B135. Other processes cannot update it. B127. Concurrent updates are all
-/// applied.
+/// The holder updates its value and receives the old and the new one, and lookups return the new
+/// value at once. Other processes cannot update it. Concurrent updates are all applied.
+///
+/// Covers B83, B84, B127, B135 in `tests/BEHAVIOURS.md`.
 #[test]
 fn only_holder_can_update_values() {
     on_all_transports(async |_, [a, b, c]| {
@@ -138,9 +142,11 @@ fn only_holder_can_update_values() {
     });
 }
 
-/// B65, B86, B87, B88, B89. A child can be started, found, called and sent to by its address, from
-/// every node. A second start under the same address returns the first process.
-/// Calls to an unused address or an unknown registry fail with an error.
+/// A child can be started, found, called and sent to by its address, from every node. A second
+/// start under the same address returns the first process. Calls to an unused address or an unknown
+/// registry fail with an error.
+///
+/// Covers B65, B86 to B89 in `tests/BEHAVIOURS.md`.
 #[test]
 fn children_are_reachable_by_address() {
     on_all_transports(async |harness, [a, b, c]| {
@@ -201,8 +207,10 @@ fn children_are_reachable_by_address() {
     });
 }
 
-/// B95. The names of a process that ends are freed on every node. B97, B98. Subscribers receive the
-/// registration and the release of a name, on the node of the process and on the others.
+/// The names of a process that ends are freed on every node. Subscribers receive the registration
+/// and the release of a name, on the node of the process and on the others.
+///
+/// Covers B95, B97, B98 in `tests/BEHAVIOURS.md`.
 #[test]
 fn names_are_freed_when_their_process_ends() {
     on_all_transports(async |harness, [a, b, c]| {
@@ -238,8 +246,10 @@ fn names_are_freed_when_their_process_ends() {
     });
 }
 
-/// B126. Of many concurrent registrations of one name on one node, one succeeds, and the others
-/// fail with the winner as the holder.
+/// Of many concurrent registrations of one name on one node, one succeeds, and the others fail with
+/// the winner as the holder.
+///
+/// Covers B126 in `tests/BEHAVIOURS.md`.
 #[test]
 fn one_concurrent_registration_succeeds() {
     on_all_transports(async |harness, [a, b]| {

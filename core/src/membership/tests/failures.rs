@@ -186,7 +186,9 @@ fn delayed_heartbeat_does_not_keep_a_member_up() {
     }
 }
 
-/// B141. No member is marked as down after a short disconnection.
+/// No member is marked as down after a short disconnection.
+///
+/// Covers B141 in `tests/BEHAVIOURS.md`.
 #[test]
 fn flapping_link_takes_no_member_down() {
     for mut cluster in clusters(30, 3) {

@@ -7,7 +7,9 @@ use super::*;
 use crate::wire::entry::EvictionEntry;
 use crate::wire::message::Excluded;
 
-/// B140. A restarted node has a new incarnation, which replaces the old one at once.
+/// A restarted node has a new incarnation, which replaces the old one at once.
+///
+/// Covers B140 in `tests/BEHAVIOURS.md`.
 #[test]
 fn restart_retires_the_old_incarnation_at_once() {
     for mut cluster in clusters(50, 3) {

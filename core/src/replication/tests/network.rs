@@ -81,7 +81,9 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(ordu_fixtures::cases(256)))]
 
-    /// B105. Nodes that exchange their journals all hold the entries of each.
+    /// Nodes that exchange their journals all hold the entries of each.
+    ///
+    /// Covers B105 in `tests/BEHAVIOURS.md`.
     #[test]
     fn nodes_converge_after_any_network_faults(
         seed in any::<u64>(),

@@ -160,8 +160,9 @@ mod tests {
         node.view().apply(ViewChange::Name { scope, name, holder, loss: Some(LOSS) });
     }
 
-    /// B121, B123. Changes are reported in order. Writes that do not change a name are not
-    /// reported.
+    /// Changes are reported in order. Writes that do not change a name are not reported.
+    ///
+    /// Covers B121, B123 in `tests/BEHAVIOURS.md`.
     #[tokio::test]
     async fn subscription_reports_a_snapshot_and_then_all_changes() {
         let (node, _) = test_node();

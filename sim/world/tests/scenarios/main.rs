@@ -1,6 +1,6 @@
 //! Test scenarios of small clusters, each run with several seeds.
 //!
-//! A test names the behaviours that it covers by their numbers (`B18`), or the scenario (`P8`).
+//! The comment above a test can end with the rows of `tests/BEHAVIOURS.md` that it covers.
 //! `ORDU_SEED=17 cargo test -p ordu-world --test scenarios <name>` repeats one with a single seed.
 //! Assertions need not name their seed: a panic drops the world, which then prints its seed, that
 //! command and its last events.

@@ -43,8 +43,10 @@ fn given_up_by(world: &World, host: Host, child: ChildId) -> Vec<NodeId> {
     only.given_up.iter().map(|by| by.node.clone()).collect()
 }
 
-/// B125. Each of three nodes runs the child until its budget is spent, and then no node does. Other
+/// Each of three nodes runs the child until its budget is spent, and then no node does. Other
 /// children keep running, and all nodes list the quarantine.
+///
+/// Covers B125 in `tests/BEHAVIOURS.md`.
 #[test]
 fn crashing_child_is_quarantined_after_three_nodes() {
     for mut world in clusters(5, 4) {
@@ -87,7 +89,9 @@ fn nodes_report_children_they_give_up() {
     }
 }
 
-/// B125. A released child starts again, and keeps running once it works.
+/// A released child starts again, and keeps running once it works.
+///
+/// Covers B125 in `tests/BEHAVIOURS.md`.
 #[test]
 fn released_child_restarts_with_a_full_budget() {
     for (mut world, child) in quarantined(3, with_budget(spec("spent"))) {
@@ -193,7 +197,9 @@ fn new_member_tries_child_others_gave_up() {
     }
 }
 
-/// B125. Without a budget, the restart delay of a crashing child still grows.
+/// Without a budget, the restart delay of a crashing child still grows.
+///
+/// Covers B125 in `tests/BEHAVIOURS.md`.
 #[test]
 fn each_child_has_its_own_budget() {
     for mut world in clusters(5, 3) {

@@ -4,7 +4,9 @@ use ordu_core::{ChildError, Restart};
 
 use crate::*;
 
-/// B4, B9, B10, B11. A child that restarts keeps its id, and gets a new process.
+/// A child that restarts keeps its id, and gets a new process.
+///
+/// Covers B4, B9 to B11 in `tests/BEHAVIOURS.md`.
 #[test]
 fn children_restart_by_their_policy() {
     for (restart, failure, restarts) in [
@@ -30,7 +32,9 @@ fn children_restart_by_their_policy() {
     }
 }
 
-/// B17. Any member can terminate any child.
+/// Any member can terminate any child.
+///
+/// Covers B17 in `tests/BEHAVIOURS.md`.
 #[test]
 fn any_member_can_terminate_a_child() {
     for mut world in clusters(10, 3) {
@@ -50,7 +54,9 @@ fn any_member_can_terminate_a_child() {
     }
 }
 
-/// B136. A process that does not stop within its grace period is killed. The reply waits for that.
+/// A process that does not stop within its grace period is killed. The reply waits for that.
+///
+/// Covers B136 in `tests/BEHAVIOURS.md`.
 #[test]
 fn slow_process_is_killed_after_grace_period() {
     for mut world in clusters(3, 3) {

@@ -4,7 +4,9 @@ use ordu_core::Restart;
 
 use crate::*;
 
-/// B18. The survivors soon run all 200 children.
+/// The survivors soon run all 200 children.
+///
+/// Covers B18 in `tests/BEHAVIOURS.md`.
 #[test]
 fn survivors_run_children_of_killed_node() {
     for (mut world, children) in busy_clusters(3, 3, "ok", 200) {
@@ -47,7 +49,9 @@ fn quickly_restarted_node_runs_its_children_again() {
     }
 }
 
-/// B133. A temporary child does not fail over.
+/// A temporary child does not fail over.
+///
+/// Covers B133 in `tests/BEHAVIOURS.md`.
 #[test]
 fn temporary_child_does_not_fail_over() {
     for mut world in clusters(5, 3) {

@@ -88,7 +88,9 @@ fn is_chunk(message: &Message) -> bool {
     matches!(message, Message::StateChunk(_))
 }
 
-/// B145, with and without leases.
+/// Each node leaves and returns in turn, with and without leases, and no state is lost.
+///
+/// Covers B145 in `tests/BEHAVIOURS.md`.
 #[test]
 fn rolling_restart_keeps_all_states() {
     for seed in seeds(4) {

@@ -5,7 +5,9 @@ use ordu_core::{Budget, Restart};
 
 use crate::*;
 
-/// B7. The tasks are started through random members.
+/// The tasks are started through random members.
+///
+/// Covers B7 in `tests/BEHAVIOURS.md`.
 #[test]
 fn thousand_short_tasks_run_once_each() {
     for mut world in clusters(2, 5) {
@@ -26,7 +28,9 @@ fn thousand_short_tasks_run_once_each() {
     }
 }
 
-/// B8, B30, B131. All children are started through one member.
+/// All children are started through one member.
+///
+/// Covers B8, B30, B131 in `tests/BEHAVIOURS.md`.
 #[test]
 fn two_thousand_children_run_on_all_members() {
     for mut world in clusters(2, 3) {
@@ -46,8 +50,10 @@ fn two_thousand_children_run_on_all_members() {
     }
 }
 
-/// B137. The members answer requests while a node copies their journals. The new node is ready with
-/// all names, no child restarts, and only children for the new node are due to move.
+/// The members answer requests while a node copies their journals. The new node is ready with all
+/// names, no child restarts, and only children for the new node are due to move.
+///
+/// Covers B137 in `tests/BEHAVIOURS.md`.
 #[test]
 fn join_of_a_large_cluster_disturbs_no_request_and_no_child() {
     for mut world in clusters_with(2, 4, |builder| builder.absent(N4)) {
@@ -75,8 +81,10 @@ fn join_of_a_large_cluster_disturbs_no_request_and_no_child() {
     }
 }
 
-/// B134. Conflicts after a heal do not count as failures, and do not affect other children: a child
-/// with a budget of no failures is not given up.
+/// Conflicts after a heal do not count as failures, and do not affect other children: a child with
+/// a budget of no failures is not given up.
+///
+/// Covers B134 in `tests/BEHAVIOURS.md`.
 #[test]
 fn ten_thousand_conflicts_spend_no_failure_budget() {
     // Debug builds check more and take ten times as long, so they use a tenth.

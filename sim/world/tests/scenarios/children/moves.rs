@@ -36,8 +36,10 @@ fn destinations(moves: &[Move]) -> BTreeMap<ChildId, Host> {
     moves.iter().map(end).collect()
 }
 
-/// B21. When a member joins, only the children that it now owns move, as planned before. They
-/// receive the reason and their states.
+/// When a member joins, only the children that it now owns move, as planned before. They receive
+/// the reason and their states.
+///
+/// Covers B21 in `tests/BEHAVIOURS.md`.
 #[test]
 fn new_member_receives_only_its_own_children() {
     for mut world in clusters_with(5, 4, |builder| rebalancing(builder, 3).absent(N4)) {

@@ -111,8 +111,10 @@ fn names_of_children_are_in_no_registry() {
     assert_eq!((world.children(N1).len(), world.view(N1).names.len()), (2, 2));
 }
 
-/// B65, B130. One name makes one child, however often and through whichever nodes its start is
-/// repeated. Every node can call the child by its name.
+/// One name makes one child, however often and through whichever nodes its start is repeated. Every
+/// node can call the child by its name.
+///
+/// Covers B65, B130 in `tests/BEHAVIOURS.md`.
 #[test]
 fn repeated_start_creates_one_child() {
     for mut world in clusters(10, 3) {
@@ -177,7 +179,9 @@ fn late_specification_replaces_running_process() {
     }
 }
 
-/// B130. The node stops before it answers, and the caller repeats the start on another node.
+/// The node stops before it answers, and the caller repeats the start on another node.
+///
+/// Covers B130 in `tests/BEHAVIOURS.md`.
 #[test]
 fn start_repeated_after_node_death_runs_once() {
     for mut world in clusters(10, 3) {
@@ -191,8 +195,10 @@ fn start_repeated_after_node_death_runs_once() {
     }
 }
 
-/// B130. The node that starts the children stops. Their callers get an answer in time, and a
-/// repeated start finds the same child.
+/// The node that starts the children stops. Their callers get an answer in time, and a repeated
+/// start finds the same child.
+///
+/// Covers B130 in `tests/BEHAVIOURS.md`.
 #[test]
 fn starts_are_answered_although_their_target_stops() {
     for mut world in clusters(5, 3) {

@@ -30,8 +30,10 @@ fn running_count(world: &World, children: &[ChildId]) -> usize {
     children.iter().filter(|&&child| !world.running_child(child).is_empty()).count()
 }
 
-/// B24. A nested child restarts according to its restart type. Its parent is not affected, nor is
-/// the nested child by a restart of the parent.
+/// A nested child restarts according to its restart type. Its parent is not affected, nor is the
+/// nested child by a restart of the parent.
+///
+/// Covers B24 in `tests/BEHAVIOURS.md`.
 #[test]
 fn nested_child_restarts_without_its_parent() {
     for mut world in clusters(5, 3) {

@@ -63,8 +63,10 @@ fn child_runs_only_on_nodes_with_label() {
     }
 }
 
-/// B132. A start that no member can carry out fails at its deadline, with the reason for each
-/// member. The child is kept, and starts once a member can run it.
+/// A start that no member can carry out fails at its deadline, with the reason for each member. The
+/// child is kept, and starts once a member can run it.
+///
+/// Covers B132 in `tests/BEHAVIOURS.md`.
 #[test]
 fn unplaceable_child_is_kept_and_explained() {
     let adapt = |builder| with_zones(builder).absent(N3).unsupported(N2, "echo");
@@ -88,9 +90,11 @@ fn unplaceable_child_is_kept_and_explained() {
     }
 }
 
-/// B146. A node without code for a kind gets no children of that kind, even if it receives the
-/// request. One event reports that no member supports the kind of a child any more. Requests for
-/// that child, or for another of its kind, then fail at once.
+/// A node without code for a kind gets no children of that kind, even if it receives the request.
+/// One event reports that no member supports the kind of a child any more. Requests for that child,
+/// or for another of its kind, then fail at once.
+///
+/// Covers B146 in `tests/BEHAVIOURS.md`.
 #[test]
 fn child_of_unsupported_kind_is_reported() {
     let only_on_n3 =
@@ -125,8 +129,10 @@ fn with_capacity(builder: WorldBuilder, first: usize, other: usize) -> WorldBuil
     })
 }
 
-/// B132. No node runs more children than its limit, also after a failover. If all nodes are full, a
-/// child waits for room. None is lost.
+/// No node runs more children than its limit, also after a failover. If all nodes are full, a child
+/// waits for room. None is lost.
+///
+/// Covers B132 in `tests/BEHAVIOURS.md`.
 #[test]
 fn full_node_leaves_children_to_next_one() {
     for mut world in clusters_with(5, 4, |builder| with_capacity(builder, 20, 20)) {
@@ -172,7 +178,9 @@ fn failing_child_keeps_its_slot_until_it_ends() {
     }
 }
 
-/// B131.
+/// A placement key replaces the id of a child on the ring, so equal keys share a node.
+///
+/// Covers B131 in `tests/BEHAVIOURS.md`.
 #[test]
 fn children_with_one_placement_key_run_on_one_node() {
     for mut world in clusters(5, 3) {

@@ -103,7 +103,9 @@ fn restart_of_unreachable_or_unknown_child_fails() {
     }
 }
 
-/// B139. Each run has a new process id and a higher epoch, and only the last process answers.
+/// Each run has a new process id and a higher epoch, and only the last process answers.
+///
+/// Covers B139 in `tests/BEHAVIOURS.md`.
 #[test]
 fn child_id_stays_valid_through_restarts_a_failover_and_a_leave() {
     for mut world in clusters(5, 4) {

@@ -4,9 +4,11 @@ use std::assert_matches;
 
 use crate::*;
 
-/// B1, B2, B5, B14 to B16. Each start of one specification creates a child, and its answer names a
-/// running process. Each member lists, and so counts, the children of all members. Forty children
-/// practically never all run on one node.
+/// Each start of one specification creates a child, and its answer names a running process. Each
+/// member lists, and so counts, the children of all members. Forty children practically never all
+/// run on one node.
+///
+/// Covers B1, B2, B5, B14 to B16 in `tests/BEHAVIOURS.md`.
 #[test]
 fn any_member_starts_and_lists_children() {
     for mut world in clusters(10, 3) {
@@ -27,7 +29,9 @@ fn any_member_starts_and_lists_children() {
     }
 }
 
-/// B6. A start function that has nothing to run is not a failure.
+/// A start function that has nothing to run is not a failure.
+///
+/// Covers B6 in `tests/BEHAVIOURS.md`.
 #[test]
 fn failed_or_ignored_start_leaves_no_child() {
     for (refused, error) in [
@@ -44,8 +48,10 @@ fn failed_or_ignored_start_leaves_no_child() {
     }
 }
 
-/// B29. Queries are answered at once while one child crashes after each slow start, and another
-/// child starts slowly.
+/// Queries are answered at once while one child crashes after each slow start, and another child
+/// starts slowly.
+///
+/// Covers B29 in `tests/BEHAVIOURS.md`.
 #[test]
 fn slow_starts_do_not_delay_queries() {
     let crashing = Behaviour::crashes_after(millis(10)).starting_in(secs(3));

@@ -109,8 +109,10 @@ fn second_process_of_a_merged_child_is_merged_too() {
     }
 }
 
-/// B103, with a rule of our own. A partition creates a copy of a worker. After the heal the
-/// original keeps running, and has the counts of both.
+/// A partition creates a copy of a worker. After the heal the original keeps running, and has the
+/// counts of both.
+///
+/// Covers B103 in `tests/BEHAVIOURS.md`.
 #[test]
 fn original_process_wins_over_partition_copy() {
     for mut world in clusters(20, 3) {
@@ -129,7 +131,9 @@ fn original_process_wins_over_partition_copy() {
     }
 }
 
-/// B141. A partition shorter than the failure timeout has no effect.
+/// A partition shorter than the failure timeout has no effect.
+///
+/// Covers B141 in `tests/BEHAVIOURS.md`.
 #[test]
 fn short_partition_keeps_names_and_children() {
     for seed in seeds(10) {

@@ -139,7 +139,7 @@ fn second_of_two_leaving_voters_waits_for_the_first_or_reports_the_loss() {
     }
 }
 
-/// P8. One link is cut for a minute. Both ends still reach a majority, so no child restarts.
+/// One link is cut for a minute. Both ends still reach a majority, so no child restarts.
 #[test]
 fn one_broken_link_restarts_no_children() {
     for hosts in [3, 5] {
@@ -186,9 +186,11 @@ fn node_that_only_receives_stops_its_children() {
     }
 }
 
-/// B142. Links are cut in one direction, links flap, and a machine freezes for half a minute. With
-/// leases no child ever runs twice, which S19 checks. Without them the cluster converges
-/// afterwards. In both cases each child runs once in the end.
+/// Links are cut in one direction, links flap, and a machine freezes for half a minute. With leases
+/// no child ever runs twice, which S19 checks. Without them the cluster converges afterwards. In
+/// both cases each child runs once in the end.
+///
+/// Covers B142 in `tests/BEHAVIOURS.md`.
 #[test]
 fn cluster_recovers_from_cut_and_flapping_links() {
     for seed in seeds(3) {

@@ -50,8 +50,10 @@ fn start_before_n3_notices(world: &mut World, kind: &str, within: Duration) -> V
     requests.map(|request| world.answer(request)).into()
 }
 
-/// B124. The minority stops all its children within a bound, and the majority runs them all. After
-/// the heal each child runs once, and was started only once more.
+/// The minority stops all its children within a bound, and the majority runs them all. After the
+/// heal each child runs once, and was started only once more.
+///
+/// Covers B124 in `tests/BEHAVIOURS.md`.
 #[test]
 fn minority_stops_its_children_in_time() {
     for (seed, quorum) in seeds_and_rules(5) {
@@ -79,8 +81,9 @@ fn minority_stops_its_children_in_time() {
     }
 }
 
-/// B124. Without a quorum on either side no child runs. After the heal each child starts exactly
-/// once.
+/// Without a quorum on either side no child runs. After the heal each child starts exactly once.
+///
+/// Covers B124 in `tests/BEHAVIOURS.md`.
 #[test]
 fn equal_halves_stop_all_children_until_heal() {
     for seed in seeds(20) {
@@ -108,7 +111,7 @@ fn equal_halves_stop_all_children_until_heal() {
 }
 
 /// Two of three members die. The last one stops its children, although no other member can run
-/// them, and starts them again when one returns (V1).
+/// them, and starts them again when one returns.
 #[test]
 fn last_member_stops_children_until_another_returns() {
     for (seed, quorum) in seeds_and_rules(5) {
@@ -227,8 +230,10 @@ fn nodes_with_different_quorum_rules_cannot_join() {
     }
 }
 
-/// B124. With leases, too, a node that does not reach most voters refuses starts, and reports why.
-/// It keeps the children that it accepted just before, and starts them once there is a majority.
+/// With leases, too, a node that does not reach most voters refuses starts, and reports why. It
+/// keeps the children that it accepted just before, and starts them once there is a majority.
+///
+/// Covers B124 in `tests/BEHAVIOURS.md`.
 #[test]
 fn starts_without_voter_majority_are_refused() {
     for mut world in clusters_with(5, 3, |builder| builder.exclusive(3)) {

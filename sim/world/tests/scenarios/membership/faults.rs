@@ -96,7 +96,7 @@ fn flap(world: &mut World, left: &[Host], right: &[Host], closes_sessions: bool)
     long_cuts
 }
 
-/// F10. The third node confirms that both ends are alive.
+/// The third node confirms that both ends are alive.
 #[test]
 fn flapping_link_restarts_no_children() {
     for closes_sessions in [false, true] {
@@ -107,8 +107,8 @@ fn flapping_link_restarts_no_children() {
     }
 }
 
-/// F10. A flapping node may be declared down at each absence longer than the timeout. Only then may
-/// its children, and those that it considers orphaned, start again.
+/// A flapping node may be declared down at each absence longer than the timeout. Only then may its
+/// children, and those that it considers orphaned, start again.
 #[test]
 fn flapping_node_causes_bounded_restarts() {
     for mut world in worlds(10, 3) {
@@ -118,9 +118,9 @@ fn flapping_node_causes_bounded_restarts() {
     }
 }
 
-/// F20. A slow machine is a normal member while it keeps up with its input. At 400 ms for each
-/// input it falls behind. At two seconds its heartbeats are too rare, and it becomes suspect. Its
-/// outdated reports must not make healthy members suspect each other.
+/// A slow machine is a normal member while it keeps up with its input. At 400 ms for each input it
+/// falls behind. At two seconds its heartbeats are too rare, and it becomes suspect. Its outdated
+/// reports must not make healthy members suspect each other.
 #[test]
 fn slow_machine_makes_no_healthy_member_suspect() {
     for times in [100, 1_000, 4_000, 20_000] {
@@ -141,8 +141,8 @@ fn slow_machine_makes_no_healthy_member_suspect() {
     }
 }
 
-/// F9, P8. While every node can reach all others, directly or through relays, no node is declared
-/// down and no child starts twice.
+/// While every node can reach all others, directly or through relays, no node is declared down and
+/// no child starts twice.
 #[test]
 fn connected_network_starts_no_child_twice() {
     for (hosts, topology) in [
@@ -225,8 +225,7 @@ fn broken_sessions_restart_no_children() {
     }
 }
 
-/// F19. Wall clocks only order events. The cluster recovers from any step once the clock is
-/// correct.
+/// Wall clocks only order events. The cluster recovers from any step once the clock is correct.
 #[test]
 fn cluster_recovers_from_wall_clock_steps() {
     const HOUR_MS: i64 = 3_600_000;
@@ -241,7 +240,7 @@ fn cluster_recovers_from_wall_clock_steps() {
     }
 }
 
-/// F18. Clock rates change every second, by up to three per cent either way.
+/// Clock rates change every second, by up to three per cent either way.
 #[test]
 fn varying_clock_rates_have_no_effect() {
     for mut world in worlds(5, 4) {

@@ -13,7 +13,9 @@ fn n1_alone(seed: u64) -> World {
     world
 }
 
-/// B147. Calls are answered in time while sixteen nodes join a cluster of four.
+/// Calls are answered in time while sixteen nodes join a cluster of four.
+///
+/// Covers B147 in `tests/BEHAVIOURS.md`.
 #[test]
 fn calls_succeed_while_sixteen_nodes_join() {
     for seed in seeds(4) {
@@ -40,8 +42,10 @@ fn calls_succeed_while_sixteen_nodes_join() {
     }
 }
 
-/// B22, B23. Redistribution is passive: a new member receives no running children. When the old
-/// member leaves, the new one runs all of them.
+/// Redistribution is passive: a new member receives no running children. When the old member
+/// leaves, the new one runs all of them.
+///
+/// Covers B22, B23 in `tests/BEHAVIOURS.md`.
 #[test]
 fn new_member_takes_over_from_leaving_one() {
     for mut world in seeds(10).map(n1_alone) {
@@ -58,7 +62,9 @@ fn new_member_takes_over_from_leaving_one() {
     }
 }
 
-/// B19. No child is lost, and none runs twice.
+/// No child is lost, and none runs twice.
+///
+/// Covers B19 in `tests/BEHAVIOURS.md`.
 #[test]
 fn leaving_node_moves_its_children_at_once() {
     for (mut world, children) in busy_clusters(10, 3, "ok", 12) {
@@ -83,7 +89,9 @@ fn leaving_node_moves_its_children_at_once() {
     }
 }
 
-/// B20. Each child moves as soon as it has stopped, and does not wait for slower ones.
+/// Each child moves as soon as it has stopped, and does not wait for slower ones.
+///
+/// Covers B20 in `tests/BEHAVIOURS.md`.
 #[test]
 fn moving_child_does_not_wait_for_slower_ones() {
     for mut world in seeds(5).map(n1_alone) {

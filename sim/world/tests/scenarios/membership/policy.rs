@@ -31,7 +31,9 @@ fn remove_n3(world: &mut World, reason: ExitReason, remove: impl FnOnce(&mut Wor
     assert!(!homes(world, &children).contains(&N3));
 }
 
-/// B138. No child is lost, and none runs twice.
+/// No child is lost, and none runs twice.
+///
+/// Covers B138 in `tests/BEHAVIOURS.md`.
 #[test]
 fn evicted_node_hands_over_children_and_leaves() {
     for mut world in clusters(20, 3) {
@@ -95,9 +97,10 @@ fn partitioned_node_exits_after_forced_eviction() {
     }
 }
 
-/// B49, B50, B96. A node that is removed from the list leaves, hands its children over, and loses
-/// its names. It can join again only once the list is lifted, even if the node that set the list
-/// has left.
+/// A node that is removed from the list leaves, hands its children over, and loses its names. It
+/// can join again only once the list is lifted, even if the node that set the list has left.
+///
+/// Covers B49, B50, B96 in `tests/BEHAVIOURS.md`.
 #[test]
 fn unlisted_node_leaves_until_list_is_lifted() {
     for mut world in clusters(20, 4) {
@@ -235,8 +238,10 @@ fn evictions_are_eventually_forgotten() {
     }
 }
 
-/// B41, B42. Only configured members can join. A list that an operator sets or lifts takes
-/// precedence, whenever a node starts.
+/// Only configured members can join. A list that an operator sets or lifts takes precedence,
+/// whenever a node starts.
+///
+/// Covers B41, B42 in `tests/BEHAVIOURS.md`.
 #[test]
 fn configured_member_list_applies_until_replaced() {
     let list = |host, config: &mut Config| {
@@ -269,8 +274,10 @@ fn configured_member_list_applies_until_replaced() {
     }
 }
 
-/// B31. The majority is one of the member list or, without a list, of all members that are not
+/// The majority is one of the member list or, without a list, of all members that are not
 /// forgotten.
+///
+/// Covers B31 in `tests/BEHAVIOURS.md`.
 #[test]
 fn wait_majority_succeeds_or_times_out() {
     let list = |_, config: &mut Config| config.members = Some([N1, N2, N3].map(Host::id).into());

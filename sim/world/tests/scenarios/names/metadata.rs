@@ -31,8 +31,10 @@ fn max_writes(world: &World, hosts: &[Host]) -> usize {
     nodes.map(Node::metadata_writes).max().expect("a node is running")
 }
 
-/// B112, B118. Of two concurrent values the later one wins on all nodes. A delete removes only the
-/// values that its node had seen. B119. It removes all of them, also if they are equal.
+/// Of two concurrent values the later one wins on all nodes. A delete removes only the values that
+/// its node had seen. It removes all of them, also if they are equal.
+///
+/// Covers B112, B118, B119 in `tests/BEHAVIOURS.md`.
 #[test]
 fn later_metadata_wins_after_partition() {
     for mut world in clusters(20, 4) {
@@ -68,7 +70,9 @@ fn later_metadata_wins_after_partition() {
 }
 
 /// Other nodes can read, replace and delete the metadata of a dead node. Neither its journal nor
-/// its next incarnation brings old values back. B117. A late joiner reads the current values.
+/// its next incarnation brings old values back. A late joiner reads the current values.
+///
+/// Covers B117 in `tests/BEHAVIOURS.md`.
 #[test]
 fn metadata_survives_death_of_its_writer() {
     for mut world in clusters(20, 3) {
@@ -254,8 +258,10 @@ fn write_waits_for_requested_number_of_members() {
     }
 }
 
-/// B90. A node adds its configured metadata only under missing keys. It overwrites no existing
-/// value, and none that it could not see.
+/// A node adds its configured metadata only under missing keys. It overwrites no existing value,
+/// and none that it could not see.
+///
+/// Covers B90 in `tests/BEHAVIOURS.md`.
 #[test]
 fn configured_metadata_fills_only_missing_keys() {
     let given = |host: Host, config: &mut Config| {

@@ -36,7 +36,9 @@ fn registration_on_all_members_times_out_during_partition() {
     }
 }
 
-/// B128. The two sides exchange their state through a third node, in either order.
+/// The two sides exchange their state through a third node, in either order.
+///
+/// Covers B128 in `tests/BEHAVIOURS.md`.
 #[test]
 fn conflict_winner_does_not_depend_on_sync_order() {
     for seed in seeds(10) {
@@ -66,7 +68,9 @@ fn conflict_winner_does_not_depend_on_sync_order() {
     }
 }
 
-/// B62. The error contains the holder even if the asked node did not know of it yet.
+/// The error contains the holder even if the asked node did not know of it yet.
+///
+/// Covers B62 in `tests/BEHAVIOURS.md`.
 #[test]
 fn late_registration_is_refused_with_the_holder() {
     for mut world in clusters(10, 3) {
@@ -105,9 +109,10 @@ fn name_loss_reports_restart_and_failover() {
     }
 }
 
-/// B83. The holder of a name updates its value, and the node that accepts the update returns the
-/// new value at once. B84. Other processes cannot update it. B127. An update that expects an
-/// outdated value fails.
+/// The holder of a name updates its value, and the node that accepts the update returns the new
+/// value at once. Other processes cannot update it. An update that expects an outdated value fails.
+///
+/// Covers B83, B84, B127 in `tests/BEHAVIOURS.md`.
 #[test]
 fn holder_can_update_value_on_any_node() {
     for mut world in clusters(10, 3) {

@@ -28,8 +28,10 @@ fn catch_up(
     result
 }
 
-/// B127. With the token of a write, a caller reads that write on every node, also over a lossy
-/// network. Joined tokens show the writes of both.
+/// With the token of a write, a caller reads that write on every node, also over a lossy network.
+/// Joined tokens show the writes of both.
+///
+/// Covers B127 in `tests/BEHAVIOURS.md`.
 #[test]
 fn token_shows_writes_on_other_nodes() {
     for mut world in clusters(20, 3) {

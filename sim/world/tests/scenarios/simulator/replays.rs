@@ -21,8 +21,9 @@ fn run_scenario(seed: u64) -> World {
     world
 }
 
-/// B148. A second run of a seed has the same inputs and outputs, and its nodes end in the same
-/// states.
+/// A second run of a seed has the same inputs and outputs, and its nodes end in the same states.
+///
+/// Covers B148 in `tests/BEHAVIOURS.md`.
 #[test]
 fn second_run_of_a_seed_is_the_same_run() {
     for first in seeds(3).map(run_scenario) {
