@@ -104,7 +104,7 @@ fn state_of(
     location: Option<&EntityLocation>,
 ) -> (CallState, Option<WallTime>) {
     let running = location.and_then(|location| location.presence.running_call.as_deref());
-    if running.is_some_and(|id| to_hex(id) == call.id) {
+    if running.is_some_and(|row| call.is_in_row(row)) {
         return (CallState::Running, None);
     }
     // An open `ask` waits for another entity, which the pause does not stop.

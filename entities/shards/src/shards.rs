@@ -272,7 +272,8 @@ impl<S: Shell> Shards<S> {
         }
         for (kind, attempt, job) in self.outputs.attempts().long_jobs(now.wall()) {
             let report = &mut reports[kind];
-            if !report.stuck.iter().any(|stuck| stuck.entity == job.entity && stuck.id == job.id) {
+            if !report.stuck.iter().any(|stuck| stuck.entity == job.entity && stuck.row == job.row)
+            {
                 report.long_jobs.push((attempt, job));
             }
         }

@@ -128,8 +128,10 @@ impl Run<'_> {
     }
 
     pub(crate) fn discard_call(&self) -> Result<(), Failure> {
+        // While the question is open, another call can take the name.
+        let id = self.call_id()?;
         self.confirm("A discarded call never runs again. Discard it?")?;
-        self.repair(&Repair::DiscardCall(self.call_id()?))
+        self.repair(&Repair::DiscardCall(id))
     }
 
     pub(crate) fn delete(&self) -> Result<(), Failure> {
@@ -155,7 +157,9 @@ impl Run<'_> {
         // An id works even if this node cannot read the entity.
         let calls = match self.client.get::<Entity>("entity", &self.query([])) {
             Ok(entity) => entity.calls,
-            Err(_) if wanted.bytes().all(|digit| digit.is_ascii_hexdigit()) => return Ok(wanted),
+            Err(_) if wanted.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
+                return Ok(wanted);
+            }
             Err(failure) => return Err(failure),
         };
         let named = calls.into_iter().filter(|call| call.name.as_ref() == Some(&wanted));

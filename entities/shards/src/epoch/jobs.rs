@@ -18,6 +18,7 @@ use crate::rollback::RollbackCause;
 use crate::rows::{DEADLINES, ENTRY_KEY_BYTES_MAX, EntityGeneration, JOBS, with_tag};
 use crate::store::{Due, DueRow, Key, Row};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
+use crate::stored_calls::id::Mark;
 use crate::stored_calls::job::{
     JobAttempt, JobPolicy, JobRemains, JobReport, JobRun, JobVerdict, NewJob, Returned,
 };
@@ -354,6 +355,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         let label = AttemptLabel {
             entity: self.entity.clone(),
             row: row.clone(),
+            mark: Mark::Identity(call.identity),
             attempts: call.attempts.saturating_add(1),
             since: cx.wall,
         };

@@ -12,6 +12,7 @@ use crate::epoch::row_work::invalid;
 use crate::interface::{IncomingRequest, Shell};
 use crate::rows::SEND_IDS;
 use crate::store::{Key, ROW_KEY_BYTES_MAX};
+use crate::stored_calls::id;
 use crate::stored_calls::message::inbox_rows;
 use crate::stored_calls::step::{STEPS_MAX, step_row};
 use crate::stored_calls::view::CallRole;
@@ -193,8 +194,10 @@ fn rows_for(
             rows.push(step_row(step.job, step.number))
         }
         Action::Step(_) => return Err(invalid("a step needs an attempt, and a number".into())),
-        Action::Repair(row, _) if role_of(row).is_some() => rows.push(row.clone()),
-        Action::Repair(..) => return Err(Response::Exists(false)),
+        Action::Repair(id, _) => match id::row_of(id) {
+            row if role_of(&row).is_some() => rows.push(row),
+            _ => return Err(Response::Exists(false)),
+        },
         Action::Call { .. }
         | Action::Exists
         | Action::Delete

@@ -12,6 +12,7 @@ use crate::interface::Shell;
 use crate::interface::event::{EntityStatus, KindReport, LargeEntity, MailboxView, Report};
 use crate::rows::STORED_BYTES_MAX;
 use crate::store::Key;
+use crate::stored_calls::id::Mark;
 use crate::stored_calls::stuck::{LATE, LISTED_MAX};
 use crate::stored_calls::view::{CallRole, CallView};
 use crate::turns::kind::KindState;
@@ -76,7 +77,8 @@ impl<S: Shell> ShardEpoch<S> {
                 is_late(&found.key, &found.row, found.due.at) && CallRole::of(&found.row).is_some()
             })
             .map(|found| {
-                CallView::unread(self.name_of(&found.key), found.row.clone(), found.due.at)
+                let due = found.due.at;
+                CallView::unread(self.name_of(&found.key), found.row.clone(), Mark::Due(due), due)
             });
         let messages = self
             .inboxes

@@ -21,6 +21,7 @@ use crate::rollback::RollbackCause;
 use crate::rows::{DEADLINES, EntityGeneration, SEND_IDS, decode_row, encode_row, with_tag};
 use crate::store::{Due, Key, Row};
 use crate::stored_calls::call::{CallIdentity, EncodedCall};
+use crate::stored_calls::id;
 use crate::stored_calls::job::{Job, JobAttempt, JobVerdict, Rerun};
 use crate::stored_calls::job_outcome::JobEnd;
 use crate::stored_calls::message::{Exchange, MessageHeader, is_message};
@@ -77,8 +78,8 @@ impl<S: Shell> ShardEpoch<S> {
     /// idempotency key (rule 4), or the stored call that an operator repairs.
     fn conflicts_with_turn(&self, key: &Key, work: &Content<S>) -> bool {
         let Content::Request(queued) = work else { return false };
-        if let Action::Repair(row, _) = &queued.arrival.request.action {
-            return self.running_row(key) == Some(row);
+        if let Action::Repair(id, _) = &queued.arrival.request.action {
+            return self.running_row(key) == Some(&id::row_of(id));
         }
         let Some(own) = &queued.idempotency_key else { return false };
         let Some(Purpose::Call(running)) = self.purpose_of(key) else { return false };
@@ -110,7 +111,7 @@ impl<S: Shell> ShardEpoch<S> {
                 let attempt = request.attempt.as_ref().expect("`rows_for` has checked that");
                 transaction.add_step(attempt, (**step).clone())
             }
-            Action::Repair(row, repair) => transaction.repair(&request, row, repair),
+            Action::Repair(id, repair) => transaction.repair(&request, id, repair),
             Action::SetPaused(is_paused) => Ok(transaction.set_paused(*is_paused)),
             Action::Call { .. } | Action::Exists | Action::Delete | Action::Edit(_) => {
                 unreachable!("this request needs the record")
@@ -124,7 +125,7 @@ impl<S: Shell> ShardEpoch<S> {
         if matches!(request.action, Action::Send { .. }) && self.activations.contains_key(key) {
             // Further sends to an awake entity then need no read.
             self.pinned.cache(key, &[SEND_IDS].into());
-        } else if matches!(&request.action, Action::Repair(row, _) if is_message(row)) {
+        } else if matches!(&request.action, Action::Repair(id, _) if is_message(&id::row_of(id))) {
             let is_running = self.running_row(key).is_some_and(|row| is_message(row));
             self.inboxes.reread(key, is_running, cx.inbox_bytes);
         } else if request.action == Action::SetPaused(false) {
@@ -242,10 +243,15 @@ impl<S: Shell> Transaction<'_, '_, S> {
     pub(super) fn repair(
         &mut self,
         request: &Request,
-        row: &Blob,
+        id: &[u8],
         repair: &Repair,
     ) -> Result<Response, String> {
-        let before = self.get(row).ok().flatten().filter(|_| self.cx.kind.keeps_history());
+        let row = &id::row_of(id);
+        let before = self.get(row).ok().flatten();
+        if before.as_ref().is_some_and(|call| !id::names(id, call)) {
+            return Ok(Response::Exists(false));
+        }
+        let before = before.filter(|_| self.cx.kind.keeps_history());
         let response = self.apply_repair(request.id, row, repair.clone())?;
         if let Some(call) = before.filter(|_| response == Response::Exists(true)) {
             let view = CallView::new(self.entity.clone(), row.clone(), &call);

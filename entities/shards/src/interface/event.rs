@@ -293,7 +293,7 @@ pub struct EntityStatus {
     pub turn: Option<(String, Duration)>,
     /// The requests and the timers in its mailbox.
     pub waiting: usize,
-    /// The [id](CallView::id) of the timer or the message that its turn runs.
+    /// The [row](CallView::row) of the timer or the message that its turn runs.
     pub running_call: Option<Blob>,
     /// Whether an operator has paused its stored calls, or those of its kind.
     pub is_paused: bool,

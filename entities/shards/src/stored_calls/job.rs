@@ -40,7 +40,7 @@ pub struct AttemptId {
 pub struct JobAttempt {
     /// The attempt.
     pub id: AttemptId,
-    /// The [id](crate::CallView::id) of the stored call.
+    /// The [row](crate::CallView::row) of the stored call.
     pub job: Blob,
 }
 

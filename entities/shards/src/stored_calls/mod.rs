@@ -12,6 +12,7 @@
 pub(crate) mod call;
 pub(crate) mod due_timers;
 pub(crate) mod entity_name;
+pub(crate) mod id;
 pub(crate) mod inbox;
 pub(crate) mod inbox_scheduler;
 pub(crate) mod job;

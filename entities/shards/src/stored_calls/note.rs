@@ -32,7 +32,7 @@ pub enum NotedEvent {
     Repaired {
         /// The name of the operator.
         by: String,
-        /// The [id](crate::CallView::id) of the call.
+        /// The [row](crate::CallView::row) of the call.
         call: Blob,
         /// The sender of a message, or the receiver of an `ask`.
         peer: Option<EntityName>,

@@ -55,7 +55,7 @@ impl StuckCalls {
     }
 
     pub(crate) fn insert(&mut self, view: CallView) {
-        let id = (view.entity.key.clone(), view.id.clone());
+        let id = (view.entity.key.clone(), view.row.clone());
         // A paused call needs an operator, so it displaces one that is still being retried.
         if view.state == CallState::Paused
             && LISTED_MAX <= self.listed.len()
@@ -105,7 +105,7 @@ impl StuckCalls {
     /// Returns the stuck message that `message` waits behind, which can be that message itself.
     pub(crate) fn blocker_of(&self, key: &Key, message: &Blob) -> Option<&CallView> {
         self.iter().find(|view| {
-            view.entity.key == *key && SenderQueue::of(&view.id) == SenderQueue::of(message)
+            view.entity.key == *key && SenderQueue::of(&view.row) == SenderQueue::of(message)
         })
     }
 }
@@ -117,6 +117,7 @@ mod tests {
     use super::*;
     use crate::rows::{EntityGeneration, JOBS, TIMERS};
     use crate::stored_calls::call::{CallIdentity, EncodedCall};
+    use crate::stored_calls::id::Mark;
     use crate::stored_calls::job::{JobPolicy, NewJob};
 
     #[test]
@@ -147,13 +148,14 @@ mod tests {
             CallView::unread(
                 entity.clone(),
                 EntityGeneration::default().row(TIMERS, [name]),
+                Mark::Damaged,
                 WallTime::default(),
             )
         };
         let mut stuck = StuckCalls::default();
         (0..100).for_each(|name| stuck.insert(timer(name)));
         stuck.insert(CallView { state: CallState::Paused, ..timer(100) });
-        assert!(stuck.contains(&entity.key, &timer(100).id));
+        assert!(stuck.contains(&entity.key, &timer(100).row));
         assert_eq!(stuck.iter().count(), LISTED_MAX);
     }
 }

@@ -11,6 +11,7 @@ use crate::rows::{ASKS, EntityGeneration, JOBS, MESSAGES, TIMERS};
 use crate::store::RowRange;
 use crate::stored_calls::call::EncodedCall;
 use crate::stored_calls::entity_name::EntityName;
+use crate::stored_calls::id::{self, Mark};
 use crate::stored_calls::job_outcome::JobId;
 use crate::stored_calls::message::{Argument, SenderQueue};
 use crate::stored_calls::row::{CallRow, RoleData, Stage};
@@ -22,8 +23,11 @@ use crate::stored_calls::timer::Repeat;
 pub struct CallView {
     /// The entity that runs it.
     pub entity: EntityName,
-    /// The key of its row, by which an operator [repairs](crate::Action::Repair) it.
+    /// The id by which an operator [repairs](crate::Action::Repair) it. A later timer or job with
+    /// the same name has another id.
     pub id: Blob,
+    /// The key of its row.
+    pub row: Blob,
     /// What sort of call it is.
     pub role: CallRole,
     /// The name of a timer or a job; empty otherwise.
@@ -107,26 +111,26 @@ impl CallRole {
 }
 
 impl CallView {
-    /// Reads the row with the key `id`. A damaged row shows as paused.
+    /// Reads the `bytes` of the row with the key `row`. A damaged row shows as paused.
     ///
     /// # Panics
     ///
-    /// Panics unless `id` [has a role](CallRole::of).
-    pub fn decode(entity: EntityName, id: Blob, bytes: &[u8]) -> Self {
-        match CallRow::decode(&id, bytes) {
-            Ok(row) => Self::new(entity, id, &row),
+    /// Panics unless `row` [has a role](CallRole::of).
+    pub fn decode(entity: EntityName, row: Blob, bytes: &[u8]) -> Self {
+        match CallRow::decode(&row, bytes) {
+            Ok(call) => Self::new(entity, row, &call),
             Err(reason) => Self {
                 state: CallState::Paused,
                 last_error: Some(format!("cannot decode its row: {reason}")),
-                ..Self::unread(entity, id, WallTime::MAX)
+                ..Self::unread(entity, row, Mark::Damaged, WallTime::MAX)
             },
         }
     }
 
     /// Returns the rows of the messages that wait behind this one; `None` if it is no message.
     pub fn rows_behind(&self) -> Option<RowRange> {
-        let start = [&self.id, &[0][..]].concat().into();
-        let end = SenderQueue::of(&self.id).end();
+        let start = [&self.row, &[0][..]].concat().into();
+        let end = SenderQueue::of(&self.row).end();
         (self.role == CallRole::Message).then_some(RowRange { start, end })
     }
 
@@ -146,22 +150,33 @@ impl CallView {
         (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>().unwrap_or_default().into()
     }
 
-    /// Returns the name in the `id` of a timer or a job; `None` for any other id.
-    pub fn name_in(id: &[u8]) -> Option<String> {
-        let has_name = matches!(CallRole::of(id), Some(CallRole::Timer | CallRole::Job));
-        has_name.then(|| String::from_utf8_lossy(EntityGeneration::split(id).1).into())
+    /// Returns the key of the row in which the call `id` is stored.
+    pub fn row_of(id: &[u8]) -> Blob {
+        id::row_of(id)
+    }
+
+    /// Returns whether `id` names the call whose row has these `bytes`.
+    pub fn is_named_by(id: &[u8], bytes: &[u8]) -> bool {
+        CallRow::decode(&id::row_of(id), bytes).map_or(true, |call| id::names(id, &call))
+    }
+
+    /// Returns the name in the `row` of a timer or a job; `None` for any other row.
+    pub fn name_in(row: &[u8]) -> Option<String> {
+        let has_name = matches!(CallRole::of(row), Some(CallRole::Timer | CallRole::Job));
+        has_name.then(|| String::from_utf8_lossy(EntityGeneration::split(row).1).into())
     }
 
     /// Returns what the due index tells about a call.
-    pub(crate) fn unread(entity: EntityName, id: Blob, due: WallTime) -> Self {
-        let role = CallRole::of(&id).expect("the row is a stored call");
-        let (generation, _) = EntityGeneration::split(&id);
+    pub(crate) fn unread(entity: EntityName, row: Blob, mark: Mark, due: WallTime) -> Self {
+        let role = CallRole::of(&row).expect("the row is a stored call");
+        let (generation, _) = EntityGeneration::split(&row);
         Self {
             entity,
             role,
-            name: Self::name_in(&id).unwrap_or_default(),
+            name: Self::name_in(&row).unwrap_or_default(),
             generation: (role != CallRole::Message).then_some(generation),
-            id,
+            id: mark.id_in(&row),
+            row,
             peer: None,
             call: EncodedCall::default(),
             argument: None,
@@ -178,7 +193,7 @@ impl CallView {
         }
     }
 
-    pub(crate) fn new(entity: EntityName, id: Blob, row: &CallRow) -> Self {
+    pub(crate) fn new(entity: EntityName, key: Blob, row: &CallRow) -> Self {
         let mut view = Self {
             call: row.call.clone(),
             created: Some(row.created),
@@ -190,7 +205,7 @@ impl CallView {
             },
             attempts: row.attempts,
             last_error: row.last_error.clone(),
-            ..Self::unread(entity, id, row.created)
+            ..Self::unread(entity, key, Mark::Identity(row.identity), row.created)
         };
         match &row.role {
             RoleData::Message(envelope) => {

@@ -454,8 +454,8 @@ impl World {
         let id =
             self.call_ids.entry(self.origin).or_default().open(self.origin, &entity.key, wall, 0);
         let key = Name::new(key.to_string()).unwrap();
-        if let Action::Repair(row, repair) = &action {
-            self.store.calls.allow_repair(&entity, row, repair);
+        if let Action::Repair(id, repair) = &action {
+            self.store.calls.allow_repair(&entity, &CallView::row_of(id), repair);
         }
         let follows =
             if action == Action::Delete { self.store.calls.inbox_of(&entity) } else { Vec::new() };

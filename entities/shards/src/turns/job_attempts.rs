@@ -10,6 +10,7 @@ use ordu_core::{Blob, WallTime};
 use crate::commits::store_client::EpochId;
 use crate::interface::{EntityId, JobCommand};
 use crate::stored_calls::entity_name::EntityName;
+use crate::stored_calls::id::Mark;
 use crate::stored_calls::job::{AttemptId, JobRun};
 use crate::stored_calls::stuck::LATE;
 use crate::stored_calls::view::{CallState, CallView};
@@ -38,6 +39,7 @@ struct LocalAttempt {
 pub(crate) struct AttemptLabel {
     pub(crate) entity: EntityName,
     pub(crate) row: Blob,
+    pub(crate) mark: Mark,
     pub(crate) attempts: u32,
     pub(crate) since: WallTime,
 }
@@ -126,7 +128,7 @@ impl Attempts {
             let view = CallView {
                 state: CallState::Running { since: label.since },
                 attempts: label.attempts,
-                ..CallView::unread(label.entity.clone(), label.row.clone(), label.since)
+                ..CallView::unread(label.entity.clone(), label.row.clone(), label.mark, label.since)
             };
             (*kind, *id, view)
         })

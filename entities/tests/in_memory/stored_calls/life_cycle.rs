@@ -459,3 +459,37 @@ fn list_of_fixed_times_fires_once_each_when_clocks_change() {
         assert_eq!(moments.take_while(|moment| *moment < end).count(), 2, "{midnight:?}");
     }
 }
+
+#[derive(Default, Serialize, Deserialize)]
+struct Subscription(Vec<String>);
+
+#[ordu::entity(kind = "subscription")]
+impl Subscription {
+    fn choose(&mut self, plan: String, cx: &mut Turn<Self>) {
+        cx.set_timer("renewal", 60 * SECOND, cx.handle().renew(plan));
+    }
+
+    fn renew(&mut self, plan: String) {
+        self.0.push(plan);
+    }
+
+    fn renewals(&self) -> Vec<String> {
+        self.0.clone()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_misses_a_newer_call_of_the_same_name() {
+    let node = started(Rig::new().store_node("a").entity::<Subscription>(())).await;
+    let subscription = node.entity::<Subscription>("ann");
+    subscription.choose("wrong".into()).await.unwrap();
+    let admin = node.admin().entities("subscription");
+    let seen = admin.read("ann").await.unwrap().calls.remove(0);
+
+    subscription.choose("gold".into()).await.unwrap();
+    assert_eq!(admin.restart_call("ann", &seen.id).await, Ok(false));
+    assert_eq!(admin.correct_call("ann", &seen.id, seen.call.arguments).await, Ok(false));
+    assert_eq!(admin.discard_call("ann", &seen.id).await, Ok(false));
+    pass(120).await;
+    assert_eq!(subscription.renewals().await.unwrap(), ["gold"]);
+}

@@ -158,7 +158,8 @@ impl EntityAdmin {
     ) -> Result<Vec<StoredCall>> {
         let mut range = role.rows();
         if let Some(after) = after {
-            range.start = range.start.max([&CallView::parse_id(after), &[0][..]].concat().into());
+            let row = CallView::row_of(&CallView::parse_id(after));
+            range.start = range.start.max([&row, &[0][..]].concat().into());
         }
         let mut rest = Some(range).filter(|range| !range.is_empty());
         let mut calls = Vec::new();
@@ -188,13 +189,15 @@ impl EntityAdmin {
     }
 
     pub(super) async fn stored_call(&self, key: &Name, id: &str) -> Result<Option<StoredCall>> {
-        let row = CallView::parse_id(id);
+        let id = CallView::parse_id(id);
+        let row = CallView::row_of(&id);
         if CallRole::of(&row).is_none() || ROW_KEY_BYTES_MAX < row.len() {
             return Ok(None);
         }
         let pages =
             self.limited(self.store()?.read(&[self.read_of(key, Selection::One(row))])).await?;
-        let found = pages.into_iter().flat_map(|page| page.rows).next();
+        let mut rows = pages.into_iter().flat_map(|page| page.rows);
+        let found = rows.find(|(_, bytes)| CallView::is_named_by(&id, bytes));
         Ok(found.map(|row| StoredCall::new(self.view(key, row))))
     }
 

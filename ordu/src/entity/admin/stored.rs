@@ -295,6 +295,12 @@ impl StoredTimer {
 }
 
 impl StoredCall {
+    /// Returns whether the call is stored in the row with this key.
+    #[doc(hidden)]
+    pub fn is_in_row(&self, row: &[u8]) -> bool {
+        *CallView::row_of(&CallView::parse_id(&self.id)) == *row
+    }
+
     pub(super) fn new(view: CallView) -> Self {
         // `nil` stands for the reply that an `ask` lacks.
         let missing = (view.role == CallRole::Ask).then(|| Argument::Encoded([NIL[0]].into()));

@@ -68,7 +68,7 @@ pub(crate) async fn discard(
     store: &dyn Store,
     shard: Shard,
     key: Name,
-    row: Blob,
+    call: Blob,
     deadline: Time,
 ) -> Result<bool, EntityError> {
     let runtime = node.runtime();
@@ -83,7 +83,7 @@ pub(crate) async fn discard(
         store_id: Some(0),
         key,
         id: EntityCallId { origin: 0, number: 0, oldest: 0 },
-        action: Action::Repair(row, Repair::Discard),
+        action: Action::Repair(call, Repair::Discard),
         attempt: None,
         seen: node.entity_store().shard_table().seen(&shard),
         max_staleness_ms: 0,
