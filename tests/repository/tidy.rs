@@ -94,6 +94,34 @@ fn only_runtimes_use_clocks_and_tasks() {
     }
 }
 
+/// The log writes a field with `%` as it is, so a line break in a user's text would begin a forged
+/// line. It escapes a field that is a string.
+#[test]
+fn log_displays_only_values_without_control_characters() {
+    // These are numbers, ids that refuse control characters, and names that escape them.
+    let safe = "address child event.shard from key loser member_id next node node.id() obligation \
+        ours own.session.peer peer process process.node() self.node source start.child theirs to \
+        voter_set winner";
+    for package in
+        ["ordu", "console", "transport-tcp", "entities/store-raft", "entities/store-postgres"]
+    {
+        for (file, code) in sources(&format!("{package}/src"), &["rs"]) {
+            for (number, line) in code_before_tests(&code) {
+                let fields =
+                    line.split(" %").skip(1).filter(|rest| rest.starts_with(char::is_lowercase));
+                for field in fields.filter_map(|rest| rest.split([',', ';']).next()) {
+                    let is_safe =
+                        |name: &str| field.trim_end_matches(')') == name.trim_end_matches(')');
+                    assert!(
+                        field.contains(".escape_debug()") || safe.split_whitespace().any(is_safe),
+                        "{package}/src/{file}:{number} logs `%{field}`; log a string instead"
+                    );
+                }
+            }
+        }
+    }
+}
+
 /// A file that several crates compile has no clear owner, and no manifest shows who uses it.
 #[test]
 fn no_path_attribute_leaves_its_folder() {

@@ -34,7 +34,7 @@ pub(crate) async fn accept_all<N: Net>(shared: &Arc<Shared<N>>, listener: N::Lis
                 }));
             }
             Err(error) => {
-                tracing::debug!(%error, "cannot accept a connection");
+                tracing::debug!(error = error.to_string(), "cannot accept a connection");
                 permits.displace_overdue(net.now());
                 net.sleep_until(net.now() + ACCEPT_BACKOFF).await;
             }

@@ -57,7 +57,7 @@ pub(crate) fn carry<N: Net>(
     connection.net().spawn(Box::pin(async move {
         if let Some(Err(error)) = own.session.end.cancels(own.write(outgoing, writer, unsent)).await
         {
-            tracing::debug!(peer = %own.session.peer, is_second, %error, "cannot write");
+            tracing::debug!(peer = %own.session.peer, is_second, error = error.to_string(), "cannot write");
             own.session.end.raise();
         }
     }));

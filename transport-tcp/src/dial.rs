@@ -34,7 +34,7 @@ impl<N: Net> Dial<N> {
         let mut redial = Redial::new(shared.random());
         loop {
             let Err(error) = self.attempt().await else { return };
-            tracing::debug!(%address, %error, "cannot connect");
+            tracing::debug!(%address, error = error.to_string(), "cannot connect");
             if error.ends_dial() {
                 self.remove_dial();
             }

@@ -154,7 +154,7 @@ impl Net for TokioNet {
         // macOS refuses options once the peer has reset the connection. That is no failure of the
         // listener, and the first read reports it.
         if let Err(error) = set_options(&stream) {
-            tracing::debug!(%address, %error, "cannot set the options of a connection");
+            tracing::debug!(%address, error = error.to_string(), "cannot set the options of a connection");
         }
         Ok((stream, address))
     }

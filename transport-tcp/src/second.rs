@@ -77,7 +77,7 @@ async fn dial<N: Net>(shared: &Arc<Shared<N>>, session: &Arc<Session>, addresses
             let attempt = attempt(shared, session, address);
             let attempt = within(&*shared.net, shared.limits.handshake, attempt).await;
             let Err(error) = attempt.unwrap_or(Err(ConnectError::TimedOut)) else { return };
-            tracing::debug!(%address, %error, "cannot open a second connection");
+            tracing::debug!(%address, error = error.to_string(), "cannot open a second connection");
             session.second.set_failure(format!("{address}: {error}"));
         }
         shared.net.sleep_until(redial.retry_at(shared.net.now())).await;

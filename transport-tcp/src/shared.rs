@@ -235,7 +235,7 @@ impl<N: Net> Shared<N> {
 
     /// Reports a failed incoming connection, unless the endpoint filters or rate-limits the event.
     pub(crate) fn report_rejection(&self, from: IpAddr, error: &ConnectError) {
-        tracing::debug!(%from, %error, "an incoming connection failed");
+        tracing::debug!(%from, error = error.to_string(), "an incoming connection failed");
         let event = self.state().endpoint.accept_event(self.net.now(), Some(from), error);
         if let Some(event) = event {
             // Drop the report if the queue is full, because the queued events are more important.

@@ -300,7 +300,7 @@ impl ReplicaHost {
 
     /// Returns once the files are open again. `failures` counts the recent errors, for the backoff.
     async fn recover(&self, mut error: StoreError, failures: &mut u32, wire: &Wire) {
-        tracing::error!(%error, "the replica of this node has stopped");
+        tracing::error!(error = error.to_string(), "the replica of this node has stopped");
         let mut jitter = Random::new(random(&*self.runtime));
         let number = jitter.draw();
         loop {

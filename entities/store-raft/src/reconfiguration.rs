@@ -53,7 +53,11 @@ async fn make(replica: &Replica, change: MembershipChange) {
     };
     match result {
         Ok(_) => tracing::info!(change = text, "the replicas of the store have changed"),
-        Err(error) => tracing::debug!(change = text, %error, "the replicas cannot change yet"),
+        Err(error) => tracing::debug!(
+            change = text,
+            error = error.to_string(),
+            "the replicas cannot change yet"
+        ),
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn replace_credentials(
     let tcp = node.tcp().ok_or(SetCredentialsError::NoTransport)?;
     tcp.set_credentials(&credentials)?;
     node.reporter().symptoms().set_validity(credentials.validity());
-    tracing::info!(node = %node.id(), %credentials, "replaced the credentials");
+    tracing::info!(node = %node.id(), credentials = credentials.to_string(), "replaced the credentials");
     Ok(())
 }
 

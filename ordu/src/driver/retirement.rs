@@ -78,7 +78,11 @@ async fn terminate_shards(node: &Node, kind: &str) {
     shards.retain(|shard| shard.kind == kind && shard.process.is_none());
     let ends = shards.iter().map(|shard| supervisor.child(shard.id).terminate().into_future());
     match join_all(ends).await.into_iter().find_map(Result::err) {
-        Some(error) => tracing::warn!(kind, %error, "cannot terminate a shard of a former kind"),
+        Some(error) => tracing::warn!(
+            kind,
+            error = error.to_string(),
+            "cannot terminate a shard of a former kind"
+        ),
         None => tracing::info!(kind, "terminated the shards of a kind that no member has"),
     }
 }

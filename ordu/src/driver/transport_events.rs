@@ -105,7 +105,7 @@ impl TransportBacklog {
 pub(crate) fn receive_message(node: &Node, peer: &NodeId, frame: &Blob) -> bool {
     dispatch::handle_frame(node, peer, frame, Thread::OfProcesses).unwrap_or_else(|error| {
         let limiter = node.reporter().log_limiter();
-        counted!(limiter, warn, "received an invalid frame; closing the session", %peer, %error);
+        counted!(limiter, warn, "received an invalid frame; closing the session", %peer, error = error.to_string());
         node.links().sessions().disconnect(peer);
         false
     })
@@ -154,7 +154,7 @@ fn input_of(node: &Node, distrusted: &mut Set<NodeId>, event: TransportEvent) ->
                 let limiter = node.reporter().log_limiter();
                 counted!(
                     limiter, warn, "received an invalid frame; closing the session",
-                    %peer, %error
+                    %peer, error = error.to_string()
                 );
                 links.sessions().disconnect(&peer);
                 distrusted.insert(peer);

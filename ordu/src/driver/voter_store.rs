@@ -139,7 +139,12 @@ impl RecordSaver {
                 let saved = catch_future(store.save(&record)).await.unwrap_or_else(panic_error);
                 if let Err(error) = &saved {
                     let limiter = node.reporter().log_limiter();
-                    counted!(limiter, error, "cannot save the voter record", %error);
+                    counted!(
+                        limiter,
+                        error,
+                        "cannot save the voter record",
+                        error = error.to_string()
+                    );
                 }
                 for (number, _) in waiting.drain(..) {
                     let input = Input::Persisted { number, is_stored: saved.is_ok() };

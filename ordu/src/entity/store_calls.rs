@@ -78,6 +78,6 @@ pub(super) async fn limited<T>(
         None => Failure::TimedOut,
     };
     let limiter = node.reporter().log_limiter();
-    counted!(limiter, warn, "a store operation failed; retrying", %error);
+    counted!(limiter, warn, "a store operation failed; retrying", error = error.to_string());
     Err(error)
 }

@@ -657,7 +657,7 @@ impl Link {
             }
             Err(SendError::QueueFull { .. }) => Ok(None),
             Err(error) => {
-                tracing::debug!(%error, "a message was not sent");
+                tracing::debug!(error = error.to_string(), "a message was not sent");
                 Err(self.unreachable())
             }
         }

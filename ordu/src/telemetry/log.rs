@@ -106,8 +106,12 @@ pub(crate) fn event(
         }
         Event::StateLost { child, number, reason } => {
             counted!(
-                log_limiter, warn, "discarded the final state of a process",
-                child = child.map(|child| children.label(child, Some(*number))), number, %reason
+                log_limiter,
+                warn,
+                "discarded the final state of a process",
+                child = child.map(|child| children.label(child, Some(*number))),
+                number,
+                reason = reason.to_string()
             );
         }
         Event::MoveAborted { child, source, next } => {
@@ -210,18 +214,18 @@ pub(crate) fn dropped(
     match what {
         Dropped::Message => counted!(
             log_limiter, times = count, topic = topic(), warn, "dropped a message",
-            kind, %key, %cause
+            kind, %key, cause
         ),
         Dropped::Task => counted!(
             log_limiter, times = count, topic = topic(), warn, "dropped a task",
-            kind, %key, %cause
+            kind, %key, cause
         ),
         Dropped::Turn => counted!(
             log_limiter, times = count, topic = topic(), warn,
             "dropped an unfinished turn; its external I/O is not undone",
-            kind, %key, %cause
+            kind, %key, cause
         ),
-        Dropped::BoundTask => debug!(kind, %key, %cause, count, "dropped a task"),
-        Dropped::Tick => debug!(kind, %key, %cause, count, "skipped a tick of a timer"),
+        Dropped::BoundTask => debug!(kind, %key, cause, count, "dropped a task"),
+        Dropped::Tick => debug!(kind, %key, cause, count, "skipped a tick of a timer"),
     }
 }

@@ -34,7 +34,7 @@ pub(crate) fn current_trace() -> Option<TraceContext> {
 
 /// Returns the caller's span, which includes all waiting and all retries.
 pub(crate) fn call(kind: &str, key: &dyn Display, method: &str) -> Span {
-    let span = info_span!(target: TARGET, "call", %kind, %key, %method);
+    let span = info_span!(target: TARGET, "call", kind = %kind.escape_debug(), %key, method = %method.escape_debug());
     propagation::start(&span, None, kind, method);
     span
 }
@@ -46,7 +46,7 @@ pub(crate) fn turn(
     method: &str,
     cause: Option<TraceContext>,
 ) -> Span {
-    let span = info_span!(target: TARGET, parent: None, "turn", %kind, %key, %method);
+    let span = info_span!(target: TARGET, parent: None, "turn", kind = %kind.escape_debug(), %key, method = %method.escape_debug());
     propagation::start(&span, cause, kind, method);
     span
 }
@@ -59,7 +59,7 @@ pub(crate) fn job(
     attempt: u32,
     cause: Option<TraceContext>,
 ) -> Span {
-    let span = info_span!(target: TARGET, parent: None, "job", %kind, %key, %method, attempt);
+    let span = info_span!(target: TARGET, parent: None, "job", kind = %kind.escape_debug(), %key, method = %method.escape_debug(), attempt);
     propagation::start(&span, cause, kind, method);
     span
 }

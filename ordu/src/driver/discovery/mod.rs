@@ -169,9 +169,13 @@ impl DiscoveryTask {
             Err(error) => {
                 let cause = error.source().map(ToString::to_string);
                 if was_failing {
-                    tracing::debug!(%error, cause, "a discovery still fails");
+                    tracing::debug!(error = error.to_string(), cause, "a discovery still fails");
                 } else {
-                    tracing::warn!(%error, cause, "discovery failed; keeping the previous addresses");
+                    tracing::warn!(
+                        error = error.to_string(),
+                        cause,
+                        "discovery failed; keeping the previous addresses"
+                    );
                 }
             }
         }

@@ -222,9 +222,14 @@ impl Effects {
         match self.node.links().sessions().send(to, lane, frame.clone()) {
             Ok(()) => self.node.links().count_sent(to, frame.len()),
             Err(error @ SendError::TooLong { .. }) => {
-                counted!(self.node.reporter().log_limiter(), error, "a frame was dropped", %error)
+                counted!(
+                    self.node.reporter().log_limiter(),
+                    error,
+                    "a frame was dropped",
+                    error = error.to_string()
+                )
             }
-            Err(error) => tracing::debug!(%error, "a frame was dropped"),
+            Err(error) => tracing::debug!(error = error.to_string(), "a frame was dropped"),
         }
         self.sent = Some((envelope, frame));
     }

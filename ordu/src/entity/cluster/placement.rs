@@ -158,7 +158,7 @@ pub(crate) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store
             }
         }
         if let Some(error) = join_all(starts).await.into_iter().find_map(Result::err) {
-            tracing::warn!(%error, "a shard has not started");
+            tracing::warn!(error = error.to_string(), "a shard has not started");
         }
         node.entity_store().set_shards_created();
         runtime.sleep_until(runtime.now() + ENSURE_PERIOD).await;

@@ -322,7 +322,9 @@ fn may_retry(error: &StartChildError, spec: &ChildSpec) -> bool {
 
 impl<H> fmt::Debug for StartChild<H> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StartChild").field("spec", &self.spec).finish_non_exhaustive()
+        // The arguments can be secret.
+        let child = self.spec.as_ref().map(|spec| (&spec.kind, &spec.name));
+        f.debug_tuple("StartChild").field(&child).finish_non_exhaustive()
     }
 }
 
