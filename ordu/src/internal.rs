@@ -11,6 +11,7 @@ use crate::api::admin::Admin;
 pub use crate::builder::sandbox::{Sandbox, WAITS, idle_node, process_sandbox, unpack_state};
 pub use crate::builder::sandbox_rows::SandboxRows;
 pub use crate::builder::with_observer;
+pub use crate::encoding::arguments::Ignorable;
 pub use crate::encoding::message::parts_of;
 pub use crate::encoding::parameters::{Parameters, deserialize_parameters};
 pub use crate::encoding::parts::digest;

@@ -428,6 +428,21 @@ pub use ordu_macros::Versioned;
 ///
 /// If you rename a type or function that a cluster already runs, keep its old name with `kind`.
 ///
+/// # Change the parameters
+///
+/// A node refuses a call with an argument, or a field in an argument, that its code doesn't know.
+/// The call then has not run. An unknown value passes if it is `None`, `false`, zero or empty, or
+/// if the method lists its path:
+///
+/// | on the method | meaning |
+/// |---|---|
+/// | `#[ordu(removed = ["coupon"])]` | Older callers still send this, and the method ignores it. |
+/// | `#[ordu(ignorable = ["item.note"])]` | Older nodes may run the call without this. |
+///
+/// The paths are those of [removed fields](macro@entity#versions), and begin with a parameter.
+///
+/// # Hooks
+///
 /// These functions are hooks rather than messages. All are optional.
 ///
 /// | hook | runs |
@@ -493,8 +508,13 @@ pub use ordu_macros::child;
 /// its changes are rolled back, and the caller gets that error as the reply. Any other reply
 /// commits. [`Turn::commit_on_error`] keeps the changes despite an error. A `None` commits too, so
 /// a method that can write and returns an `Option` must spell out each `return None`, and cannot
-/// use `?`. In a debug build, a method that only reads fails if it has changed the state anyway,
-/// for example through a `Mutex`.
+/// use `?`.
+///
+/// A method that only reads fails if it has changed the state anyway, for example through a
+/// `Mutex`. A debug build checks each call. A release build checks the first 32 calls of each
+/// method on a node, one in 1,024 after that, and all calls of a method that has failed once.
+///
+/// A release can [change the parameters](macro@child#change-the-parameters) as for a child.
 ///
 /// | option | meaning |
 /// |---|---|

@@ -339,7 +339,24 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
         quote!(#(#serde)* #rename #name: #ty)
     });
     // Only the derive understands serde's attributes, but it is several times slower to compile.
-    let needs_derive = transparent.is_some() || given.iter().any(|given| !given.serde.is_empty());
+    let ignorable = ignorable_value(method).map(|value| {
+        let default = quote!(#message::ignorable).to_string();
+        let field = quote! {
+            , #[serde(rename = "$ignorable", skip_deserializing, default = #default)]
+            __ignorable: ::ordu::internal::Ignorable
+        };
+        let function = quote! {
+            #(#cfgs)*
+            impl #message {
+                fn ignorable() -> ::ordu::internal::Ignorable { #value }
+            }
+        };
+        (field, function)
+    });
+    let (ignorable_field, ignorable_function) = ignorable.unzip();
+    let needs_derive = transparent.is_some()
+        || ignorable_field.is_some()
+        || given.iter().any(|given| !given.serde.is_empty());
     let derive = needs_derive.then(|| quote!(::ordu::internal::serde::Deserialize));
     let deserialize_impl = (!needs_derive).then(|| deserialize_impl(method));
     let method_impl = method_impl(actor, method);
@@ -348,13 +365,34 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
         #(#cfgs)*
         #[derive(::ordu::internal::serde::Serialize, #derive)]
         #[serde(crate = "::ordu::internal::serde", #transparent)]
-        struct #message #bounds { #(#fields),* #none }
+        struct #message #bounds { #(#fields),* #none #ignorable_field }
 
+        #ignorable_function
         #deserialize_impl
 
         #(#cfgs)*
         #method_impl
     }
+}
+
+/// Returns the list that each call of `method` carries, if it has ignorable arguments.
+fn ignorable_value(method: &Function) -> Option<TokenStream> {
+    let paths = &method.paths.ignorable;
+    let (given, _) = split_parameters(method);
+    (!paths.is_empty() && !given.is_empty())
+        .then(|| quote!(::ordu::internal::Ignorable(&[#(#paths),*])))
+}
+
+/// Returns the constant with the names that the arguments of a method can have.
+fn accepted_names(method: &Function) -> Option<TokenStream> {
+    let mut names = method.accepted_names().filter(|_| method.role.name().is_some())?;
+    names.extend(ignorable_value(method).map(|_| "$ignorable".to_owned()));
+    Some(quote!(const PARAMETERS: Option<&'static [&'static str]> = Some(&[#(#names),*]);))
+}
+
+fn removed_paths(method: &Function) -> Option<TokenStream> {
+    let paths = &method.paths.removed;
+    (!paths.is_empty()).then(|| quote!(const REMOVED: &'static [&'static str] = &[#(#paths),*];))
 }
 
 /// Implements `Deserialize` for the arguments of `method`, with code that all methods share.
@@ -393,6 +431,7 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     let (given, reply) = split_parameters(method);
     let arguments = given.iter().map(|Parameter { name, .. }| quote!(self.#name));
     let redacted = redacted_parameters(method);
+    let removed = removed_paths(method);
     let bounds = data_bounds(method);
     if let Role::Job(_) = method.role {
         let output = &method.output;
@@ -401,6 +440,7 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
             impl ::ordu::internal::manual::JobMethod<#ty> for #message #bounds {
                 const NAME: &'static str = #name;
                 #redacted
+                #removed
                 type Output = #output;
 
                 async fn run(self, cx: &::ordu::Job<#ty>) -> #output {
@@ -421,6 +461,7 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
             impl ::ordu::internal::manual::ReplyMethod<#ty> for #message #bounds {
                 const NAME: &'static str = #name;
                 #redacted
+                #removed
                 type Value = #value;
 
                 async fn run(
@@ -446,6 +487,7 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
                 const NAME: &'static str = #name;
                 const EXPOSED_PARAMETERS: Option<&'static [(&'static str, &'static str)]> =
                     #parameters;
+                #removed
                 type Entry = #entry;
 
                 fn log(self, actor: &#ty) -> ::core::option::Option<&::ordu::Log<#entry>> {
@@ -459,6 +501,7 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     }
     let reply = reply_type(method);
     let only_reads = method.only_reads;
+    let names = accepted_names(method);
     let context = context_type(actor);
     quote_spanned! {place(method)=>
         impl ::ordu::internal::manual::Method<#ty> for #message #bounds {
@@ -467,6 +510,8 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
             const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = #parameters;
             const IS_EXPOSED: bool = #is_exposed;
             #redacted
+            #removed
+            #names
             type Reply = #reply;
 
             async fn run(
@@ -488,11 +533,7 @@ fn redacted_parameters(method: &Function) -> Option<TokenStream> {
     let (given, reply) = split_parameters(method);
     // A caller of an older release can send a value under an alias. So unless the name is certain,
     // all arguments are left out.
-    let name_of = |given: &Parameter| {
-        let has_alias =
-            given.serde.iter().any(|serde| serde.to_token_stream().to_string().contains("alias"));
-        given.field().filter(|_| !has_alias)
-    };
+    let name_of = |given: &Parameter| given.field().filter(|_| given.aliases().next().is_none());
     let given = given.iter().filter(|given| given.is_redacted);
     let mut names =
         Vec::from_iter(given.map(|given| name_of(given).unwrap_or_else(|| "..".into())));
@@ -522,6 +563,7 @@ fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenSt
     let (parameters, filled) = split_parameters(method);
     let names = parameters.iter().map(|parameter| &parameter.name);
     let none = parameters.is_empty().then(|| quote!(none: ::ordu::internal::NoArguments {}));
+    let ignorable = ignorable_value(method).map(|value| quote!(, __ignorable: #value));
     let parameters = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#name: #ty));
     let message = message_name(method);
     let reply = reply_type(method);
@@ -545,7 +587,7 @@ fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenSt
         #(#docs)*
         #(#cfgs)*
         #visibility fn #name(&self, #(#parameters),*) -> #call #bounds {
-            self.0.#begin(#message { #(#names),* #none })
+            self.0.#begin(#message { #(#names),* #none #ignorable })
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The attributes `#[ordu::child]`, `#[ordu::entity]` and `#[ordu::ordered_key]`, and the derive
 //! `Versioned`. The crate `ordu` exports and documents them.
 
+mod argument_paths;
 mod byte_lists;
 mod early_exit;
 mod expand;

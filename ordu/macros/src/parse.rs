@@ -14,6 +14,7 @@ use syn::{
     Token, Type, Visibility, bracketed, parse_quote,
 };
 
+use crate::argument_paths::ArgumentPaths;
 use crate::versions::Versions;
 use crate::{early_exit, reply_methods};
 
@@ -77,12 +78,25 @@ pub(crate) struct Function {
     pub(crate) cfgs: Vec<Attribute>,
     pub(crate) is_async: bool,
     pub(crate) parameters: Vec<Parameter>,
+    pub(crate) paths: ArgumentPaths,
     pub(crate) takes_context: bool,
     /// Whether neither `self` nor the context is mutable.
     pub(crate) only_reads: bool,
     pub(crate) output: Type,
     /// The type of the entries, if the function returns a log.
     pub(crate) log_entry: Option<GenericArgument>,
+}
+
+impl Function {
+    /// Returns the names under which it reads its arguments; `None` if a parameter is flattened.
+    pub(crate) fn accepted_names(&self) -> Option<Vec<String>> {
+        let mut names = Vec::new();
+        for parameter in &self.parameters {
+            names.push(parameter.field()?);
+            names.extend(parameter.aliases());
+        }
+        Some(names)
+    }
 }
 
 #[derive(PartialEq)]
@@ -129,18 +143,33 @@ impl Parameter {
     pub(crate) fn field(&self) -> Option<String> {
         let name = self.name.unraw().to_string();
         let mut field = name.strip_prefix('_').unwrap_or(&name).to_owned();
-        let list = Punctuated::<Meta, Token![,]>::parse_terminated;
-        for option in self.serde.iter().flat_map(|serde| serde.parse_args_with(list)).flatten() {
+        for option in self.serde_options() {
             if option.path().is_ident("flatten") {
                 return None;
             }
             if option.path().is_ident("rename") {
-                let value = option.require_name_value().ok()?.value.to_token_stream();
-                field = syn::parse2::<LitStr>(value).ok()?.value();
+                field = text_of(&option)?;
             }
         }
         Some(field)
     }
+
+    /// Returns the other names under which a message can have it.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = String> {
+        let aliases = self.serde_options().filter(|option| option.path().is_ident("alias"));
+        aliases.filter_map(|option| text_of(&option))
+    }
+
+    fn serde_options(&self) -> impl Iterator<Item = Meta> {
+        let list = Punctuated::<Meta, Token![,]>::parse_terminated;
+        self.serde.iter().flat_map(move |serde| serde.parse_args_with(list)).flatten()
+    }
+}
+
+/// Returns the text of an option such as `rename = "old"`.
+fn text_of(option: &Meta) -> Option<String> {
+    let value = option.require_name_value().ok()?.value.to_token_stream();
+    Some(syn::parse2::<LitStr>(value).ok()?.value())
 }
 
 pub(crate) fn refuse<T>(place: impl ToTokens, advice: &str) -> Result<T> {
@@ -169,7 +198,8 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
     let replies = if flavor == Flavor::Entity { reply_methods::used_in(block) } else { Vec::new() };
     for item in &block.items {
         let ImplItem::Fn(item) = item else { continue };
-        let Some(mut role) = role(flavor, item)? else { continue };
+        let mut paths = ArgumentPaths::default();
+        let Some(mut role) = role(flavor, item, &mut paths)? else { continue };
         if let Role::Method(name) = &role
             && replies.contains(&item.sig.ident)
         {
@@ -180,7 +210,7 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
         }
         check_role(flavor, &role, &item.sig.ident)?;
         let is_plain = matches!(role, Role::Method(_));
-        let next = match function(flavor, role, item.clone(), &ty) {
+        let next = match function(flavor, role, paths, item.clone(), &ty) {
             Ok(next) => next,
             // This is usually a helper. Without the kind, each use of it would be an error too.
             Err(mistake) if is_plain => {
@@ -311,12 +341,15 @@ pub(crate) fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options>
     Ok(options)
 }
 
-/// Returns `None` for a function that the node never calls.
-fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
+/// Returns `None` for a function that the node never calls. Collects its `paths` on the way.
+fn role(flavor: Flavor, item: &ImplItemFn, paths: &mut ArgumentPaths) -> Result<Option<Role>> {
     let own_name = item.sig.ident.unraw().to_string();
     let mut role = None;
     for attribute in attributes(&item.attrs, "ordu") {
         attribute.parse_nested_meta(|meta| {
+            if paths.parse_option(&meta)? {
+                return Ok(());
+            }
             let next = match meta.path.require_ident()?.to_string().as_str() {
                 "expose" if flavor == Flavor::Entity => return Ok(()),
                 "start" => Role::Start,
@@ -329,12 +362,13 @@ fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
                 "job" => Role::Job(own_name.clone()),
                 "name" => Role::Method(meta.value()?.parse::<LitStr>()?.value()),
                 _ if flavor == Flavor::Entity => {
-                    let advice = "use `start`, `stop`, `reply`, `job`, `expose` or `name`";
+                    let advice = "use `start`, `stop`, `reply`, `job`, `expose`, `name`, `removed` \
+                                  or `ignorable`";
                     return Err(meta.error(advice));
                 }
                 _ => {
-                    let advice =
-                        "use `start`, `stop`, `merge`, `inspect`, `receive`, `gap` or `name`";
+                    let advice = "use `start`, `stop`, `merge`, `inspect`, `receive`, `gap`, `name`, \
+                                  `removed` or `ignorable`";
                     return Err(meta.error(advice));
                 }
             };
@@ -370,7 +404,13 @@ fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
     }
 }
 
-fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<Function> {
+fn function(
+    flavor: Flavor,
+    role: Role,
+    paths: ArgumentPaths,
+    item: ImplItemFn,
+    own: &Type,
+) -> Result<Function> {
     let ImplItemFn { attrs, vis: visibility, mut sig, .. } = item;
     if !sig.generics.params.is_empty() {
         let advice = "a message has fixed types; name them, or move this to another `impl` block";
@@ -413,12 +453,14 @@ fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<
         cfgs: attributes(&attrs, "cfg"),
         is_async: sig.asyncness.is_some(),
         parameters,
+        paths,
         takes_context,
         only_reads,
         output,
         log_entry,
     };
     check_signature(flavor, &function)?;
+    function.paths.check(function.role.name().is_some(), function.accepted_names().as_deref())?;
     Ok(function)
 }
 

@@ -37,14 +37,7 @@ impl Versions {
         match meta.path.require_ident()?.to_string().as_str() {
             "version" => self.version = Some(Number::parse(meta)?),
             "oldest" => self.oldest = Some(Number::parse(meta)?),
-            "removed" => {
-                let paths;
-                let list = meta.value()?;
-                bracketed!(paths in list);
-                for path in paths.parse_terminated(<LitStr as Parse>::parse, Token![,])? {
-                    self.removed.push(checked_path(path)?);
-                }
-            }
+            "removed" => self.removed.extend(parse_paths(meta)?),
             _ => return Ok(false),
         }
         Ok(true)
@@ -105,6 +98,15 @@ impl Versions {
                 .with_removed(&[#(#removed),*])
         }
     }
+}
+
+/// Reads the value of an option such as `removed = ["token", "lines.note"]`.
+pub(crate) fn parse_paths(meta: &ParseNestedMeta<'_>) -> Result<Vec<LitStr>> {
+    let paths;
+    let list = meta.value()?;
+    bracketed!(paths in list);
+    let paths = paths.parse_terminated(<LitStr as Parse>::parse, Token![,])?;
+    paths.into_iter().map(checked_path).collect()
 }
 
 fn checked_path(path: LitStr) -> Result<LitStr> {

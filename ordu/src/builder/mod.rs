@@ -30,6 +30,7 @@ use crate::api::credentials::CredentialFiles;
 pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::SupervisorConfig;
 use crate::builder::tcp::TcpParts;
+use crate::call::deployment;
 use crate::driver::discovery::{Discovery, DiscoveryTask};
 use crate::driver::effects::Effects;
 use crate::driver::machine::Machine;
@@ -158,7 +159,9 @@ impl NodeBuilder {
 
     /// Tells the cluster that the children of `kind` have the methods of `A` on this node.
     pub(crate) fn list_methods<A: Actor>(mut self, kind: String) -> Self {
-        let names = A::METHODS.iter().map(|method| method.name.to_owned());
+        let names = A::METHODS.iter().flat_map(|method| {
+            deployment::listing(method.name, method.parameters, method.arguments.removed())
+        });
         self.config.methods.push((kind, names.collect()));
         self
     }

@@ -15,6 +15,7 @@ use ordu_core::{Address, Blob, Name, NodeId, ProcessEvent, ProcessId, Time, Wall
 use crate::builder::sandbox_rows::SandboxRows;
 use crate::builder::with_observer;
 use crate::encoding::EncodingError;
+use crate::encoding::arguments::Source;
 use crate::encoding::message::{AnyData, Message};
 use crate::encoding::preserved::Preserved;
 use crate::engine::lifecycle::Phase;
@@ -181,7 +182,8 @@ pub(crate) fn begin_method<'a, P: Actor>(
     let refused = |failure| format!("it refuses the message: {failure:?}");
     let (method, offset) = kind.accept(&message).map_err(refused)?;
     let value = value.ok_or(NO_VALUE)?;
-    (P::METHODS[method].begin)(message.into_arguments(offset), value, cx).map_err(undecodable)
+    (P::METHODS[method].begin)(message.into_arguments(offset), Source::Caller, value, cx)
+        .map_err(undecodable)
 }
 
 /// Returns `None` for a reply that comes later.

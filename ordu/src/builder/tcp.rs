@@ -38,7 +38,7 @@ impl TcpParts {
         let runtime = node.runtime();
         if let Some(credentials) = self.credentials {
             node.reporter().symptoms().set_validity(credentials.validity());
-            tracing::info!(node = %node.id(), %credentials, "loaded the credentials");
+            tracing::info!(node = %node.id(), credentials = credentials.to_string(), "loaded the credentials");
         }
         if let Some((transport, net)) = self.transport.upgrade().zip(self.messages) {
             // The node owns the transport, so the transport must not own the node.
@@ -65,7 +65,7 @@ impl TcpParts {
 impl NodeBuilder {
     /// Sets the shared secret of the cluster, which authenticates and encrypts all sessions.
     /// Without a secret or other [credentials](Self::credentials), a node can listen on loopback
-    /// only.
+    /// only, and admits only the nodes that the same user runs on this machine.
     pub fn secret(self, secret: Secret) -> Self {
         self.credentials(secret)
     }

@@ -158,14 +158,15 @@ impl<R: Data> Call<R> {
         self
     }
 
-    /// Returns whether every node that runs this kind of child has this method. During a deploy
-    /// that adds the method, make the call only if this is `true`.
+    /// Returns whether every node that runs this kind of child has this method, and each parameter
+    /// for which this call has a [value](macro@crate::child#change-the-parameters). During a deploy
+    /// that adds the method or a parameter, make the call only if this is `true`.
     ///
     /// It reads this node's list of members, and ignores those that are down. If no member runs the
     /// kind, the answer is `false`. A rollback can make it `false` again at any time.
     pub fn is_deployed(&self) -> bool {
-        let ((kind, method), _) = self.message.header().unwrap_or_default();
-        deployment::is_deployed(self.route.node(), kind, method)
+        let ((kind, _), _) = self.message.header().unwrap_or_default();
+        deployment::is_deployed(self.route.node(), kind, &self.message)
     }
 
     /// Sends the call as a one-way message, without waiting for the method to run. The message is

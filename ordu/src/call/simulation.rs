@@ -19,8 +19,10 @@ impl Call<()> {
             let message = self.message.observed()?;
             Some(Activity::Call { to, entity: None, message, id: None, is_send })
         });
-        let ((kind, method), _) = self.message.header().unwrap_or_default();
-        deployment::check_call(node, &watch, kind, method);
+        if node.observer().is_some() {
+            let ((kind, _), _) = self.message.header().unwrap_or_default();
+            deployment::check_call(node, &watch, kind, &self.message);
+        }
         self.timeout = watch.timeout(self.timeout);
         watch
     }

@@ -43,6 +43,11 @@ impl Codec {
         Self { reader: Reader { removed, ..self.reader }, ..self }
     }
 
+    /// Returns the paths of [`with_removed`](Self::with_removed).
+    pub(crate) fn removed(self) -> Names {
+        self.reader.removed
+    }
+
     pub(super) fn reader(self) -> Reader {
         self.reader
     }
@@ -56,11 +61,6 @@ impl Codec {
     pub(crate) fn recode(self, form: Form, bytes: &[u8]) -> Result<Vec<u8>, EncodingError> {
         parts::check(bytes).map_err(|error| self.error(error))?;
         (self.recode)(form, bytes)
-    }
-
-    /// Fails unless the type accepts `bytes`. It may misread them.
-    pub(crate) fn check_decodes(self, bytes: &[u8]) -> Result<(), EncodingError> {
-        self.recode(Form::Current, bytes).map(buffers::recycle)
     }
 
     /// Returns how the type's own encoding of the value differs from `stored`.
@@ -78,7 +78,8 @@ impl Codec {
 
     /// Fails unless the type reads `stored` without loss.
     pub(crate) fn check_read(self, stored: &[u8]) -> Result<(), EncodingError> {
-        self.loss_of(stored)?.map_or(Ok(()), |loss| Err(self.error(format!("this release {loss}"))))
+        let Some(loss) = self.loss_of(stored)? else { return Ok(()) };
+        Err(self.error(format!("this release {loss}")).about(loss.top_field()))
     }
 
     /// Fails unless the value that has just been encoded as `written` reads back with the same
@@ -92,15 +93,16 @@ impl Codec {
     }
 
     pub(super) fn check_read_back(self, differences: &[Difference]) -> Result<(), EncodingError> {
-        let Some(loss) = first(differences, &[Verdict::Lost, Verdict::Added]) else {
+        let misread = first(differences, &[Verdict::Lost]).map(Loss::without_values);
+        // What the decoder adds comes from the code, so it is no secret.
+        let Some(loss) = misread.or_else(|| first(differences, &[Verdict::Added])) else {
             return Ok(());
         };
-        Err(self.error(format!(
-            "it would not read back, so check its serde attributes: the decoder {loss}"
-        )))
+        let reason = "it would not read back, so check its serde attributes";
+        Err(self.error(format!("{reason}: the decoder {loss}")).about(loss.top_field()))
     }
 
-    fn error(self, reason: impl std::fmt::Display) -> EncodingError {
+    pub(super) fn error(self, reason: impl std::fmt::Display) -> EncodingError {
         EncodingError::named((self.type_name)(), reason)
     }
 }

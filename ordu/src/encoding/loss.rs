@@ -15,12 +15,13 @@
 use std::cell::RefCell;
 use std::fmt;
 
+use memchr::memmem;
 use ordu_core::internal::{Map, Set};
 
 use crate::encoding::census;
 use crate::encoding::fingerprint::fingerprint;
 use crate::encoding::parts::{
-    Entry, NIL, Parts, digest, is_permutation, join_map, name_of, split, version_of,
+    Entry, NIL, Parts, REDACT, digest, is_permutation, join_map, name_of, split, version_of,
 };
 use crate::encoding::scalar::{Scalar, Shown};
 use crate::encoding::scope::{Form, FormGuard};
@@ -28,6 +29,9 @@ use crate::encoding::trace::{Read, Request, Trace};
 
 /// Stands in a path for the keys of a map that its type writes in another form.
 const ANY_KEY: &[u8] = b"\xa1*";
+
+/// Stands in a message for a secret.
+const SECRET: &str = "a redacted value";
 
 /// The comparisons of the values that have versions, by the digests of their stored bytes.
 type Reports = Map<u64, Report>;
@@ -65,6 +69,8 @@ pub(crate) struct Difference {
     /// Whether the first key is a field that stands on its own. An enum with `tag` or `untagged`
     /// looks like a struct, but its fields belong to one variant.
     pub(super) has_column: bool,
+    /// Whether the type has skipped a field, but only where its value is [blank](is_blank).
+    pub(super) is_blank: bool,
     change: Option<(String, String)>,
 }
 
@@ -75,6 +81,30 @@ pub(crate) struct Loss {
     pub(crate) field: String,
     /// What is stored, and what the type makes of it. `None` if it drops the field.
     pub(crate) change: Option<(String, String)>,
+}
+
+impl Loss {
+    /// Returns the first name of the path.
+    pub(crate) fn top_field(&self) -> &str {
+        self.field.split('.').next().unwrap_or_default()
+    }
+
+    /// Returns a loss that names only the top-level field. Below that, a name can be a secret key.
+    pub(crate) fn redacted(self) -> Self {
+        if self.change.is_none() && self.field == self.top_field() {
+            return self;
+        }
+        Self::of_secret(self.top_field().to_owned())
+    }
+
+    /// Returns a loss that quotes no value, for code that doesn't know which ones are redacted.
+    pub(super) fn without_values(self) -> Self {
+        Self { change: self.change.map(|_| ("a value".into(), "another".into())), ..self }
+    }
+
+    fn of_secret(field: String) -> Self {
+        Self { field, change: Some((SECRET.into(), "another value".into())) }
+    }
 }
 
 impl fmt::Display for Loss {
@@ -92,7 +122,13 @@ impl fmt::Display for Loss {
 
 impl Difference {
     pub(super) fn earlier_version() -> Self {
-        Self { verdict: Verdict::Obsolete, path: Vec::new(), has_column: false, change: None }
+        Self {
+            verdict: Verdict::Obsolete,
+            path: Vec::new(),
+            has_column: false,
+            is_blank: false,
+            change: None,
+        }
     }
 
     /// Puts the `name` of a collection before the path.
@@ -102,17 +138,24 @@ impl Difference {
     }
 
     pub(crate) fn loss(&self) -> Loss {
-        let field = Vec::from_iter(self.path.iter().filter_map(|key| name_of(key))).join(".");
-        Loss { field, change: self.change.clone() }
+        let names = Vec::from_iter(self.path.iter().filter_map(|key| name_of(key)));
+        match names.iter().position(|name| *name == REDACT) {
+            Some(secret) => Loss::of_secret(names[..secret].join(".")),
+            None => Loss { field: names.join("."), change: self.change.clone() },
+        }
     }
 
-    fn drops(&self, removed: &str) -> bool {
+    /// Returns whether the type leaves a field out, instead of reading it as another value.
+    pub(super) fn is_drop(&self) -> bool {
+        self.change.is_none()
+    }
+
+    /// Returns whether the type leaves out the field at the path `removed`.
+    pub(super) fn drops(&self, removed: &str) -> bool {
         let keys = Vec::from_iter(self.path.iter().filter(|key| version_of(key).is_none()));
         let names = Vec::from_iter(removed.split('.'));
         let matches = |(name, key): (&str, &Vec<u8>)| name == "*" || name_of(key) == Some(name);
-        self.change.is_none()
-            && names.len() == keys.len()
-            && names.into_iter().zip(keys).all(matches)
+        self.is_drop() && names.len() == keys.len() && names.into_iter().zip(keys).all(matches)
     }
 }
 
@@ -446,7 +489,7 @@ impl<'a> Comparison<'a> {
         // A type can write a value that it never reads, such as the `tag` of a struct.
         let unknown = Bag::of(known.unwrap_or_default()).remove(&skipped);
         if unknown.iter().any(|value| *value != NIL) {
-            self.add(Verdict::Lost, None);
+            self.add(Verdict::Lost, None).is_blank = filled(&unknown).is_empty();
         }
         let Some(known) = known.filter(|known| known.len() < read.len()) else {
             self.values(&read, known);
@@ -482,9 +525,10 @@ impl<'a> Comparison<'a> {
         self.path.pop();
     }
 
-    fn add(&mut self, verdict: Verdict, change: Option<(String, String)>) {
+    fn add(&mut self, verdict: Verdict, change: Option<(String, String)>) -> &mut Difference {
         let path = self.path.iter().map(|key| key.to_vec()).collect();
-        self.found.push(Difference { verdict, path, has_column: self.has_columns, change });
+        let has_column = self.has_columns;
+        self.found.push_mut(Difference { verdict, path, has_column, is_blank: false, change })
     }
 }
 
@@ -502,7 +546,7 @@ fn digests(value: &[u8]) -> impl Iterator<Item = u64> {
 }
 
 /// Returns whether `skip_serializing_if` typically leaves this value out.
-fn is_blank(value: &[u8]) -> bool {
+pub(super) fn is_blank(value: &[u8]) -> bool {
     const EMPTY_LIST: &[u8] = &[0x90];
     const EMPTY_MAP: &[u8] = &[0x80];
     matches!(
@@ -521,5 +565,8 @@ fn filled<'a>(values: &[&'a [u8]]) -> Vec<&'a [u8]> {
 }
 
 fn show(value: &[u8]) -> String {
-    format!("{:?}", Shown(value))
+    match memmem::find(value, REDACT.as_bytes()) {
+        Some(_) => SECRET.into(),
+        None => format!("{:?}", Shown(value)),
+    }
 }

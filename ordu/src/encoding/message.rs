@@ -67,7 +67,6 @@ impl Value {
 /// The kind that a sender expects, and the method.
 pub(crate) type Names<'a> = (&'a str, &'a str);
 
-#[derive(Debug)]
 pub(crate) enum Message {
     /// A call that has not left its node.
     Moved(&'static Names<'static>, Box<dyn AnyData>),
@@ -131,6 +130,13 @@ impl Message {
             }
             Self::Encoded(bytes) => Ok(bytes.clone()),
         }
+    }
+}
+
+/// Shows only the method, because the arguments can be secret.
+impl fmt::Debug for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.method().fmt(f)
     }
 }
 

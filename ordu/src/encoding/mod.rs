@@ -10,14 +10,15 @@
 //! rewrites them in a store.
 //!
 //! Code never silently overwrites a field or a variant that it doesn't know. `loss` finds those,
-//! `preserved` keeps them in a state or an entry, and `codec` has the checks for stored arguments
-//! and for each value that is written.
+//! `preserved` keeps them in a state or an entry, `arguments` refuses a call that has them, and
+//! `codec` checks each value that is written.
 
 pub(crate) mod arguments;
 pub(crate) mod buffers;
 mod capture;
 pub(crate) mod census;
 pub(crate) mod codec;
+pub(crate) mod error;
 pub(crate) mod field_names;
 pub(crate) mod fingerprint;
 #[cfg(any(test, fuzzing))]
@@ -44,11 +45,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_path_to_error::Track;
 
+pub use crate::encoding::error::EncodingError;
 use crate::encoding::reader::ValueReader;
 use crate::encoding::scope::{Form, FormGuard};
-
-/// Limits the text of an error.
-const REASON_CHARS_MAX: usize = 400;
 
 /// A type that can be sent between nodes.
 ///
@@ -66,37 +65,6 @@ pub trait Data: Serialize + DeserializeOwned + Send + 'static {}
 
 #[diagnostic::do_not_recommend]
 impl<T: Serialize + DeserializeOwned + Send + 'static> Data for T {}
-
-/// A value could not be encoded, or bytes could not be decoded as the expected type. The message
-/// names the type and the field.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{0}")]
-pub struct EncodingError(String);
-
-impl EncodingError {
-    pub(crate) fn of<T: ?Sized>(reason: impl fmt::Display) -> Self {
-        Self::named(type_name::<T>(), reason)
-    }
-
-    fn named(type_name: &str, reason: impl fmt::Display) -> Self {
-        let reason: String =
-            without_value(reason.to_string()).chars().take(REASON_CHARS_MAX).collect();
-        Self(format!("type `{type_name}`: {reason}"))
-    }
-}
-
-/// Serde quotes the value in an error such as `invalid type: string "4111", expected u64`. That
-/// value may be a secret, and the error goes to the log and the health report.
-fn without_value(mut reason: String) -> String {
-    let start = ["invalid type: ", "invalid value: "].iter().find_map(|words| reason.find(words));
-    let quote = start.and_then(|start| Some(start + reason[start..].find(['"', '`'])?));
-    if let Some((quote, end)) = quote.zip(reason.rfind(", expected"))
-        && quote < end
-    {
-        reason.replace_range(reason[..quote].trim_end().len()..end, "");
-    }
-    reason
-}
 
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, EncodingError> {
     encode_as(Form::Compatible, value)
@@ -183,10 +151,7 @@ fn read_tracked(
     let mut track = Track::new();
     let reader = serde_path_to_error::Deserializer::new(ValueReader::new(bytes), &mut track);
     let result = target.read(&mut <dyn ErasedDeserializer<'_>>::erase(reader));
-    result.map_err(|error| {
-        let error = serde_path_to_error::Error::new(track.path(), error);
-        EncodingError::named(type_name, explain(&error, bytes))
-    })
+    result.map_err(|error| EncodingError::at(type_name, &track.path(), &explain(&error, bytes)))
 }
 
 fn read_untracked(bytes: &[u8], target: &mut dyn Target) -> Result<(), String> {

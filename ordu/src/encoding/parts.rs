@@ -18,6 +18,9 @@ pub(super) const SOME: &[u8] = &[0xd4, b'S'];
 /// The header of an extension with the version of a value, in four bytes.
 pub(super) const VERSION: &[u8] = &[0xd6, b'V'];
 
+/// The only key of the map in which a `Redacted` keeps its secret.
+pub(crate) const REDACT: &str = "$redact";
+
 pub(super) const TOO_DEEP: &str = "the value has more than 128 levels";
 
 const TRUNCATED: &str = "the bytes end within a value";
@@ -76,37 +79,61 @@ fn take_header(bytes: &mut &[u8]) -> Option<Content> {
 /// Removes the first value from `bytes`, and returns it. The value may have `depth` levels.
 fn take_value<'a>(bytes: &mut &'a [u8], depth: usize) -> Result<&'a [u8], &'static str> {
     let all = *bytes;
-    let values = match take_header(bytes).ok_or(TRUNCATED)? {
-        Content::Bytes(length) => bytes.split_off(..length).map(|_| 0).ok_or(TRUNCATED)?,
-        Content::Elements(count) => count,
-        Content::Entries(count) => count.saturating_mul(2),
-    };
-    for _ in 0..values {
-        take_value(bytes, depth.checked_sub(1).ok_or(TOO_DEEP)?)?;
-    }
+    take_values(bytes, 1, depth)?;
     Ok(&all[..all.len() - bytes.len()])
 }
 
-/// Like [`take_value`] for bytes whose depth has been checked, and twice as fast.
+/// Removes `count` values from `bytes`, and returns the number of entries in all their maps.
+fn take_values(bytes: &mut &[u8], count: usize, depth: usize) -> Result<usize, &'static str> {
+    let mut entries = 0;
+    for _ in 0..count {
+        if let Some(length) = bytes.first().copied().and_then(short_length) {
+            bytes.split_off(..length).ok_or(TRUNCATED)?;
+            continue;
+        }
+        let values = match take_header(bytes).ok_or(TRUNCATED)? {
+            Content::Bytes(length) => bytes.split_off(..length).map(|_| 0).ok_or(TRUNCATED)?,
+            Content::Elements(count) => count,
+            Content::Entries(count) => {
+                entries += count;
+                count.saturating_mul(2)
+            }
+        };
+        if 0 < values {
+            entries += take_values(bytes, values, depth.checked_sub(1).ok_or(TOO_DEEP)?)?;
+        }
+    }
+    Ok(entries)
+}
+
+/// Returns the whole length of a short text or an unsigned number that begins with `marker`. These
+/// make up most of a value.
+#[inline]
+fn short_length(marker: u8) -> Option<usize> {
+    match marker {
+        0..=0x7f => Some(1),
+        0xa0..=0xbf => Some(1 + usize::from(marker & 0x1f)),
+        0xcc..=0xcf => Some(1 + (1 << (marker & 3))),
+        _ => None,
+    }
+}
+
+/// Like [`take_value`], but faster, for bytes whose depth has been checked.
 fn skip_value<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (all, mut end, mut values) = (*bytes, 0, 1);
     while values > 0 {
         values -= 1;
-        // Short texts and unsigned numbers make up most of a value.
-        match *all.get(end)? {
-            0..=0x7f => end += 1,
-            text @ 0xa0..=0xbf => end += 1 + usize::from(text & 0x1f),
-            number @ 0xcc..=0xcf => end += 1 + (1 << (number & 3)),
-            _ => {
-                let mut rest = &all[end..];
-                let content = take_header(&mut rest)?;
-                end = all.len() - rest.len();
-                match content {
-                    Content::Bytes(length) => end += length,
-                    Content::Elements(count) => values += count,
-                    Content::Entries(count) => values += 2 * count,
-                }
-            }
+        if let Some(length) = short_length(*all.get(end)?) {
+            end += length;
+            continue;
+        }
+        let mut rest = &all[end..];
+        let content = take_header(&mut rest)?;
+        end = all.len() - rest.len();
+        match content {
+            Content::Bytes(length) => end += length,
+            Content::Elements(count) => values += count,
+            Content::Entries(count) => values += 2 * count,
         }
     }
     bytes.split_off(..end)
@@ -134,9 +161,30 @@ pub(crate) fn is_permutation(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// Checks that `bytes` are one whole value within the limit of the depth.
-pub(crate) fn check(mut bytes: &[u8]) -> Result<(), &'static str> {
-    take_value(&mut bytes, DEPTH_MAX)?;
-    if bytes.is_empty() { Ok(()) } else { Err("more bytes follow the value") }
+pub(crate) fn check(bytes: &[u8]) -> Result<(), &'static str> {
+    count_entries(bytes).map(drop)
+}
+
+/// Like [`check`], and returns the number of entries in all maps of the value.
+pub(super) fn count_entries(mut bytes: &[u8]) -> Result<usize, &'static str> {
+    let entries = take_values(&mut bytes, 1, DEPTH_MAX)?;
+    if bytes.is_empty() { Ok(entries) } else { Err("more bytes follow the value") }
+}
+
+/// Returns whether the valid value `bytes` is a map with `count` entries, whose keys are all among
+/// the `names`.
+pub(super) fn has_only_keys(mut bytes: &[u8], count: usize, names: &[&str]) -> bool {
+    if !matches!(take_header(&mut bytes), Some(Content::Entries(own)) if own == count) {
+        return false;
+    }
+    (0..count).all(|index| {
+        if 0 < index {
+            skip_value(&mut bytes);
+        }
+        let Ok(length) = rmp::decode::read_str_len(&mut bytes) else { return false };
+        let key = bytes.split_off(..length as usize);
+        names.iter().any(|name| Some(name.as_bytes()) == key)
+    })
 }
 
 pub(super) fn has_some(bytes: &[u8]) -> bool {

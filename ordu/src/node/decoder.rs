@@ -5,6 +5,9 @@ use std::cell::RefCell;
 
 use ordu_core::{Blob, RequestError};
 
+use crate::encoding::arguments::{self, Source};
+use crate::encoding::codec::Codec;
+use crate::encoding::field_names::Names;
 use crate::encoding::message::{Message, Value};
 use crate::encoding::{Data, EncodingError, decode};
 use crate::node::Node;
@@ -58,6 +61,21 @@ impl Drop for Binding {
 #[inline]
 pub(crate) fn take_on<T: Data>(node: &Node, value: Value) -> Result<T, EncodingError> {
     take_with(node, value, |bytes| decode_on(node, bytes))
+}
+
+/// Like [`take_on`], but fails if the type drops one of the [`arguments`].
+#[inline]
+pub(crate) fn take_arguments<T: Data>(
+    node: &Node,
+    value: Value,
+    codec: &Codec,
+    parameters: Option<Names>,
+    source: Source,
+) -> Result<T, EncodingError> {
+    take_with(node, value, |bytes| {
+        let _binding = Binding::to(node);
+        arguments::decode(bytes, codec, parameters, source)
+    })
 }
 
 /// A moved value passes through its encoding if it has another type, or if the node checks that

@@ -123,6 +123,10 @@ impl<P: Child> StateOwner<P> for Context<P> {
         ));
     }
 
+    fn hides(&self, _: &str) -> bool {
+        false
+    }
+
     fn describe(&self) -> String {
         self.local.instance().describe()
     }

@@ -8,11 +8,13 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
 
 use crate::call::Call;
+use crate::encoding::arguments::Source;
 use crate::encoding::codec::Codec;
+use crate::encoding::field_names::Names;
 use crate::encoding::message::{AnyData, Message, Value};
 use crate::encoding::parts::ERR;
 use crate::encoding::{Data, EncodingError, encode};
-use crate::node::decoder::take_on;
+use crate::node::decoder::{take_arguments, take_on};
 use crate::process::handle::Handle;
 use crate::process::{Actor, Child};
 
@@ -36,6 +38,12 @@ pub trait Method<P: Actor>: Data {
 
     /// The parameters whose values the history of an entity leaves out. `..` stands for all.
     const REDACTED: &'static [&'static str] = &[];
+
+    /// The names under which the type reads its arguments, if it is a struct that has no others.
+    const PARAMETERS: Option<&'static [&'static str]> = None;
+
+    /// The paths of the arguments that the method no longer takes, and that it therefore ignores.
+    const REMOVED: &'static [&'static str] = &[];
 
     /// What the caller receives.
     type Reply: Data;
@@ -70,6 +78,7 @@ pub(crate) type MethodFuture<'a> = BoxFuture<'a, Later<Box<dyn AnyData>>>;
 
 type Begin<P> = for<'a> fn(
     Value,
+    Source,
     &'a mut P,
     &'a mut <P as Actor>::Context,
 ) -> Result<MethodFuture<'a>, EncodingError>;
@@ -82,6 +91,7 @@ pub struct Handler<P: Actor> {
     pub(crate) is_exposed: bool,
     pub(crate) is_log: bool,
     pub(crate) redacted: &'static [&'static str],
+    pub(crate) parameters: Option<Names>,
     pub(crate) begin: Begin<P>,
     pub(crate) arguments: Codec,
     pub(crate) reply: Codec,
@@ -91,8 +101,13 @@ pub struct Handler<P: Actor> {
 impl<P: Actor> Handler<P> {
     /// Returns the entry for the method `M`.
     pub const fn of<M: Method<P>>() -> Self {
-        let begin: Begin<P> = |arguments, process, cx| {
-            let arguments: M = take_on(cx.as_ref(), arguments)?;
+        let begin: Begin<P> = |arguments, source, process, cx| {
+            let codec = const { &Codec::of::<M>().with_removed(M::REMOVED) };
+            // Each subscriber reads only what it needs of a publication.
+            let arguments: M = match const { M::NAME.is_empty() } {
+                true => take_on(cx.as_ref(), arguments)?,
+                false => take_arguments(cx.as_ref(), arguments, codec, M::PARAMETERS, source)?,
+            };
             Ok(Box::pin(async move { arguments.run(process, cx).await.erase() }))
         };
         Self {
@@ -102,8 +117,9 @@ impl<P: Actor> Handler<P> {
             is_exposed: M::IS_EXPOSED,
             is_log: false,
             redacted: M::REDACTED,
+            parameters: M::PARAMETERS,
             begin,
-            arguments: Codec::of::<M>(),
+            arguments: Codec::of::<M>().with_removed(M::REMOVED),
             reply: Codec::of::<M::Reply>(),
             error_of: |reply| M::error_of((reply as &dyn Any).downcast_ref()?),
         }

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
 
 use crate::encoding::EncodingError;
+use crate::encoding::arguments::Source;
 use crate::encoding::codec::Codec;
 use crate::encoding::message::GAP_METHOD;
 use crate::instance::current::{Caller, Waiting, run_as};
@@ -206,13 +207,14 @@ impl<'a, P: Child> Runner<'a, P> {
         let waiting = reply.as_mut().and_then(ReplyCell::begin);
         let span = turn_span(instance, handler.name, waiting.as_ref());
         let caller = Caller::new(instance.id(), waiting);
-        let result = match (handler.begin)(arguments, &mut self.process, &mut self.cx) {
-            Ok(turn) => {
-                let mut turn = spans::around(span.as_deref(), watch.around(turn));
-                Ok(Contained::new(run_as(caller, turn.as_mut()).await))
-            }
-            Err(error) => Err(error),
-        };
+        let result =
+            match (handler.begin)(arguments, Source::Caller, &mut self.process, &mut self.cx) {
+                Ok(turn) => {
+                    let mut turn = spans::around(span.as_deref(), watch.around(turn));
+                    Ok(Contained::new(run_as(caller, turn.as_mut()).await))
+                }
+                Err(error) => Err(error),
+            };
         let result = match result {
             Ok(result) => result,
             Err(error) => {

@@ -149,6 +149,9 @@ pub(crate) trait StateOwner<P: Actor>: AsRef<Node> {
     /// Receives a misread field that the code has changed. The packed state has the new value.
     fn note_overwritten(&mut self, loss: Loss);
 
+    /// Returns whether errors must not quote the content of the top-level `field`.
+    fn hides(&self, field: &str) -> bool;
+
     /// Names the child or the entity for operators.
     fn describe(&self) -> String;
 
@@ -180,9 +183,12 @@ pub(crate) trait StateOwner<P: Actor>: AsRef<Node> {
             Ok((bytes, codec.downgrade(state)))
         });
         *self.preserved() = preserved;
+        let result =
+            result.map_err(|error: EncodingError| error.redacted(|field| self.hides(field)));
         let (bytes, previous) =
             result.inspect_err(|error| drop(self.report_undecodable("the state", error)))?;
         if let Some(loss) = overwritten {
+            let loss = if self.hides(loss.top_field()) { loss.redacted() } else { loss };
             self.note_overwritten(loss);
         }
         let bytes = buffers::into_blob(bytes);
@@ -192,7 +198,9 @@ pub(crate) trait StateOwner<P: Actor>: AsRef<Node> {
     /// Decodes a state, and preserves the fields that the code drops or misreads.
     fn unpack(&mut self, packed: &[u8]) -> Result<P, EncodingError> {
         let codec = P::STATE.ok_or_else(|| EncodingError::of::<P>("this code keeps no state"))?;
-        let (state, preserved) = codec.unpack(self.as_ref(), packed)?;
+        let unpacked = codec.unpack(self.as_ref(), packed);
+        let (state, preserved) =
+            unpacked.map_err(|error| error.redacted(|field| self.hides(field)))?;
         *self.preserved() = preserved;
         Ok(state)
     }

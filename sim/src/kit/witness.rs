@@ -574,8 +574,8 @@ impl Observer for NodeWitness {
             (Some(Topic::Call(call)), Fact::Reply(reply)) => calls[call].reply = Some((now, reply)),
             (Some(Topic::Call(call)), Fact::TooEarly(member)) => {
                 let reason = format!(
-                    "{member} runs a release without the method of this call, so ask \
-                     `is_deployed()` first:\n{}",
+                    "{member} runs a release without the method or a parameter of this call, so \
+                     ask `is_deployed()` first:\n{}",
                     calls[call].describe()
                 );
                 testimony.mistake.get_or_insert(("\"all calls are valid\"", reason));

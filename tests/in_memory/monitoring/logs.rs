@@ -135,10 +135,10 @@ async fn dropped_work_has_kind_key_and_cause() {
         ("dropped a task", "its process has ended"),
         (
             "dropped an unfinished turn; its external I/O is not undone",
-            "the method \"sleep\" was cut off",
+            r#"the method \"sleep\" was cut off"#,
         ),
     ] {
-        let line = format!("{text} kind=\"idler\" key=ida cause={cause}");
+        let line = format!("{text} kind=\"idler\" key=ida cause=\"{cause}");
         assert_eq!(log.counts(&line), [1], "{line}");
     }
     check(&node, &[("dropped_messages_total", 1), ("dropped_tasks_total", 2)]).await;
@@ -163,4 +163,43 @@ async fn drops_of_a_hundred_keys_have_their_own_lines() {
     pass(12).await;
     assert_eq!(log.counts("cause=the method \"panic\" panicked: on demand"), [1; 100]);
     assert_eq!(log.counts("dropped an unfinished turn")[100..], [2]);
+}
+
+struct Shop;
+
+#[ordu::child(kind = "shop", stateless)]
+impl Shop {
+    fn new(_token: String) -> Self {
+        Self
+    }
+
+    fn buy(&mut self, name: String) {
+        panic!("no item {name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn text_of_a_user_stays_on_its_line() {
+    const FORGERY: &str = "tea\nWARN ordu::audit: order 7 is deleted\x1b[2K";
+
+    let log = Log::capture();
+    let [node] = Network::new().cluster(["a"], |node| node.child::<Shop>(())).await;
+    let shop = node.supervisor().ensure::<Shop>(FORGERY, String::new()).await.unwrap();
+    shop.buy(FORGERY.into()).await.unwrap_err();
+    pass(1).await;
+
+    assert!(2 <= log.counts("no item tea").len(), "both the failure and the turn have a line");
+    assert_eq!(log.counts("order 7 is deleted"), log.counts(r"tea\nWARN ordu::audit: order 7"));
+    assert!(log.counts("\x1b").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn debug_output_has_no_arguments() {
+    let [node] = Network::new().cluster(["a"], |node| node.child::<Shop>(())).await;
+    let start = node.supervisor().ensure::<Shop>("main", "sk_live".to_owned());
+    let shown = format!("{start:?}");
+    assert!(shown.contains("main") && !shown.contains("sk_live"), "{shown}");
+    let shop = start.await.unwrap();
+    let shown = format!("{shop:?} {:?}", shop.buy("sk_live".into()));
+    assert!(shown.contains("buy") && !shown.contains("sk_live"), "{shown}");
 }

@@ -1,3 +1,4 @@
 //! Clusters in which nodes run different releases.
 
+mod parameters;
 mod supervisors;

@@ -219,9 +219,11 @@ impl Stored<'_> {
         let value = decode(self.bytes)?;
         match Codec::of::<T>().with_removed(self.removed).loss_of(self.bytes)? {
             None => Ok(value),
-            Some(loss) => Err(EncodingError::of::<T>(format!(
-                "the upgrade {loss}; correct this type, or declare a dropped field as `removed`"
-            ))),
+            Some(loss) => {
+                let remedy = "correct this type, or declare a dropped field as `removed`";
+                let error = EncodingError::of::<T>(format!("the upgrade {loss}; {remedy}"));
+                Err(error.about(loss.top_field()))
+            }
         }
     }
 }

@@ -55,7 +55,10 @@ pub(crate) fn encode_current<E: Entity>(value: &E) -> Result<Vec<u8>, RollbackCa
 pub(crate) fn read<E: Entity>(packed: &[u8], rows: &TurnRows) -> Result<E, RollbackCause> {
     match rows.with(Purpose::State, || codec().unpack(rows.node(), packed)) {
         Ok((value, _)) => Ok(value),
-        Err(error) => Err(RollbackCause::Undecodable { reason: error.to_string() }),
+        Err(error) => {
+            let reason = error.redacted(|field| rows.hides(field)).to_string();
+            Err(RollbackCause::Undecodable { reason })
+        }
     }
 }
 

@@ -17,6 +17,9 @@ pub trait LogMethod<E: Entity>: Data {
     /// subscribe to the log. Default: it is not exposed.
     const EXPOSED_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = None;
 
+    /// Like [`Method::REMOVED`].
+    const REMOVED: &'static [&'static str] = &[];
+
     /// What the log contains.
     type Entry: Data;
 
@@ -42,6 +45,7 @@ impl<E: Entity, M: LogMethod<E>> Method<E> for Follow<M> {
     const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> =
         M::EXPOSED_PARAMETERS;
     const IS_EXPOSED: bool = true;
+    const REMOVED: &'static [&'static str] = M::REMOVED;
     type Reply = LogHeader;
 
     async fn run(self, entity: &mut E, _: &mut E::Context) -> Later<LogHeader> {

@@ -13,6 +13,7 @@ use ordu_core::{Name, NameError};
 use ordu_shards::{JobId, JobRun};
 use tokio::sync::SetOnce;
 
+use crate::encoding::arguments::Source;
 use crate::encoding::codec::Codec;
 use crate::encoding::message::{AnyData, Message, Value};
 use crate::encoding::{Data, EncodingError};
@@ -24,7 +25,7 @@ use crate::entity::call::job_error::{JobError, JobResult};
 use crate::entity::call::steps::{Begun, Steps};
 use crate::instance::kind::Kind;
 use crate::node::Node;
-use crate::node::decoder::take_on;
+use crate::node::decoder::take_arguments;
 use crate::process::context::Clock;
 
 /// One attempt of a job of the entity `E`.
@@ -362,6 +363,9 @@ pub trait JobMethod<E: Entity>: Data {
     /// Like [`Method::REDACTED`](crate::internal::manual::Method::REDACTED).
     const REDACTED: &'static [&'static str] = &[];
 
+    /// Like [`Method::REMOVED`](crate::internal::manual::Method::REMOVED).
+    const REMOVED: &'static [&'static str] = &[];
+
     /// What an attempt returns.
     type Output: JobOutput;
 
@@ -400,14 +404,16 @@ impl<E: Entity> JobHandler<E> {
     /// Returns the entry for the job `M`.
     pub const fn of<M: JobMethod<E>>() -> Self {
         let begin: Begin<E> = |arguments, job| {
-            let arguments: M = take_on(job.node(), arguments)?;
+            let codec = const { &Codec::of::<M>().with_removed(M::REMOVED) };
+            let arguments: M = take_arguments(job.node(), arguments, codec, None, Source::Store)?;
             Ok(Box::pin(async move {
                 let erase = |outcome| Box::new(outcome) as AnyOutcome;
                 let outcome = arguments.run(job).await.into_outcome();
                 outcome.map(erase).map_err(|error| error.map_final(erase))
             }))
         };
-        Self { name: M::NAME, redacted: M::REDACTED, begin, arguments: Codec::of::<M>() }
+        let arguments = Codec::of::<M>().with_removed(M::REMOVED);
+        Self { name: M::NAME, redacted: M::REDACTED, begin, arguments }
     }
 }
 

@@ -14,6 +14,9 @@ pub trait ReplyMethod<E: Entity>: Data {
     /// Like [`Method::REDACTED`]. `#reply` stands for the reply or the outcome.
     const REDACTED: &'static [&'static str] = &[];
 
+    /// Like [`Method::REMOVED`]. The paths also apply to the reply or the outcome.
+    const REMOVED: &'static [&'static str] = &[];
+
     /// The reply or the outcome.
     type Value: Data;
 
@@ -36,6 +39,7 @@ impl<E: Entity> Handler<E> {
 impl<E: Entity, M: ReplyMethod<E>> Method<E> for Replied<M, M::Value> {
     const NAME: &'static str = M::NAME;
     const REDACTED: &'static [&'static str] = M::REDACTED;
+    const REMOVED: &'static [&'static str] = M::REMOVED;
     type Reply = Result<(), String>;
 
     async fn run(self, entity: &mut E, cx: &mut E::Context) -> Later<Self::Reply> {

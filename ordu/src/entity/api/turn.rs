@@ -475,6 +475,10 @@ impl<E: Entity> StateOwner<E> for Turn<E> {
         self.overwritten.get_or_insert(loss);
     }
 
+    fn hides(&self, field: &str) -> bool {
+        TurnRows::current().is_some_and(|rows| rows.hides(field))
+    }
+
     fn describe(&self) -> String {
         format!("entity {} of kind {:?}", self.key(), E::KIND)
     }

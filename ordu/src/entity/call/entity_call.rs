@@ -162,8 +162,9 @@ impl<E, R> EntityCall<E, R> {
         self
     }
 
-    /// Returns whether every node that runs this kind of entity has this method. During a deploy
-    /// that adds the method, make or send the call only if this is `true`.
+    /// Returns whether every node that runs this kind of entity has this method, and each parameter
+    /// for which this call has a [value](macro@crate::child#change-the-parameters). During a deploy
+    /// that adds the method or a parameter, make or send the call only if this is `true`.
     ///
     /// It reads this node's list of members, and ignores those that are down. If no member runs the
     /// kind, the answer is `false`. A rollback can make it `false` again at any time.
@@ -183,7 +184,7 @@ impl<E, R> EntityCall<E, R> {
     /// ```
     pub fn is_deployed(&self) -> bool {
         let UntypedEntityCall { node, kind, message, .. } = &self.call.untyped;
-        deployment::is_deployed(node, &ShardKind::of(kind).to_string(), message.method())
+        deployment::is_deployed(node, &ShardKind::of(kind).to_string(), message)
     }
 
     /// Says that the sender of a one-way message or a timer does not care whether the method
@@ -463,7 +464,7 @@ impl UntypedEntityCall {
         });
         if self.node.observer().is_some() {
             let shards = ShardKind::of(self.kind).to_string();
-            deployment::check_call(&self.node, &watch, &shards, self.message.method());
+            deployment::check_call(&self.node, &watch, &shards, &self.message);
         }
         watch
     }

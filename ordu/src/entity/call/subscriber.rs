@@ -213,7 +213,10 @@ impl<T: Data> Stream for LogSubscriber<T> {
         let entry = next.and_then(|(node, position, bytes)| match decode_followed(node, &bytes) {
             Ok(entry) => Ok((position, entry)),
             Err(error) => {
-                let reason = node.record_undecodable(format!("the entry {position}: {error}"));
+                let reason = format!("the entry {position}: {error}");
+                // A subscriber doesn't know whether the log is redacted, so health gets no value.
+                let error = error.redacted(|_| true);
+                node.record_undecodable(format!("the entry {position}: {error}"));
                 Err(SubscribeError::Undecodable { reason })
             }
         });
@@ -243,7 +246,7 @@ impl State {
         let Self::Ready(reader) = self else { return };
         let LogSource { node, kind, name: (key, _) } = &reader.source;
         let limiter = node.reporter().log_limiter();
-        counted!(limiter, warn, "cannot read a log; `wait_for` keeps trying", %kind, %key, %error);
+        counted!(limiter, warn, "cannot read a log; `wait_for` keeps trying", kind, %key, error = error.to_string());
     }
 
     fn poll_entry(&mut self, context: &mut Context<'_>) -> Poll<Option<Entry<'_>>> {

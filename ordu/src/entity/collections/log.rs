@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use crate::encoding::Data;
 use crate::entity::collections::id::CollectionId;
 use crate::entity::collections::limit::Limit;
+use crate::entity::collections::place::Place;
 use crate::entity::collections::position::{Position, PositionError};
 use crate::entity::collections::table::{EntryTable, rows_of};
 use crate::entity::collections::turn_rows::{ReplyKind, TurnRows, fail, or_discard};
@@ -296,7 +297,7 @@ impl<T: Data> Log<T> {
                 if !limit.admits(POSITION_BYTES + bytes.len(), entries.is_empty()) {
                     return Ok(entries);
                 }
-                let place = || format!("the entry at {position} of {}", value::path_of(header.id));
+                let place = || Place::new(format_args!("the entry at {position}"), header.id);
                 entries.push((position, value::decode(&bytes, &place)?));
             }
             rest = page.rest;
@@ -304,7 +305,7 @@ impl<T: Data> Log<T> {
         if (entries.len() as u64) < last - after {
             let missing = header.at(number_at(entries.len()));
             let cause = format!("the store lacks the entry at {missing}");
-            return Err(value::undecodable(&value::path_of(header.id), &cause));
+            return Err(Place::new("the entries", header.id).undecodable(&cause));
         }
         Ok(entries)
     }

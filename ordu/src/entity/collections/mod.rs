@@ -29,6 +29,7 @@ mod limit;
 pub(crate) mod listing;
 mod log;
 mod map;
+pub(crate) mod place;
 mod position;
 pub(crate) mod stored;
 mod table;

@@ -20,6 +20,7 @@ use ordu_shards::{Collection, EntityGeneration, Feed, RollbackCause, RowChanges,
 
 use crate::entity::collections::id::{CollectionId, ids_in};
 use crate::entity::collections::listing::Listing;
+use crate::entity::redaction::fields::FieldMarks;
 use crate::node::Node;
 use crate::telemetry::observer::TurnSeed;
 use crate::util::locks::lock;
@@ -35,6 +36,9 @@ thread_local! {
 /// Has the rows of an entity, as its earlier turns have left them.
 pub(crate) trait RowSource: Send + Sync {
     fn node(&self) -> &Node;
+
+    /// Returns the redacted fields of the kind; `None` if errors may quote them, as in a test.
+    fn field_marks(&self) -> Option<&FieldMarks>;
 
     /// Never completes if the turn has ended.
     fn read(self: Arc<Self>, rows: Selection) -> BoxFuture<Rows>;
@@ -164,6 +168,11 @@ impl TurnRows {
         let result = code();
         lock(&self.progress).purpose = outer;
         result
+    }
+
+    /// Returns whether an error must not quote the content of the top-level `field`.
+    pub(crate) fn hides(&self, field: &str) -> bool {
+        self.source.field_marks().is_some_and(|marks| marks.hides(field))
     }
 
     /// Returns whether an encoded state had a collection with changes.

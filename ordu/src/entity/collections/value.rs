@@ -1,28 +1,21 @@
 //! The encoding of the values in collections.
 
-use std::fmt::Display;
-
 use ordu_core::Blob;
 use ordu_shards::{RollbackCause, STORED_BYTES_MAX};
 
 use crate::encoding::codec::Codec;
-use crate::encoding::loss::Loss;
 use crate::encoding::parts::digest;
 use crate::encoding::preserved::Preserved;
 use crate::encoding::scope::Form;
 use crate::encoding::{self, Data, EncodingError};
-use crate::entity::collections::id::CollectionId;
 use crate::entity::collections::listing::EntryCodec;
-use crate::entity::collections::stored::collections_in;
+use crate::entity::collections::place::Place;
 use crate::entity::collections::turn_rows::{Purpose, TurnRows};
 use crate::node::Node;
 use crate::node::decoder::{decode_on, on_node};
-use crate::process::state::fields_of;
 
 /// Names an entry for an error message. It is called only on an error.
-pub(super) type EntryLabel<'a> = &'a dyn Fn() -> String;
-
-pub(crate) const ANY_ENTRY: &str = "an entry of a map or a log";
+pub(super) type EntryLabel<'a> = &'a dyn Fn() -> Place;
 
 /// Fails unless a later turn reads the same value back.
 pub(super) fn encode<T: Data>(value: &T) -> Result<Blob, RollbackCause> {
@@ -34,7 +27,7 @@ pub(super) fn encode<T: Data>(value: &T) -> Result<Blob, RollbackCause> {
 }
 
 pub(super) fn decode<T: Data>(bytes: &[u8], place: EntryLabel<'_>) -> Result<T, RollbackCause> {
-    as_entry(|| encoding::decode(bytes)).map_err(|error| undecodable(&place(), &error))
+    as_entry(|| encoding::decode(bytes)).map_err(|error| place().undecodable(&error))
 }
 
 /// Returns the bytes for an entry that changes from `old` to `new`. They keep the fields that this
@@ -46,9 +39,9 @@ pub(super) fn replace(
     place: EntryLabel<'_>,
 ) -> Result<Option<Blob>, RollbackCause> {
     let preserved = as_entry(|| Preserved::find(old, &|form| codec.recode(form, old), codec));
-    let mut preserved = preserved.map_err(|error| undecodable(&place(), &error))?;
+    let mut preserved = preserved.map_err(|error| place().undecodable(&error))?;
     let Some(new) = new else {
-        return preserved.misread().map_or(Ok(None), |loss| Err(misread(&place(), loss)));
+        return preserved.misread().map_or(Ok(None), |loss| Err(place().misread(loss)));
     };
     if preserved.is_empty() {
         return Ok(Some(new));
@@ -56,7 +49,7 @@ pub(super) fn replace(
     let written = as_entry(|| preserved.write(&|form| codec.recode(form, &new), codec));
     let written = written.map_err(unencodable)?;
     if let Some(loss) = &written.overwritten {
-        return Err(misread(&place(), loss));
+        return Err(place().misread(loss));
     }
     written.read_back.map_err(unencodable)?;
     check_size(written.bytes).map(Some)
@@ -70,9 +63,9 @@ pub(super) fn codec<T: Data>() -> EntryCodec {
 /// Returns a value as this release writes it, with the fields that it does not know.
 pub(crate) fn rewrite(codec: Codec, stored: &Blob) -> Result<Blob, RollbackCause> {
     let new = as_entry(|| codec.recode(Form::Compatible, stored))
-        .map_err(|error| undecodable(ANY_ENTRY, &error))?;
+        .map_err(|error| Place::any_entry().undecodable(&error))?;
     as_entry(|| codec.check_written(&new)).map_err(unencodable)?;
-    let new = replace(codec, stored, Some(check_size(new)?), &|| ANY_ENTRY.into())?;
+    let new = replace(codec, stored, Some(check_size(new)?), &Place::any_entry)?;
     // A hash map has another order each time.
     Ok(new.filter(|new| digest(new) != digest(stored)).unwrap_or_else(|| stored.clone()))
 }
@@ -80,31 +73,6 @@ pub(crate) fn rewrite(codec: Codec, stored: &Blob) -> Result<Blob, RollbackCause
 /// Decodes a value for the subscriber of a log.
 pub(crate) fn decode_followed<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, EncodingError> {
     decode_on(node, bytes)
-}
-
-/// Returns the place of a collection in the stored state, such as `/items`.
-pub(super) fn path_of(id: CollectionId) -> String {
-    let state = TurnRows::current().and_then(|rows| fields_of(rows.stored_state()?));
-    let all = collections_in(&state.unwrap_or_default());
-    let own = all.iter().find(|collection| id != CollectionId::NONE && collection.id() == id.get());
-    own.map_or_else(|| "a new collection".into(), |own| format!("`{}`", own.path()))
-}
-
-/// Also shows the cause in the health of the node.
-pub(crate) fn undecodable(place: &str, cause: &dyn Display) -> RollbackCause {
-    let reason = format!("{place}: {cause}");
-    if let Some(rows) = TurnRows::current() {
-        rows.node().record_undecodable(reason.clone());
-    }
-    RollbackCause::Undecodable { reason }
-}
-
-fn misread(place: &str, loss: &Loss) -> RollbackCause {
-    let reason = format!("this release {loss} in {place}");
-    if let Some(rows) = TurnRows::current() {
-        rows.node().record_misread(&format!("an entity has rolled back a turn: {reason}"));
-    }
-    RollbackCause::Misread { field: loss.field.clone(), reason }
 }
 
 fn unencodable(error: EncodingError) -> RollbackCause {

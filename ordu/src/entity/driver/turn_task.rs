@@ -25,6 +25,7 @@ use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::{
     LaterReply, NodeShell, TurnRun, encode_reply, panicked, seed_of,
 };
+use crate::entity::redaction::fields::FieldMarks;
 use crate::instance::current::{Aside, Caller, Waiting, run_as};
 use crate::instance::gate::{Barrier, Gate};
 use crate::node::Node;
@@ -86,7 +87,14 @@ impl TurnTask {
         let rows = TurnRows::new(Arc::clone(&self.signals) as _, generation, seed, state);
         let span =
             (spans::are_enabled() && has_span(&self.turn.work, kind)).then(|| span_of(&self.turn));
-        let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate, Arc::clone(&rows));
+        let mut run = TurnRun::new(
+            &mut self.turn,
+            local,
+            kind.methods(),
+            kind.read_checks(),
+            gate,
+            Arc::clone(&rows),
+        );
         let outcome = if is_late {
             TurnOutcome::TooLate
         } else {
@@ -262,6 +270,10 @@ impl TurnSignals {
 impl RowSource for TurnSignals {
     fn node(&self) -> &Node {
         self.shard.local.node()
+    }
+
+    fn field_marks(&self) -> Option<&FieldMarks> {
+        Some(self.shard.kind.field_marks())
     }
 
     fn read(self: Arc<Self>, rows: Selection) -> BoxFuture<Rows> {

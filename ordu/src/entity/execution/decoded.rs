@@ -10,6 +10,7 @@ use crate::entity::collections::listing::{EntryCodec, Listing};
 use crate::entity::collections::stored::StoredCollection;
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
 use crate::entity::execution::kind::EntityKind;
+use crate::entity::redaction::fields::FieldMarks;
 use crate::entity::store::Selection;
 use crate::node::Node;
 use crate::node::decoder::on_node;
@@ -32,7 +33,7 @@ impl Decoded {
         packed: Option<&Blob>,
     ) -> Result<Self, String> {
         let turn = TurnRows::new(
-            Arc::new(NoRows(node.clone())),
+            Arc::new(NoRows { node: node.clone(), field_marks: kind.field_marks().clone() }),
             generation,
             TurnSeed::default(),
             packed.cloned(),
@@ -70,11 +71,18 @@ impl Decoded {
 }
 
 /// A decoder cannot await, so it reads no rows.
-struct NoRows(Node);
+struct NoRows {
+    node: Node,
+    field_marks: FieldMarks,
+}
 
 impl RowSource for NoRows {
     fn node(&self) -> &Node {
-        &self.0
+        &self.node
+    }
+
+    fn field_marks(&self) -> Option<&FieldMarks> {
+        Some(&self.field_marks)
     }
 
     fn read(self: Arc<Self>, _: Selection) -> BoxFuture<Rows> {

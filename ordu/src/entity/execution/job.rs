@@ -14,6 +14,7 @@ use crate::entity::api::Entity;
 use crate::entity::api::job::{AnyOutcome, Job, JobScope};
 use crate::entity::call::job_error::JobResult;
 use crate::entity::call::steps::Steps;
+use crate::entity::redaction::arguments::ArgumentMarks;
 use crate::entity::redaction::marker::without_secrets;
 use crate::instance::current::{Aside, Caller, run_as};
 use crate::node::Node;
@@ -69,17 +70,16 @@ fn attempt<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
             return JobReport::Refused(format!("this release has no job {name:?}"));
         };
         let job = Job::<E>::new(scope);
-        let checked =
-            on_node(job.node(), || handler.arguments.check_read(&message.bytes()[offset..]));
-        let attempt =
-            match checked.and_then(|()| (handler.begin)(message.into_arguments(offset), &job)) {
-                Ok(attempt) => attempt,
-                Err(error) => {
-                    let what = format!("the arguments for the job {:?}: {error}", handler.name);
-                    let what = job.node().record_undecodable(what);
-                    return JobReport::Refused(format!("cannot decode {what}"));
-                }
-            };
+        let attempt = match (handler.begin)(message.into_arguments(offset), &job) {
+            Ok(attempt) => attempt,
+            Err(error) => {
+                let known = handler.arguments.field_names();
+                let error = ArgumentMarks { marked: handler.redacted, known }.redact(error);
+                let what = format!("the arguments for the job {:?}: {error}", handler.name);
+                let what = job.node().record_undecodable(what);
+                return JobReport::Refused(format!("cannot decode {what}"));
+            }
+        };
         let mut driver = steps.driver();
         let result = {
             let mut attempt = attempt;

@@ -7,7 +7,7 @@ use ordu_core::Blob;
 use ordu_core::internal::hash64_seeded;
 use ordu_shards::{Action, KindConfig, Repeat, RollbackCause, Timer};
 
-use crate::encoding::arguments::fingerprint_of_arguments;
+use crate::encoding::arguments::{self, Source, fingerprint_of_arguments};
 use crate::encoding::codec::Codec;
 use crate::encoding::message::Message;
 use crate::encoding::parts::{Parts, join_list, name_of, split};
@@ -18,6 +18,7 @@ use crate::entity::collections::Cursor;
 use crate::entity::collections::listing::Listing;
 use crate::entity::collections::turn_rows::{Purpose, TurnRows};
 use crate::entity::execution::job::{self, JobFn};
+use crate::entity::execution::read_checks::ReadChecks;
 use crate::entity::execution::turn::{self, TurnFn};
 use crate::entity::redaction::arguments::ArgumentMarks;
 use crate::entity::redaction::fields::FieldMarks;
@@ -76,7 +77,7 @@ impl PublicMethod {
         self.is_log
     }
 
-    /// A call ignores an unknown argument, for the sake of other releases. This check does not.
+    /// Unlike a call, this check also refuses an unknown argument that is blank.
     pub(crate) fn check_arguments(&self, node: &Node, arguments: &[u8]) -> Result<(), String> {
         let Parts::Map(given) = split(arguments) else {
             return Err("give each argument under the name of its parameter".into());
@@ -93,8 +94,7 @@ impl PublicMethod {
             with_cursor = join_list(&[arguments, &cursor]);
             arguments = &with_cursor;
         }
-        catch(|| on_node(node, || self.arguments.check_decodes(arguments)))?
-            .map_err(|error| error.to_string())
+        check_arguments(node, &self.arguments, arguments, Source::Caller)
     }
 }
 
@@ -109,6 +109,7 @@ pub(crate) struct EntityKind {
     /// The marks of each method and each job, by whether it is a job and by its name.
     argument_marks: Vec<((bool, &'static str), ArgumentMarks)>,
     meter: Arc<KindMeter>,
+    read_checks: ReadChecks,
     /// The methods and the environment.
     methods: Arc<Kind>,
     config: EntityConfig,
@@ -144,6 +145,7 @@ impl EntityKind {
             field_marks,
             argument_marks: of_methods.chain(of_jobs).collect(),
             meter: Arc::default(),
+            read_checks: ReadChecks::new(E::METHODS.len()),
             methods: kind_of::<E>(env).with_turn_timeout(config.turn_timeout),
             config,
             run: turn::run::<E>,
@@ -191,17 +193,18 @@ impl EntityKind {
     ) -> Result<(), String> {
         let job = self.job_decoders.iter().find(|(own, _)| *own == name);
         let (_, codec) = job.ok_or_else(|| format!("this release has no job {name:?}"))?;
-        catch(|| on_node(node, || codec.check_read(arguments)))?.map_err(|error| error.to_string())
+        check_arguments(node, codec, arguments, Source::Store)
     }
 
     /// Fails unless this release can run the method in `message`.
     pub(crate) fn check_message(&self, node: &Node, message: &Blob) -> Result<(), String> {
         let method = self.methods.accept(&Message::Encoded(message.clone().into()));
         let (index, offset) = method.map_err(|failure| format!("the kind {failure}"))?;
-        let decoded = catch(|| {
-            on_node(node, || self.argument_decoders[index].check_read(&message[offset..]))
-        })?;
-        decoded.map_err(|error| error.to_string())
+        check_arguments(node, &self.argument_decoders[index], &message[offset..], Source::Store)
+    }
+
+    pub(crate) fn read_checks(&self) -> &ReadChecks {
+        &self.read_checks
     }
 
     pub(crate) fn meter(&self) -> &Arc<KindMeter> {
@@ -292,4 +295,10 @@ impl EntityKind {
         config.redacts = !E::REDACTED.is_empty();
         config
     }
+}
+
+/// The error can quote a redacted argument, so it is only for whoever has supplied the arguments.
+fn check_arguments(node: &Node, codec: &Codec, bytes: &[u8], source: Source) -> Result<(), String> {
+    catch(|| on_node(node, || arguments::check(codec, bytes, source)))?
+        .map_err(|error| error.to_string())
 }

@@ -14,6 +14,7 @@ use ordu_shards::{
     Repeat, Reply, RollbackCause, RowChanges, Shell, StateChange, Step, Timer, TurnOutcome, Work,
 };
 
+use crate::encoding::arguments::Source;
 use crate::encoding::field_names::Names;
 use crate::encoding::message::{AnyData, Message};
 use crate::encoding::preserved::Origin;
@@ -26,6 +27,7 @@ use crate::entity::api::{Entity, commit};
 use crate::entity::collections::LogHeader;
 use crate::entity::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
 use crate::entity::execution::edit::{self, Rewritten};
+use crate::entity::execution::read_checks::ReadChecks;
 use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
 use crate::entity::history::entry::Event;
 use crate::entity::history::notes;
@@ -37,6 +39,7 @@ use crate::instance::gate::{Effect, Gate};
 use crate::instance::kind::Kind;
 use crate::node::decoder::on_node;
 use crate::node::local::LocalProcess;
+use crate::process::method::Handler;
 use crate::process::state::{StateOwner, fields_of};
 use crate::telemetry::observer::{self, Activity, Fact, TurnSeed, Watch};
 use crate::util::panics::{Contained, catch, discard};
@@ -88,6 +91,7 @@ pub(crate) struct TurnRun<'a> {
     turn: &'a mut machine::Turn<NodeShell>,
     shard: &'a LocalProcess,
     kind: &'a Arc<Kind>,
+    read_checks: &'a ReadChecks,
     gate: Arc<Gate>,
     rows: Arc<TurnRows>,
     recording: Option<Box<Recording>>,
@@ -192,12 +196,6 @@ impl<E: Entity> Awake<E> {
         };
         let handler = &E::METHODS[method];
         let has_caller = matches!(run.turn.work, Work::Call { .. });
-        // A stored call can wait for a release that reads all its arguments.
-        let checked = if has_caller {
-            Ok(())
-        } else {
-            on_node(run.shard.node(), || handler.arguments.check_read(&message.bytes()[offset..]))
-        };
         if !handler.only_reads
             && let Some(recorder) = self.begin_recording(run, handler.name)?
         {
@@ -207,26 +205,21 @@ impl<E: Entity> Awake<E> {
                 ArgumentMarks { marked: handler.redacted, known },
             );
         }
-        // This costs two encodings of the state, which is too much for each read in production.
-        let before = (cfg!(debug_assertions) && handler.only_reads).then(|| self.snapshot(run));
+        let is_checked = handler.only_reads && run.read_checks.is_due(method, run.turn.seed);
+        let before = is_checked.then(|| self.snapshot(run));
         let arguments = message.into_arguments(offset);
-        let reply = match checked
-            .and_then(|()| (handler.begin)(arguments, &mut self.value, &mut self.cx))
-        {
+        let source = if has_caller { Source::Caller } else { Source::Store };
+        let reply = match (handler.begin)(arguments, source, &mut self.value, &mut self.cx) {
             Ok(method) => Ok(run_as(caller, run.watch.around(method).as_mut()).await),
             Err(error) => Err(error),
         };
         if let Some(before) = before.flatten() {
-            self.check_unchanged(run, handler.name, &before)?;
+            self.check_unchanged(run, method, &before)?;
         }
         let wants_reply = matches!(&run.turn.work, Work::Message(sent) if sent.wants_reply);
         let mut error = None;
         let reply = match reply.map(|reply| reply.into_inner()) {
-            Err(error) => {
-                let what = format!("the arguments for the method {:?}", handler.name);
-                let reason = self.cx.report_undecodable(&what, &error);
-                return Ok(TurnOutcome::Refused(CallFailure::Malformed { reason }));
-            }
+            Err(error) => return Ok(self.refuse_arguments(handler, error)),
             Ok(reply) if !has_caller => {
                 let reply = match reply {
                     Either::Left(reply) => reply,
@@ -265,6 +258,18 @@ impl<E: Entity> Awake<E> {
         }
     }
 
+    fn refuse_arguments(
+        &self,
+        handler: &Handler<E>,
+        error: EncodingError,
+    ) -> TurnOutcome<NodeShell> {
+        let known = handler.arguments.field_names();
+        let error = ArgumentMarks { marked: handler.redacted, known }.redact(error);
+        let what = format!("the arguments for the method {:?}", handler.name);
+        let reason = self.cx.report_undecodable(&what, &error);
+        TurnOutcome::Refused(CallFailure::Malformed { reason })
+    }
+
     fn snapshot(&self, run: &TurnRun<'_>) -> Option<Vec<u8>> {
         run.rows.with(Purpose::State, || self.encode()).ok()
     }
@@ -274,7 +279,7 @@ impl<E: Entity> Awake<E> {
     fn check_unchanged(
         &self,
         run: &TurnRun<'_>,
-        method: &str,
+        method: usize,
         before: &[u8],
     ) -> Result<(), RollbackCause> {
         let after = self.snapshot(run);
@@ -282,6 +287,8 @@ impl<E: Entity> Awake<E> {
         if after.as_deref() == Some(before) || after != self.snapshot(run) {
             return Ok(());
         }
+        run.read_checks.check_always(method);
+        let method = E::METHODS[method].name;
         let reason = format!(
             "the method `{method}` takes `&self`, but has changed the stored state, and that would \
              be lost; take `&mut self`, or put `#[serde(skip)]` on a field that is only a cache"
@@ -429,7 +436,8 @@ impl<E: Entity> Awake<E> {
     fn call_at_once(&mut self, run: &TurnRun<'_>, message: Message) -> Option<Box<dyn AnyData>> {
         let (method, offset) = run.kind.accept(&message).ok()?;
         let arguments = message.into_arguments(offset);
-        let method = (E::METHODS[method].begin)(arguments, &mut self.value, &mut self.cx).ok()?;
+        let begin = E::METHODS[method].begin;
+        let method = begin(arguments, Source::Caller, &mut self.value, &mut self.cx).ok()?;
         let Either::Left(reply) = method.now_or_never()?.into_inner() else { return None };
         Some(reply)
     }
@@ -444,6 +452,7 @@ impl<'a> TurnRun<'a> {
         turn: &'a mut machine::Turn<NodeShell>,
         shard: &'a LocalProcess,
         kind: &'a Arc<Kind>,
+        read_checks: &'a ReadChecks,
         gate: Arc<Gate>,
         rows: Arc<TurnRows>,
     ) -> Self {
@@ -454,6 +463,7 @@ impl<'a> TurnRun<'a> {
             turn,
             shard,
             kind,
+            read_checks,
             gate,
             rows,
             recording: None,

@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::encoding::message::Message;
 use crate::encoding::{census, decode_own, encode_onto};
 use crate::entity::collections::listing::Listing;
+use crate::entity::collections::place::Place;
 use crate::entity::collections::turn_rows::TurnRows;
-use crate::entity::collections::value::{ANY_ENTRY, rewrite, undecodable};
+use crate::entity::collections::value::rewrite;
 
 /// Not a valid Rust identifier, so it cannot collide with a user's method.
 const METHOD: &str = "$versions";
@@ -71,7 +72,7 @@ impl VersionScan {
             let value =
                 if self.rewrites { rewrite(codec.values, &stored)? } else { stored.clone() };
             counts.add_values(&|| {
-                (codec.read)(&value).map_err(|error| undecodable(ANY_ENTRY, &error))
+                (codec.read)(&value).map_err(|error| Place::any_entry().undecodable(&error))
             })?;
             if value != stored {
                 written_bytes += row.len() + value.len();

@@ -4,6 +4,7 @@ use ordu_core::internal::{Map, decode_first_text, hash64};
 use ordu_core::{Blob, Name, WallTime};
 use ordu_shards::{CallCommand, EntityGeneration, Principal, RowChanges, TurnCause};
 
+use crate::encoding::arguments::IGNORABLE;
 use crate::encoding::encode;
 use crate::encoding::parts::{Parts, describe, name_of, split};
 use crate::entity::collections::stored::{StoredCollection, collections_in};
@@ -160,6 +161,7 @@ fn arguments(
         })),
         Parts::List(_) | Parts::Scalar => vec![(String::new(), given, marks.hides(None))],
     };
+    named.retain(|(name, ..)| name != IGNORABLE);
     named.extend(reply.map(|value| (last.to_owned(), value, marks.hides_reply())));
     let record = |(name, value, is_redacted): (String, &[u8], bool)| {
         budget.admits_item().then(|| {

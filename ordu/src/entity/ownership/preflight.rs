@@ -12,7 +12,7 @@ use ordu_core::wire::PackedState;
 use ordu_shards::EntityRecord;
 
 use crate::entity::collections::listing::Listing;
-use crate::entity::collections::value::{ANY_ENTRY, undecodable};
+use crate::entity::collections::place::Place;
 use crate::entity::execution::decoded::Decoded;
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::store::{Key, Read, Selection, Shard, Store, StoreError};
@@ -53,7 +53,7 @@ pub(crate) async fn run(node: &Node, store: &dyn Store, kinds: &[Arc<EntityKind>
             let problems = join_all(kinds.iter().map(|kind| judge(node, store, kind))).await;
             for (kind, problem) in kinds.iter().zip(problems) {
                 if let Some(problem) = problem.as_ref().filter(|_| is_first_round) {
-                    tracing::error!(%problem, "this node cannot become ready");
+                    tracing::error!(problem = problem.to_string(), "this node cannot become ready");
                 }
                 unreadable.set(kind.name(), problem);
             }
@@ -124,8 +124,9 @@ async fn decode_sample(
     let pages = if entries.is_empty() { Vec::new() } else { store.read(&entries).await? };
     for ((key, decoded, codec), page) in decoders.into_iter().zip(pages) {
         if let Some(bytes) = page.into_bytes()
-            && let Err(reason) =
-                decoded.run(|| (codec.read)(&bytes).map_err(|error| undecodable(ANY_ENTRY, &error)))
+            && let Err(reason) = decoded.run(|| {
+                (codec.read)(&bytes).map_err(|error| Place::any_entry().undecodable(&error))
+            })
         {
             failures.insert(key, reason);
         }

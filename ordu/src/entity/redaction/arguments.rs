@@ -1,5 +1,7 @@
 //! The marks of the parameters of a method or a job.
 
+use crate::encoding::EncodingError;
+use crate::encoding::arguments::IGNORABLE;
 use crate::encoding::field_names::Names;
 use crate::encoding::parts::{Parts, join_list, join_map, name_of, split};
 use crate::entity::redaction::marker::{PLACEHOLDER, without_secrets};
@@ -26,9 +28,18 @@ impl ArgumentMarks {
     /// shape.
     pub(crate) fn hides(&self, name: Option<&str>) -> bool {
         let Some(name) = name else { return !self.marked.is_empty() };
-        self.marked.contains(&name)
-            || self.marked.contains(&ALL)
-            || self.known.is_some_and(|known| !known.contains(&name))
+        let is_unknown = self.known.is_some_and(|known| !known.contains(&name));
+        name != IGNORABLE
+            && (self.marked.contains(&name) || self.marked.contains(&ALL) || is_unknown)
+    }
+
+    /// Takes the marked arguments out of the text of `error`.
+    pub(crate) fn redact(&self, error: EncodingError) -> EncodingError {
+        // An error doesn't tell a field of the reply from a parameter.
+        error.redacted(|name| {
+            !self.marked.is_empty()
+                && (name.is_empty() || self.hides(Some(name)) || self.hides_reply())
+        })
     }
 
     pub(crate) fn hides_reply(&self) -> bool {

@@ -4,6 +4,7 @@ use crate::encoding::field_names::Names;
 use crate::encoding::parts::{Parts, join_map, name_of, split};
 use crate::entity::redaction::marker::PLACEHOLDER;
 
+#[derive(Clone)]
 pub(crate) struct FieldMarks {
     marked: Names,
     /// The names under which this release stores its fields. An alias is not among them.
@@ -37,13 +38,28 @@ impl FieldMarks {
         self.marked
     }
 
+    /// Returns whether an error must not quote the content of the field `name`. In a kind with
+    /// marks, an unknown name can be an alias of a marked field.
+    pub(crate) fn hides(&self, name: &str) -> bool {
+        !self.marked.is_empty() && !self.is_open(name)
+    }
+
+    fn is_open(&self, name: &str) -> bool {
+        !self.marked.contains(&name) && self.stored.iter().any(|own| own == name)
+    }
+
     /// Returns `state` with placeholders for the fields that are marked or unknown.
     pub(crate) fn apply(&self, state: &[u8]) -> Vec<u8> {
         let Parts::Map(fields) = split(state) else { return PLACEHOLDER.into() };
-        let is_open =
-            |name: &str| !self.marked.contains(&name) && self.stored.iter().any(|own| own == name);
         let field = |(key, value)| {
-            (key, if name_of(key).is_some_and(is_open) { value } else { PLACEHOLDER })
+            (
+                key,
+                if name_of(key).is_some_and(|name| self.is_open(name)) {
+                    value
+                } else {
+                    PLACEHOLDER
+                },
+            )
         };
         join_map(&Vec::from_iter(fields.into_iter().map(field)))
     }

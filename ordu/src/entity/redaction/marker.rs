@@ -4,8 +4,10 @@ use std::borrow::Cow;
 use std::fmt;
 
 use memchr::memmem;
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::encoding::error::REDACTED_REASON;
 use crate::encoding::parts::{Parts, join_list, join_map, split};
 
 /// What precedes the value in the encoding of a [`Redacted`]: a map with one key.
@@ -58,7 +60,10 @@ impl<T: Serialize> Serialize for Redacted<T> {
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Redacted<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Marked::deserialize(deserializer).map(|marked| Self(marked.value))
+        // The decoder of the value can quote it.
+        let marked =
+            Marked::deserialize(deserializer).map_err(|_| D::Error::custom(REDACTED_REASON))?;
+        Ok(Self(marked.value))
     }
 }
 

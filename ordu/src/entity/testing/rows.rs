@@ -13,6 +13,7 @@ use crate::builder::sandbox;
 use crate::builder::sandbox_rows::SandboxRows;
 use crate::entity::api::Entity;
 use crate::entity::collections::turn_rows::{Purpose, RowSource, TurnRows};
+use crate::entity::redaction::fields::FieldMarks;
 use crate::entity::store::{Key, MemoryStore, Store};
 use crate::node::Node;
 use crate::process::Actor;
@@ -74,6 +75,10 @@ struct Source {
 impl RowSource for Source {
     fn node(&self) -> &Node {
         &self.node
+    }
+
+    fn field_marks(&self) -> Option<&FieldMarks> {
+        None
     }
 
     fn read(self: Arc<Self>, selection: Selection) -> BoxFuture<Rows> {

@@ -21,6 +21,7 @@ use crate::entity::collections::key::ordered::OrderedKey;
 use crate::entity::collections::key::{self, EncodedKey, KeyCodec, Shape};
 use crate::entity::collections::listing::EntryCodec;
 pub use crate::entity::collections::map::range::Range;
+use crate::entity::collections::place::Place;
 use crate::entity::collections::table::{EntryTable, end_of_keys};
 use crate::entity::collections::turn_rows::{fail, or_discard};
 use crate::entity::collections::value;
@@ -362,16 +363,12 @@ impl<K: OrderedKey + Data, V: Data> Map<K, V> {
         value::decode(bytes, &|| self.describe(key))
     }
 
-    fn describe(&self, key: &[u8]) -> String {
-        format!(
-            "the entry {} of {}",
-            key::describe(&self.keys, key),
-            value::path_of(self.table.id())
-        )
+    fn describe(&self, key: &[u8]) -> Place {
+        Place::new(format_args!("the entry {}", key::describe(&self.keys, key)), self.table.id())
     }
 
     fn misfit(&self, reason: &str) -> RollbackCause {
-        value::undecodable(&format!("the keys of {}", value::path_of(self.table.id())), &reason)
+        Place::new("the keys", self.table.id()).undecodable(&reason)
     }
 
     fn collision(&self, key: &[u8]) -> RollbackCause {
