@@ -21,7 +21,8 @@ pub struct Config {
     /// an optional port. Required if `listen` is an unspecified address such as `0.0.0.0`.
     pub advertise: Option<String>,
     /// The secret that authenticates and encrypts sessions. Required unless the transport has
-    /// `credentials`, or listens on loopback.
+    /// `credentials`, or listens on loopback. There, the default is the secret in the file
+    /// `.ordu-secret-UID` of the user's home folder, which the first transport creates.
     pub secret: Option<Secret>,
     /// Two secrets or a certificate. If this field is set, the transport ignores `secret`.
     pub credentials: Option<Credentials>,

@@ -5,7 +5,8 @@
 //! [`Secret`](ordu_core::Secret), sessions use the Noise protocol
 //! (`Noise_NNpsk0_25519_AESGCM_BLAKE2s`), and peers without the secret are rejected. With the
 //! feature `tls` of `ordu-core`, [`Credentials`](ordu_core::Credentials) can be certificates for
-//! TLS 1.3. Without either, sessions use plain text, which is allowed only on loopback.
+//! TLS 1.3. Without either, a transport must listen on loopback, and takes a secret that only the
+//! user who runs it can read; see [`Config::secret`].
 //! [`Tcp::set_credentials`] rotates secrets and certificates, and ends no session.
 //!
 //! This crate has the sockets and the tasks. The protocol is a state machine in `ordu-core`, so the
@@ -37,6 +38,7 @@ mod tcp;
 mod testing;
 #[cfg(test)]
 mod tests;
+mod user_secret;
 mod writer_queue;
 
 pub use crate::config::{BindError, Config, Limits};

@@ -13,7 +13,6 @@ use ordu_core::wire::{Greeting, Plane, plane_of};
 use ordu_core::{Address, Blob, Credentials, CredentialsError, NodeId};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
-use crate::accept;
 use crate::config::{BindError, Config};
 use crate::dial::Dial;
 use crate::net::{Net, within};
@@ -21,6 +20,7 @@ use crate::session::Session;
 use crate::shared::{Delivery, EVENTS_MAX, Messages, Shared};
 use crate::signal::Signal;
 use crate::writer_queue::PushError;
+use crate::{accept, user_secret};
 
 /// How long [`Transport::close`] waits until queued frames are sent.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,7 +58,10 @@ impl<N: Net> Tcp<N> {
         let mut incarnation = [0; 8];
         net.fill_random(&mut incarnation);
         let greeting = Greeting::new(config.cluster, config.node);
-        let keyring = match config.credentials.or(config.secret.map(Credentials::from)) {
+        // The machines of a simulation have no files, and no other users.
+        let default = || (!net.is_simulated()).then(user_secret::load);
+        let secret = || config.secret.or_else(default).map(Credentials::from);
+        let keyring = match config.credentials.or_else(secret) {
             Some(credentials) => Keyring::new(&credentials, &greeting)
                 .map_err(|source| BindError::Credentials { source })?,
             None => Keyring::Plain,

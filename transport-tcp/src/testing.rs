@@ -74,6 +74,10 @@ impl Runtime for VirtualNet {
     fn fill_random(&self, bytes: &mut [u8]) {
         getrandom::fill(bytes).unwrap();
     }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
 }
 
 impl Net for VirtualNet {

@@ -38,7 +38,8 @@ pub trait Runtime: Send + Sync + 'static {
     fn fill_random(&self, bytes: &mut [u8]);
 
     /// Returns whether this runtime belongs to a test. Default: `false`. With `true`, the node
-    /// encodes the arguments and replies of local calls too.
+    /// encodes the arguments and replies of local calls too, and a TCP transport without
+    /// credentials authenticates nobody.
     fn is_simulated(&self) -> bool {
         false
     }

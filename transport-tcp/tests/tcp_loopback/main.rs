@@ -7,6 +7,8 @@ mod connection_faults;
 mod limits;
 mod proxy;
 mod rejections;
+#[cfg(unix)]
+mod users;
 
 use std::sync::Arc;
 use std::time::Duration;

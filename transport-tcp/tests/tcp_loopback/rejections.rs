@@ -17,8 +17,9 @@ async fn both_sides_report_that_their_secrets_differ() {
     let own = config("a").secret;
     for (dialer, acceptor, expected) in [
         (own.clone(), other, ["secret", "secret"]),
-        (None, own.clone(), ["this node has no secret", "the peer has no secret"]),
-        (own, None, ["the peer has no secret", "this node has no secret"]),
+        // A transport without a secret has that of its user.
+        (None, own.clone(), ["another secret", "another secret"]),
+        (own, None, ["another secret", "another secret"]),
     ] {
         let a = start(Config { secret: dialer, ..config("a") }).await;
         let b = start(Config { secret: acceptor, ..config("b") }).await;

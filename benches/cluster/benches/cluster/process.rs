@@ -14,7 +14,6 @@ use crate::protocol::{
 
 /// What protects the sessions of a cluster.
 pub(crate) enum Channel {
-    Plain,
     Noise(Vec<u8>),
     Tls(Box<Authority>),
 }
@@ -78,7 +77,6 @@ impl Cluster {
         let node = id(index);
         let seeds = self.nodes.iter().map(|of| of.address.clone()).collect();
         let (secret, pem) = match &self.channel {
-            Channel::Plain => (None, None),
             Channel::Noise(secret) => (Some(secret.clone()), None),
             Channel::Tls(authority) => {
                 let [chain, key] = authority.issue(node.as_str());

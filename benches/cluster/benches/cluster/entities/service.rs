@@ -149,7 +149,7 @@ impl Service {
     /// not encrypted, because those of etcd and PostgreSQL are not either.
     pub(crate) fn ordu_with(backend: &Backend, options: Options) -> Self {
         let options = Options { store: Some(backend.location()), rebalances: true, ..options };
-        let mut service = Self::Ordu(Cluster::empty(Channel::Plain, options));
+        let mut service = Self::Ordu(Cluster::empty(Channel::noise(), options));
         service.restart();
         service.settle();
         service

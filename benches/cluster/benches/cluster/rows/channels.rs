@@ -1,4 +1,4 @@
-//! Measures Noise, TLS and plain text side by side, and the rotation of credentials under load.
+//! Measures Noise and TLS side by side, and the rotation of credentials under load.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ pub(super) fn side_by_side(report: ReportRow<'_>) {
     const COUNT: usize = 4_000;
     const BYTES: usize = 32 << 10;
 
-    let channels = [Channel::noise(), Channel::Tls(Authority::new("bench").into()), Channel::Plain];
+    let channels = [Channel::noise(), Channel::Tls(Authority::new("bench").into())];
     let clusters = channels.map(|channel| Cluster::start_with(2, channel, Options::default()));
     let mut measure = |work, unit, of: &dyn Fn(&Cluster) -> f64| {
-        for (channel, cluster) in ["Noise", "TLS", "plain text"].into_iter().zip(&clusters) {
+        for (channel, cluster) in ["Noise", "TLS"].into_iter().zip(&clusters) {
             report(row(&format!("{work}, {channel}"), of(cluster), unit));
         }
     };
