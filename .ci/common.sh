@@ -10,6 +10,7 @@ export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_BENCH_DEBUG=false
 export CARGO_PROFILE_RELEASE_DEBUG=false
 # One unit for each crate takes less processor time than sixteen, but keeps only a few cores busy.
 [[ $(nproc) -gt 4 ]] || export CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+# Huge pages or jemalloc for the compiler, and -Zub-checks=no, save no time.
 export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

@@ -2,6 +2,8 @@
 //!
 //! The tests that use `transports::on_all_transports` also run once on real sockets, which shows
 //! that the simulation agrees with them.
+//!
+//! A plain `cargo test` leaves this package out, and runs the short ones in `tests/partitions`.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
@@ -9,7 +11,6 @@
 
 mod children;
 mod conflicts;
-mod counter;
 mod deploys;
 mod kept_seeds;
 mod kit;
@@ -23,6 +24,5 @@ mod runtime;
 mod simulator;
 mod soak;
 mod stress;
-mod transports;
 
-use ordu_tests::harness::simulated as harness;
+use ordu_tests::harness::{counter, simulated as harness, transports};

@@ -16,11 +16,12 @@ const SHORT: Limits = Limits { processor_seconds: 15.0, wall_seconds: 90.0 };
 const LONG: Limits = Limits { processor_seconds: 120.0, wall_seconds: 400.0 };
 
 /// The programs that kill the most bugs for their time, in the order in which they run.
-const FIRST: [(&str, Limits); 8] = [
+const FIRST: [(&str, Limits); 9] = [
     ("ordu_core", SHORT),
     ("ordu_shards", SHORT),
     ("core_machines", SHORT),
     ("scenarios", LONG),
+    ("partitions", LONG),
     ("in_memory", LONG),
     ("entities_in_memory", LONG),
     ("simulated", LONG),

@@ -43,7 +43,7 @@
 //! command runs two hundred seeds of five minutes with Ordu's own test processes:
 //!
 //! ```text
-//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-tests --test simulated stress::
+//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-simulated-tests stress::
 //! ```
 //!
 //! With `model::` in place of `stress::`, the same model checks whole nodes and drivers.

@@ -1,4 +1,3 @@
 //! Partitions, and the conflicts and merges that follow them.
 
 mod rules;
-mod splits;

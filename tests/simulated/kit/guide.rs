@@ -1,6 +1,6 @@
 //! The simulations that the README and the guide show, and their pictures.
 //!
-//! `ORDU_BLESS=1 cargo test -p ordu-tests --test simulated pictures` draws the pictures again.
+//! `ORDU_BLESS=1 cargo test -p ordu-simulated-tests --test simulated pictures` draws the pictures again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -95,7 +95,7 @@ impl Statements {
 fn publish(name: &str, picture: &str) {
     assert!(picture.contains(">merge<") && picture.contains(">runs twice<"), "{picture}");
     if std::env::var_os("ORDU_BLESS").is_some() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/src/images");
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/src/images");
         std::fs::write(format!("{folder}/{name}.svg"), picture).unwrap();
     }
 }

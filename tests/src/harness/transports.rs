@@ -6,14 +6,14 @@ use std::time::Duration;
 use ordu::{Context, Node, NodeBuilder, NodeId, ProcessId};
 use ordu_sim::Cluster;
 
-use crate::harness::{nodes, script_on_transports};
+use crate::harness::simulated::{nodes, script_on_transports};
 
 /// The limit of every wait. It includes the reconnect delay after a partition on simulated
 /// machines.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Adds up the numbers that it receives.
-pub(crate) struct Clerk(u64);
+pub struct Clerk(u64);
 
 #[ordu::child(kind = "clerk", stateless)]
 impl Clerk {
@@ -21,30 +21,30 @@ impl Clerk {
         Self(first)
     }
 
-    pub(crate) fn add(&mut self, more: u64) -> u64 {
+    pub fn add(&mut self, more: u64) -> u64 {
         self.0 += more;
         self.0
     }
 
-    pub(crate) fn digits(&self) -> String {
+    pub fn digits(&self) -> String {
         self.0.to_string()
     }
 
-    pub(crate) fn finish(&self, cx: &mut Context<Self>) -> u64 {
+    pub fn finish(&self, cx: &mut Context<Self>) -> u64 {
         cx.stop();
         self.0
     }
 }
 
 /// Lets a behaviour wait, on real sockets or on simulated machines.
-pub(crate) enum Harness {
+pub enum Harness {
     Sockets(Vec<Node>),
     Machines(Cluster),
 }
 
 /// Runs `behaviour` on the connected nodes `n1`, `n2` and so on: on real sockets, and on simulated
 /// machines over TCP and in memory.
-pub(crate) fn on_all_transports<const N: usize, F: Future<Output = ()>>(
+pub fn on_all_transports<const N: usize, F: Future<Output = ()>>(
     behaviour: impl Fn(Harness, [Node; N]) -> F + Copy + Send + Sync + 'static,
 ) {
     on_machines(move |cluster, nodes| behaviour(Harness::Machines(cluster), nodes));
@@ -68,7 +68,7 @@ pub(crate) fn on_all_transports<const N: usize, F: Future<Output = ()>>(
 }
 
 /// Runs `behaviour` on simulated machines only, where links can be cut.
-pub(crate) fn on_machines<const N: usize, F: Future<Output = ()>>(
+pub fn on_machines<const N: usize, F: Future<Output = ()>>(
     behaviour: impl Fn(Cluster, [Node; N]) -> F + Copy + Send + Sync + 'static,
 ) {
     let simulation =
@@ -86,7 +86,7 @@ fn describe(builder: NodeBuilder, name: &str) -> NodeBuilder {
 }
 
 impl Harness {
-    pub(crate) async fn wait_converged(&self) {
+    pub async fn wait_converged(&self) {
         match self {
             Self::Sockets(nodes) => {
                 for node in nodes {
@@ -97,7 +97,7 @@ impl Harness {
         }
     }
 
-    pub(crate) async fn until(&self, what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    pub async fn until(&self, what: &str, mut is_so: impl AsyncFnMut() -> bool) {
         if let Self::Machines(cluster) = self {
             return cluster.until(what, is_so).await;
         }
@@ -108,7 +108,7 @@ impl Harness {
         }
     }
 
-    pub(crate) async fn pass(&self, duration: Duration) {
+    pub async fn pass(&self, duration: Duration) {
         match self {
             Self::Sockets(_) => tokio::time::sleep(duration).await,
             Self::Machines(cluster) => cluster.sleep(duration).await,
@@ -117,20 +117,20 @@ impl Harness {
 }
 
 #[ordu::child]
-pub(crate) async fn waiter(cx: Context) {
+pub async fn waiter(cx: Context) {
     cx.stopped().await;
 }
 
 /// Spawns a process on `node` that does nothing until it is told to stop.
-pub(crate) async fn spawn_idle(node: &Node) -> ProcessId {
+pub async fn spawn_idle(node: &Node) -> ProcessId {
     node.spawn::<waiter>((), ()).await.unwrap().process_id().unwrap()
 }
 
 /// Returns the members in the view of `node`, in order.
-pub(crate) fn members(node: &Node) -> Vec<String> {
+pub fn members(node: &Node) -> Vec<String> {
     node.members().into_iter().map(|member| member.node.to_string()).collect()
 }
 
-pub(crate) fn id(node: &str) -> NodeId {
+pub fn id(node: &str) -> NodeId {
     NodeId::new(node).unwrap()
 }

@@ -7,10 +7,10 @@ use ordu::{CallError, ChildId, Context, ProcessId};
 use ordu_sim::{Cluster, Host, Simulation};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::nodes;
+use crate::harness::simulated::nodes;
 
 /// The number of children, which is large enough for each of three nodes to run some.
-pub(crate) const CHILD_COUNT: usize = 24;
+pub const CHILD_COUNT: usize = 24;
 
 thread_local! {
     /// The counters in memory, including those of frozen machines. Each simulation has its own
@@ -20,7 +20,7 @@ thread_local! {
 
 /// Adds the numbers that it receives. After a conflict the winner adds the total of the loser.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Counter {
+pub struct Counter {
     #[serde(skip)]
     process: Option<ProcessId>,
     total: u64,
@@ -35,7 +35,7 @@ impl Counter {
         self.process = Some(cx.process_id().clone());
     }
 
-    pub(crate) fn add(&mut self, more: u64) -> u64 {
+    pub fn add(&mut self, more: u64) -> u64 {
         self.total += more;
         self.total
     }
@@ -55,19 +55,19 @@ impl Drop for Counter {
 }
 
 /// Returns the machines that really run `child`, regardless of what the nodes report.
-pub(crate) fn running(child: ChildId) -> Vec<Host> {
+pub fn running(child: ChildId) -> Vec<Host> {
     RUNNING.with_borrow(|running| {
         let of_child = running.iter().filter(|&(_, &of)| of == child);
         of_child.map(|(process, _)| Host::of(process.node()).expect("it is a host")).collect()
     })
 }
 
-pub(crate) fn three_nodes() -> Simulation {
+pub fn three_nodes() -> Simulation {
     nodes(3, |node| node.child::<Counter>(()))
 }
 
 /// Starts the children `counter/0` and so on from `host`, and waits until the cluster converges.
-pub(crate) async fn start_children(cluster: &Cluster, host: Host) -> Vec<ChildId> {
+pub async fn start_children(cluster: &Cluster, host: Host) -> Vec<ChildId> {
     let supervisor = cluster.node(host).supervisor();
     let mut children = Vec::new();
     for number in 0..CHILD_COUNT {
@@ -82,12 +82,12 @@ pub(crate) async fn start_children(cluster: &Cluster, host: Host) -> Vec<ChildId
     children
 }
 
-pub(crate) fn counter_name(number: usize) -> String {
+pub fn counter_name(number: usize) -> String {
     format!("counter/{number}")
 }
 
 /// Calls the counter `number` from `host`, and returns its new total.
-pub(crate) async fn add(
+pub async fn add(
     cluster: &Cluster,
     host: Host,
     number: usize,
@@ -97,7 +97,7 @@ pub(crate) async fn add(
     supervisor.get::<Counter>(counter_name(number)).add(more).await
 }
 
-pub(crate) async fn wait_until_all_answer(cluster: &Cluster, host: Host) {
+pub async fn wait_until_all_answer(cluster: &Cluster, host: Host) {
     for number in 0..CHILD_COUNT {
         let what = format!("{} to answer {host}", counter_name(number));
         let answers = async || add(cluster, host, number, 0).await.is_ok();
@@ -107,7 +107,7 @@ pub(crate) async fn wait_until_all_answer(cluster: &Cluster, host: Host) {
 
 /// Asserts that each child runs exactly once, on a machine that is up. Also asserts that all nodes
 /// show the same children and names, and that calls from each node return the expected `total`.
-pub(crate) async fn assert_each_runs_once(
+pub async fn assert_each_runs_once(
     cluster: &Cluster,
     children: &[ChildId],
     total: impl Fn(ChildId) -> u64,
