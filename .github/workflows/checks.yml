@@ -1,11 +1,18 @@
 name: Checks
 
 on:
+  # A push to any other branch would run the checks of its pull request a second time.
   push:
+    branches: [main]
   pull_request:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+
+# A new commit of a pull request cancels the run of the previous one.
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event.pull_request.number || github.run_id }}
+  cancel-in-progress: true
 
 permissions:
   contents: read
@@ -21,10 +28,13 @@ jobs:
       image: rust:1-trixie
       options: --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
+      - name: Let git read the checkout, which belongs to another user
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install
+      - uses: Swatinem/rust-cache@v2
       # Without micromamba, the part `book` would compile mdBook and lychee.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -42,8 +52,9 @@ jobs:
       CARGO_INCREMENTAL: "0"
       CARGO_PROFILE_DEV_DEBUG: "false"
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup toolchain install
+      - uses: Swatinem/rust-cache@v2
       - run: cargo run --locked -p tour
       # madsim does not compile for Windows.
       - run: cargo test --locked --no-fail-fast --workspace --exclude ordu-sim --exclude recipes --exclude entity-recipes
@@ -58,21 +69,25 @@ jobs:
       # The tests create network namespaces.
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # The test of an upgrade builds an earlier commit.
           fetch-depth: 0
       - name: Let git read the checkout, which belongs to another user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install
+      - uses: Swatinem/rust-cache@v2
+        with:
+          # Its many builds would push those of the other jobs out of the repository's cache.
+          cache-targets: false
       - name: Install what entities/examples/deploy/check does not install itself
         run: apt-get update && apt-get install --yes --no-install-recommends python3-venv systemd
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: .ci/long --full
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with:
           name: failures

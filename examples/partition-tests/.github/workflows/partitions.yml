@@ -1,10 +1,17 @@
 name: Partitions
 
 on:
+  # A push to any other branch would run the checks of its pull request a second time.
   push:
+    branches: [main]
   pull_request:
   schedule:
     - cron: "17 3 * * *"
+
+# A new commit of a pull request cancels the run of the previous one.
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event.pull_request.number || github.run_id }}
+  cancel-in-progress: true
 
 permissions:
   contents: read
@@ -18,7 +25,7 @@ jobs:
       ORDU_SEED_BASE: ${{ github.event_name == 'schedule' && github.run_id || 0 }}
       ORDU_SEED_FACTOR: ${{ github.event_name == 'schedule' && 50 || 1 }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - uses: Swatinem/rust-cache@v2
       - uses: taiki-e/install-action@v2
         with:
@@ -40,7 +47,7 @@ jobs:
             echo '```'
           } >>"$GITHUB_STEP_SUMMARY"
 
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: ${{ !cancelled() }}
         with:
           name: junit
