@@ -14,9 +14,12 @@
 //! | `SHOP_REPLICAS` | The nodes that form the store, separated by commas. Default: this one. |
 //! | `SHOP_CONSOLE` | The address of the console. Default: `127.0.0.1:8080`. |
 //! | `SHOP_TOKEN` | The token of the console. Required beyond loopback. |
+//!
+//! An address without a host, such as `:4000`, stands for all interfaces: those of IPv6 if
+//! `SHOP_ADVERTISE` is such an address, and otherwise those of IPv4.
 
 use std::error::Error;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fs, io, iter};
@@ -139,6 +142,11 @@ fn variable(name: &str) -> Option<String> {
 }
 
 fn address(name: &str, default: &str) -> Result<SocketAddr> {
-    let text = variable(name).unwrap_or_else(|| default.to_owned());
+    let mut text = variable(name).unwrap_or_else(|| default.to_owned());
+    if text.starts_with(':') {
+        let is_ipv6 = variable("SHOP_ADVERTISE")
+            .is_some_and(|host| host.starts_with('[') || host.parse::<Ipv6Addr>().is_ok());
+        text.insert_str(0, if is_ipv6 { "[::]" } else { "0.0.0.0" });
+    }
     text.parse().map_err(|_| format!("{name} is {text:?}; use an address such as {default}").into())
 }

@@ -20,6 +20,22 @@ fn pods_start_together_and_are_published_before_they_are_ready() {
 }
 
 #[test]
+fn updates_respect_the_disruption_budget() {
+    let manifest = settings(MANIFEST);
+    assert_eq!(word_after(&manifest, "updateStrategy: { type: "), "OnDelete");
+    assert_eq!(word_after(&manifest, "maxUnavailable: "), "1");
+}
+
+/// The address of a pod can be IPv4 or IPv6, and peers and probes connect to that address.
+#[test]
+fn pods_listen_in_the_family_of_their_address() {
+    let manifest = settings(MANIFEST);
+    for variable in ["SHOP_LISTEN", "SHOP_CONSOLE"] {
+        assert!(manifest.contains(&format!("{variable}, value: \":")), "{variable} has a host");
+    }
+}
+
+#[test]
 fn probes_use_routes_of_the_console() {
     let console: String = sources("console/src", &["rs"]).into_values().collect();
     for (file, probe, path) in [

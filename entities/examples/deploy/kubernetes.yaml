@@ -18,9 +18,11 @@ metadata:
 spec:
   serviceName: shop
   replicas: 3
-  # No pod is ready before the store has a majority, so they start together. Updates
-  # still replace one pod at a time.
+  # No pod is ready before the store has a majority, so they start together.
   podManagementPolicy: Parallel
+  # A rolling update ignores the disruption budget, and can stop a second pod while one is down.
+  # The script `roll-out` replaces the pods within the budget.
+  updateStrategy: { type: OnDelete }
   selector:
     matchLabels: { app: shop }
   template:
@@ -54,10 +56,11 @@ spec:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: SHOP_DNS, value: "shop.$(NAMESPACE).svc.cluster.local." }
-            - { name: SHOP_LISTEN, value: "0.0.0.0:4000" }
+            # Without a host, the program listens on IPv4 or IPv6, whichever the pod's address is.
+            - { name: SHOP_LISTEN, value: ":4000" }
             - { name: SHOP_REPLICAS, value: "shop-0,shop-1,shop-2" }
             - { name: SHOP_DATA, value: /data }
-            - { name: SHOP_CONSOLE, value: "0.0.0.0:8080" }
+            - { name: SHOP_CONSOLE, value: ":8080" }
             - name: SHOP_SECRET
               valueFrom: { secretKeyRef: { name: shop, key: secret } }
             - name: SHOP_TOKEN
@@ -93,7 +96,7 @@ spec:
         resources:
           requests: { storage: 1Gi }
 ---
-# Maintenance of the machines must leave a majority of the replicas running.
+# Updates and the maintenance of machines must leave a majority of the replicas running.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
