@@ -28,8 +28,10 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Decodes a value from `bytes`.
 ///
-/// Memory use is a small multiple of the length of `bytes`, plus at most 1 MiB for each string or
-/// list. This bound also holds if a length prefix in `bytes` is invalid.
+/// Memory use is a small multiple of the length of `bytes`, plus what invalid length prefixes claim.
+/// bincode allocates a string or a byte string at its claimed length before it reads it, so a few
+/// bytes can allocate up to `FRAME_BYTES_MAX`, which is 3 MiB. serde reserves at most 1 MiB for
+/// each list that has begun. The decoder frees all of that when it fails.
 ///
 /// The size limit of a frame, `FRAME_BYTES_MAX`, applies both to `bytes` and to the decoded value.
 /// A small integer takes more bytes in memory than in a frame. A frame with very many small
