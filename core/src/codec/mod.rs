@@ -28,7 +28,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Decodes a value from `bytes`.
 ///
-/// Memory use is a small multiple of the length of `bytes`, plus what invalid length prefixes claim.
+/// Memory use is a small multiple of the length of `bytes`, plus what an invalid length claims.
 /// bincode allocates a string or a byte string at its claimed length before it reads it, so a few
 /// bytes can allocate up to `FRAME_BYTES_MAX`, which is 3 MiB. serde reserves at most 1 MiB for
 /// each list that has begun. The decoder frees all of that when it fails.
