@@ -58,7 +58,8 @@ pub use crate::test_server::TestServer;
 pub struct Postgres {
     /// An error if the settings are invalid. Every operation then returns that error.
     pool: Result<Pool, StoreError>,
-    /// If no schema is configured, the first operation asks the server for it.
+    /// If no schema is configured, the one in which the store was found or created. All connections
+    /// use it from then on, whatever their `search_path` is.
     schema: OnceLock<Schema>,
     /// The id of the store that `prepare` found. The URL could later point to a different store.
     id: OnceLock<i64>,
@@ -107,7 +108,10 @@ impl Postgres {
     /// Keeps the tables in this schema, which the first node creates if it is missing. The name is
     /// case-sensitive, and has 1 to 63 bytes without `$`.
     ///
-    /// Default: the first schema in `search_path` that exists, and that the user may use.
+    /// By default, the store is in the first schema of `search_path` that exists, and that the user
+    /// may use. If that schema has no store but a later one has, no second store is created. The
+    /// later store is used if the user owns it, and the first schema has the user's name. Otherwise
+    /// every operation fails with [`StoreErrorKind::Mismatch`], and names both schemas.
     #[must_use]
     pub fn schema(self, name: impl AsRef<str>) -> Self {
         match Schema::new(name.as_ref()) {
@@ -168,13 +172,21 @@ impl Postgres {
         if let Some(schema) = self.schema.get() {
             return Ok(schema);
         }
-        let current = Box::pin(Schema::current(self.pool()?)).await?;
-        Ok(self.schema.get_or_init(|| current))
+        let found = Box::pin(Schema::find(self.pool()?)).await?;
+        Ok(self.schema.get_or_init(|| found))
+    }
+
+    /// Like [`find_schema`](Self::find_schema), but does not remember the result. While no store
+    /// exists, another node can still create it in another schema.
+    async fn propose_schema(&self) -> Result<Schema, StoreError> {
+        match self.schema.get() {
+            Some(schema) => Ok(schema.clone()),
+            None => Box::pin(Schema::find(self.pool()?)).await,
+        }
     }
 
     /// Returns whether the tables exist. Fails if the URL asks for another layout.
-    async fn check_existing_tables(&self) -> Result<bool, StoreError> {
-        let schema = self.find_schema().await?;
+    async fn check_existing_tables(&self, schema: &Schema) -> Result<bool, StoreError> {
         let version = async |client: &Client, _: &mut _| schema.version(client).await;
         if self.pool()?.run(version).await? == 0 {
             return Ok(false);
@@ -202,7 +214,7 @@ impl Postgres {
 #[async_trait]
 impl Store for Postgres {
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
-        let schema = self.find_schema().await?;
+        let schema = self.propose_schema().await?;
         let steps = match self.layout {
             Layout::OneServer => schema::STEPS,
             Layout::Citus => partitions::steps(self.pool()?).await?,
@@ -211,9 +223,10 @@ impl Store for Postgres {
         };
         // Migrations must not touch tables of the other layout. Another node can create such tables
         // at the same time, so the layout is checked again afterwards.
-        self.check_existing_tables().await?;
+        self.check_existing_tables(&schema).await?;
         let version = self.pool()?.run(async |client, _| schema.migrate(client, steps).await);
         let version = version.await?;
+        let schema = self.schema.get_or_init(|| schema);
         schema.check_layout(self.pool()?, self.layout != Layout::OneServer).await?;
         let known = steps.len();
         if version != known {
@@ -300,8 +313,12 @@ impl Store for Postgres {
         after: Option<&RowId>,
         limit: usize,
     ) -> Result<Vec<(RowId, Row)>, StoreError> {
-        if self.id.get().is_none() && !self.check_existing_tables().await? {
-            return Ok(Vec::new());
+        if self.id.get().is_none() {
+            let schema = self.propose_schema().await?;
+            if !self.check_existing_tables(&schema).await? {
+                return Ok(Vec::new());
+            }
+            self.schema.get_or_init(|| schema);
         }
         match self.find_partitions().await? {
             Some(partitions) => partitions.export(after, limit).await,

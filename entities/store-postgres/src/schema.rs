@@ -7,7 +7,7 @@ use std::fmt;
 
 use ordu::store::{StoreError, StoreErrorKind};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Error, SimpleQueryMessage};
+use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::pool::Pool;
 
@@ -26,6 +26,24 @@ const PLACEHOLDER: &str = "@schema@";
 /// The server would cut a longer name short, and two stores could then share a schema.
 const NAME_BYTES_MAX: usize = 63;
 
+/// Returns the schema in which `search_path` creates tables, the first schema of that path with a
+/// store, and whether the user has created that store and has got its own schema since.
+///
+/// A later store that the user may not read belongs to somebody else, so it does not count.
+const FIND_STORE: &str = "
+    SELECT current_schema(), nspname, owner = current_user AND current_schema() = current_user
+    FROM (SELECT) AS one_row LEFT JOIN (
+        SELECT nspname, pg_get_userbyid(relowner) AS owner
+        FROM unnest(current_schemas(false)) WITH ORDINALITY AS path(nspname, place)
+        JOIN pg_catalog.pg_namespace AS namespace USING (nspname)
+        JOIN pg_catalog.pg_class AS class ON relnamespace = namespace.oid
+        WHERE relname = 'ordu_manifest' AND (place = 1 OR has_table_privilege(class.oid, 'SELECT'))
+        ORDER BY place LIMIT 1
+    ) AS store ON true";
+
+/// A migration must see the rows that older nodes commit while it waits for its locks.
+const READ_COMMITTED: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED";
+
 /// The schema that has the tables and the routines. It displays as a quoted identifier.
 #[derive(Clone)]
 pub(crate) struct Schema(String);
@@ -42,12 +60,27 @@ impl Schema {
         Ok(Self(format!("\"{}\"", name.replace('"', "\"\""))))
     }
 
-    /// Returns the first schema in `search_path` that exists, and that the user may use.
-    pub(crate) async fn current(pool: &Pool) -> Result<Self, StoreError> {
-        let name =
-            pool.run(async |client, _| select(client, "SELECT current_schema()").await).await?;
+    /// Returns the schema in `search_path` that has the store, or else the one to create it in.
+    ///
+    /// A store behind an empty schema is either this cluster's, hidden by a new schema, or another
+    /// cluster's. A wrong guess would serve an empty store, or the other cluster's data. So this
+    /// fails, unless the user owns the store, and the empty schema is the one that PostgreSQL puts
+    /// first by itself: the one with the user's name.
+    pub(crate) async fn find(pool: &Pool) -> Result<Self, StoreError> {
+        let row = pool.run(async |client, _| select_row(client, FIND_STORE).await).await?;
+        let column = |index: usize| row.as_ref()?.get(index);
         let advice = "its search_path has no usable schema; create one, or set `Postgres::schema`";
-        Self::new(&name.ok_or_else(|| StoreError::new(advice))?)
+        let first = column(0).ok_or_else(|| StoreError::new(advice))?;
+        let Some(found) = column(1) else { return Self::new(first) };
+        if found == first || column(2) == Some("t") {
+            return Self::new(found);
+        }
+        let reason = format!(
+            "its search_path begins with the schema {first:?}, which has no store, but {found:?} \
+             has one; set `Postgres::schema` or search_path to only {found:?} to use that store, \
+             or to only {first:?} to create another"
+        );
+        Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason))
     }
 
     /// Returns the number of migrations that have been applied.
@@ -111,9 +144,10 @@ impl Schema {
     /// `IF NOT EXISTS` requires a privilege.
     async fn execute(&self, client: &Client, script: &str) -> Result<(), Error> {
         let script = script.replace(PLACEHOLDER, &self.0);
-        match client.batch_execute(&script).await {
+        match client.batch_execute(&format!("{READ_COMMITTED}; {script}")).await {
             Err(error) if error.code() == Some(&SqlState::INVALID_SCHEMA_NAME) => {
-                client.batch_execute(&format!("CREATE SCHEMA {self}; {script}")).await
+                let script = format!("{READ_COMMITTED}; CREATE SCHEMA {self}; {script}");
+                client.batch_execute(&script).await
             }
             result => result,
         }
@@ -128,11 +162,16 @@ impl fmt::Display for Schema {
 
 /// Returns the first value that `query` finds.
 pub(crate) async fn select(client: &Client, query: &str) -> Result<Option<String>, Error> {
-    let first_value = |message: &SimpleQueryMessage| {
+    Ok(select_row(client, query).await?.and_then(|row| row.get(0).map(String::from)))
+}
+
+/// Returns the first row that `query` finds.
+async fn select_row(client: &Client, query: &str) -> Result<Option<SimpleQueryRow>, Error> {
+    let as_row = |message| {
         let SimpleQueryMessage::Row(row) = message else { return None };
-        row.get(0).map(String::from)
+        Some(row)
     };
-    Ok(client.simple_query(query).await?.iter().find_map(first_value))
+    Ok(client.simple_query(query).await?.into_iter().find_map(as_row))
 }
 
 #[cfg(all(test, unix))]
