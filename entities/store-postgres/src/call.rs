@@ -9,6 +9,11 @@
 //! unnamed statements, so that any session can run them. Either way, the session caches the query
 //! plans inside the procedure.
 //!
+//! The procedures expect the isolation level `read committed`. A direct connection selects it, but
+//! a pooler's session, or the one in which a Citus worker runs a forwarded call, has the default of
+//! its server. A stricter level rolls a procedure back where this one would continue with a newer
+//! row, so the call is then retried with a newer snapshot.
+//!
 //! A Citus coordinator forwards a call to its worker only if all arguments are constants. So a
 //! forwarded call has literals in place of parameters.
 
@@ -16,6 +21,7 @@ use std::fmt::Write;
 
 use ordu::store::StoreError;
 use postgres_protocol::escape::escape_literal;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{Client, Error, Row};
 
@@ -162,7 +168,13 @@ impl<'a> ProcedureCall<'a> {
     /// parameters, which come last.
     pub(crate) async fn run(self, outputs: usize) -> Result<OutParameters, StoreError> {
         let call = async |client: &Client, session: &mut Session| {
-            self.execute(client, session, outputs).await
+            // A conflict means that another transaction has committed, so the store makes progress.
+            loop {
+                match self.execute(client, session, outputs).await {
+                    Err(error) if error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE) => (),
+                    result => return result,
+                }
+            }
         };
         let row = if self.is_urgent {
             self.pool.run_at_once(call).await

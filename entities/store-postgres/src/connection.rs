@@ -15,6 +15,26 @@ use tokio_postgres::{AsyncMessage, Client, Error, Socket};
 
 use crate::session::Session;
 
+/// Parts of the messages with which PgBouncer refuses a login until somebody changes a setting.
+///
+/// It gives these the same SQLSTATE as its timeouts and limits, which pass. It never translates its
+/// messages. Its older versions also relay the server's refusals under that SQLSTATE.
+const POOLER_REFUSALS: &[&str] = &[
+    "authentication failed",
+    "empty password",
+    "wrong password type",
+    "no such user",
+    "no such database",
+    "login rejected",
+    "no authentication method",
+    "SSL required",
+    "startup parameter",
+    "does not exist",
+    "pg_hba.conf",
+    "permission denied",
+    "not permitted to log in",
+];
+
 /// The error source when a call reaches a server from which its partition has moved.
 #[derive(Debug)]
 pub(crate) struct Moved;
@@ -104,6 +124,13 @@ pub(crate) fn is_from_tls(error: &Error) -> bool {
     cause.is_some_and(|cause| cause.is::<rustls::Error>())
 }
 
+fn is_refusal_of_pooler(error: &DbError) -> bool {
+    // The server's own errors name their routine.
+    *error.code() == SqlState::PROTOCOL_VIOLATION
+        && error.routine().is_none()
+        && POOLER_REFUSALS.iter().any(|refusal| error.message().contains(refusal))
+}
+
 /// Adds advice to an error. Omits the URL, and the server's error details, which can quote row
 /// data. For that reason, only connection errors keep the original error as their source.
 pub(crate) fn explain(error: Error) -> StoreError {
@@ -119,7 +146,14 @@ pub(crate) fn explain(error: Error) -> StoreError {
         let kind = if is_away { StoreErrorKind::Unavailable } else { StoreErrorKind::Other };
         return StoreError::with_kind(kind, reason).with_source(error);
     };
-    let advice = match error.code().code() {
+    if is_refusal_of_pooler(error) {
+        let advice = "check the URL with its user and password, and the settings of the pooler";
+        return StoreError::new(format!("{}; {advice}", error.message()));
+    }
+    // A standby refuses a serializable transaction before a procedure can notice the standby.
+    let is_standby = error.routine() == Some("GetSerializableTransactionSnapshot");
+    let code = if is_standby { "OR001" } else { error.code().code() };
+    let advice = match code {
         // `ordu_begin` raises these two.
         "OR001" => "connect to a primary",
         "OR002" => "bring the first one back",
@@ -141,10 +175,12 @@ pub(crate) fn explain(error: Error) -> StoreError {
         }
         _ => "see the log of PostgreSQL",
     };
-    let kind = match error.code().code().split_at(2) {
+    let kind = match code.split_at(2) {
         ("53", "100") => StoreErrorKind::Full,
         // Broken connections, scarce resources, a server that starts or stops, and locks.
         ("08" | "53" | "57", _) | ("55", "P03") => StoreErrorKind::Unavailable,
+        // A standby or a read-only server, as during a failover.
+        ("OR", "001") | ("25", "006") => StoreErrorKind::Unavailable,
         _ => StoreErrorKind::Other,
     };
     let failure = StoreError::with_kind(kind, format!("{}; {advice}", error.message()));

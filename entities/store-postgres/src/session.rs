@@ -34,8 +34,13 @@ impl Session {
     /// Applies the settings if the connection is direct. Takes one round trip.
     pub(crate) async fn set_up(client: &Client, schema: &str) -> Result<Self, Error> {
         let Some(process) = announced_process(client) else { return Ok(Self::Shared) };
-        let query =
-            format!("SELECT {schema}.ordu_configure(false) WHERE pg_backend_pid() = {process}");
+        // A transaction cannot change its isolation once it runs a routine, so only a session can
+        // choose it.
+        let query = format!(
+            "SELECT {schema}.ordu_configure(false),
+                set_config('default_transaction_isolation', 'read committed', false)
+             WHERE pg_backend_pid() = {process}"
+        );
         let messages = client.simple_query(&query).await?;
         let is_direct =
             messages.iter().any(|message| matches!(message, SimpleQueryMessage::Row(_)));

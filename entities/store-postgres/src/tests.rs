@@ -18,11 +18,29 @@ async fn store_conforms_directly_and_through_pgbouncer() {
 }
 
 #[tokio::test]
+async fn store_conforms_under_each_stricter_default_isolation() {
+    for level in ["repeatable read", "serializable"] {
+        let isolation = format!("default_transaction_isolation = '{level}'");
+        let Some(server) = TestServer::start(&["fsync = off", &isolation]) else { return };
+        for url in [server.url()].into_iter().chain(server.start_pgbouncer()) {
+            conformance::check(&Postgres::new(&url), &Postgres::new(&url)).await.unwrap();
+            conformance::check_expected_rows(&Postgres::new(&url)).await.unwrap();
+            let has_conflicts = server.run("/bin/cat", &["log"]).contains("could not serialize");
+            assert!(url != server.url() || !has_conflicts, "a direct connection needs no retry");
+            server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+        }
+    }
+}
+
+#[tokio::test]
 async fn only_a_direct_connection_leaves_settings_and_statements_in_its_session() {
-    let Some(server) = TestServer::start(&["fsync = off"]) else { return };
-    let query = "SELECT current_setting('enable_sort'), count(*) FROM pg_prepared_statements";
-    let pooled = server.start_pgbouncer().map(|url| (url, ("on", 0)));
-    for (url, expected) in [(server.url(), ("off", 2_i64))].into_iter().chain(pooled) {
+    let settings = ["fsync = off", "default_transaction_isolation = serializable"];
+    let Some(server) = TestServer::start(&settings) else { return };
+    let query = "SELECT current_setting('enable_sort'), current_setting('transaction_isolation'),
+        count(*) FROM pg_prepared_statements";
+    let direct = (server.url(), ("off", "read committed", 2_i64));
+    let pooled = server.start_pgbouncer().map(|url| (url, ("on", "serializable", 0)));
+    for (url, expected) in [direct].into_iter().chain(pooled) {
         let store = Postgres::new(url);
         store.prepare(&Manifest { cluster: "test".into(), shards: 1, id: 7 }).await.unwrap();
         for _ in 0..3 {
@@ -30,7 +48,7 @@ async fn only_a_direct_connection_leaves_settings_and_statements_in_its_session(
         }
         let inspect = async |client: &Client, _: &mut _| client.query_typed_one(query, &[]).await;
         let session = store.pool().unwrap().run(inspect).await.unwrap();
-        assert_eq!((session.get(0), session.get(1)), expected);
+        assert_eq!((session.get(0), session.get(1), session.get(2)), expected);
     }
 }
 

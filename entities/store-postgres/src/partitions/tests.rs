@@ -69,6 +69,29 @@ async fn partitioned_store_conforms() {
     conformance::check_expected_rows(&emulated(&server)).await.unwrap();
 }
 
+/// No worker listens on port 1, so all calls go through the coordinator's pooler, whose sessions
+/// keep the server's default.
+#[tokio::test]
+async fn partitioned_store_conforms_under_each_stricter_default_isolation() {
+    const FORWARDING: &[&str] = &[concat!(
+        include_str!("../sql/tables.sql"),
+        include_str!("../sql/common.sql"),
+        include_str!("../sql/partitions.sql"),
+        include_str!("../sql/outbox.sql"),
+        include_str!("emulation.sql"),
+        "ALTER TABLE @schema@.placement RENAME port TO real_port;",
+        "ALTER TABLE @schema@.placement ADD port integer DEFAULT 1",
+    )];
+    for level in ["repeatable read", "serializable"] {
+        let isolation = format!("default_transaction_isolation = '{level}'");
+        let Some(server) = TestServer::start(&["fsync = off", &isolation]) else { return };
+        let Some(url) = server.start_pgbouncer() else { return };
+        let store = || Postgres { layout: Layout::Emulated(FORWARDING), ..Postgres::new(&url) };
+        conformance::check(&store(), &store()).await.unwrap();
+        conformance::check_expected_rows(&store()).await.unwrap();
+    }
+}
+
 /// The second store fails to log in to half of the workers, so the coordinator forwards those
 /// calls.
 #[tokio::test]

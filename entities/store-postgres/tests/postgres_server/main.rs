@@ -64,6 +64,17 @@ async fn assert_refused(node: NodeBuilder, advice: &str) {
     assert!(text.contains(advice) && !text.contains("hush"), "{text}");
 }
 
+/// Returns a node that has started, is not ready, and reports `cause`.
+async fn assert_waits(url: String, cause: &str) -> Node {
+    let node = node(Postgres::new(url)).start().await.unwrap();
+    eventually(async || {
+        let health = node.health().await;
+        !health.is_ready && format!("{:?}", health.problems).contains(cause)
+    })
+    .await;
+    node
+}
+
 fn shard() -> Shard {
     Shard::new("tally", 0, 1)
 }
@@ -218,7 +229,7 @@ async fn commit_survives_a_crash_and_a_standby_never_answers() {
     server.write("data/standby.signal", "");
     server.resume();
     let store = Postgres::new(server.url());
-    assert_refused(node(Postgres::new(server.url())), "standby; connect to a primary").await;
+    assert_waits(server.url(), "standby; connect to a primary").await.abort().await;
     for error in errors_of_all_operations(&store).await {
         assert!(error.contains("standby; connect to a primary"), "{error}");
     }
@@ -335,14 +346,45 @@ async fn failed_commit_leaves_no_key_and_no_state_in_the_log() {
 async fn node_waits_unready_for_a_server_that_is_away() {
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
     server.stop();
-    let node = node(Postgres::new(server.url())).start().await.unwrap();
-    eventually(async || {
-        let health = node.health().await;
-        let texts = format!("{:?}", health.problems);
-        !health.is_ready && texts.contains("that PostgreSQL runs")
-    })
-    .await;
+    let node = assert_waits(server.url(), "that PostgreSQL runs").await;
     server.resume();
     node.wait_ready().await.unwrap();
     assert_eq!(node.entity::<Tally>("7").add(1).timeout(TIMEOUT).await, Ok(1));
+}
+
+#[tokio::test]
+async fn node_waits_unready_until_a_lone_standby_is_promoted() {
+    let serializable = "default_transaction_isolation = serializable";
+    for (has_store, setting) in [(true, ""), (false, ""), (true, serializable)] {
+        let Some(primary) = TestServer::start(&[NO_FSYNC, setting]) else { return };
+        if has_store {
+            opened(primary.url()).await;
+        }
+        primary.stop();
+        primary.write("data/standby.signal", "");
+        primary.resume();
+        let node = assert_waits(primary.url(), "connect to a primary").await;
+        primary.promote();
+        node.wait_ready().timeout(TIMEOUT).await.unwrap();
+        assert_eq!(node.entity::<Tally>("7").add(1).timeout(TIMEOUT).await, Ok(1));
+    }
+}
+
+#[tokio::test]
+async fn refusal_behind_pgbouncer_fails_the_start_and_an_outage_does_not() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    let Some(url) = server.start_pgbouncer() else { return };
+    for (mistake, cause) in [
+        ("?password=hush", "authentication failed"),
+        ("?user=guest", "authentication failed"),
+        ("?dbname=missing", "does not exist"),
+        ("?options=-cwork_mem%3D1MB", "unsupported startup parameter"),
+    ] {
+        assert_refused(node(Postgres::new(format!("{url}{mistake}"))), cause).await;
+    }
+
+    opened(url.clone()).await;
+    server.stop();
+    let node = node(Postgres::new(url)).start().await.unwrap();
+    assert!(!node.health().await.is_ready);
 }
