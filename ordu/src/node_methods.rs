@@ -393,8 +393,8 @@ impl Node {
     /// once, after each `interval` of at least 100 ms, and when the node has stopped. Needs the
     /// feature `metrics`. Each call starts a task, so call this method once.
     ///
-    /// A histogram arrives as the series that Prometheus expects: the counters `_bucket` and
-    /// `_count`, and the gauge `_sum`.
+    /// A histogram arrives as the series that Prometheus expects: `_bucket`, `_count` and `_sum`.
+    /// They are gauges, because an exporter may append `_total` to the name of a counter.
     ///
     /// The facade cannot remove the series of a former peer or kind. If their names keep changing,
     /// configure the exporter to expire idle series, or its memory grows without a limit.

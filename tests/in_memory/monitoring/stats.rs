@@ -194,9 +194,23 @@ impl Cells {
     }
 }
 
+/// With its recommended naming, the exporter for Prometheus appends a unit that a name lacks.
+fn assert_has_unit(name: &KeyName, unit: Option<Unit>) {
+    let stem = name.as_str().trim_end_matches("_total").trim_end_matches("_sum");
+    let unit = unit.filter(|unit| *unit != Unit::Count);
+    assert!(unit.is_none_or(|unit| stem.ends_with(unit.as_str())), "{name:?} lacks {unit:?}");
+}
+
 impl Recorder for Cells {
-    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
-    fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+    fn describe_counter(&self, name: KeyName, unit: Option<Unit>, _: SharedString) {
+        assert!(name.as_str().ends_with("_total"), "an exporter would rename {name:?}");
+        assert_has_unit(&name, unit);
+    }
+
+    fn describe_gauge(&self, name: KeyName, unit: Option<Unit>, _: SharedString) {
+        assert_has_unit(&name, unit);
+    }
+
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, _: &metrics::Metadata<'_>) -> Counter {
@@ -223,6 +237,8 @@ async fn facade_follows_the_node() {
     pass(3).await;
     assert_eq!(gauge("ordu_children a puppet running"), 1.0);
     assert_eq!(cells.get("ordu_starts_total a first"), 1);
+    let calls = gauge("ordu_call_duration_seconds_count a");
+    assert_eq!(gauge("ordu_call_duration_seconds_bucket a +Inf"), calls);
 
     child.as_handle().terminate().await.unwrap();
     pass(2).await;

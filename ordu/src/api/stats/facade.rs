@@ -41,12 +41,14 @@ fn record(stats: &Stats, earlier: &Recorded) -> Recorded {
     let Recorded { mut gauges, mut counters } = Recorded::default();
     for Metric { help, kind, unit, samples, .. } in stats.metrics() {
         for Sample { name, labels, value } in samples {
-            let is_sum = kind == MetricKind::Histogram && name.ends_with("_sum");
-            let is_gauge = kind == MetricKind::Gauge || is_sum;
+            // An exporter may append `_total` to the name of each counter. Prometheus would then
+            // not recognize the series of a histogram, so those are gauges.
+            let is_gauge = kind != MetricKind::Counter;
+            let has_unit = kind != MetricKind::Histogram || name.ends_with("_sum");
             let unit = match unit {
-                MetricUnit::Bytes => Unit::Bytes,
-                MetricUnit::Seconds if is_gauge => Unit::Seconds,
-                MetricUnit::Seconds | MetricUnit::Count => Unit::Count,
+                MetricUnit::Bytes if has_unit => Unit::Bytes,
+                MetricUnit::Seconds if has_unit && is_gauge => Unit::Seconds,
+                MetricUnit::Bytes | MetricUnit::Seconds | MetricUnit::Count => Unit::Count,
             };
             if is_gauge {
                 describe_gauge!(name.clone(), unit, help);
