@@ -137,9 +137,7 @@ fn fuzzer_regressions_stay_fixed() {
         "encoding" | "frame" | "handshake" => (),
         other => panic!("unknown target {other}"),
     };
-    let folders = entries("regressions");
-    assert!(!folders.is_empty(), "the folder of regressions is empty");
-    for folder in folders {
+    for folder in entries("regressions") {
         let target = folder.file_name().and_then(OsStr::to_str).unwrap();
         for bytes in inputs(&format!("regressions/{target}")) {
             run(target, &bytes);

@@ -94,8 +94,8 @@ fn altered_values_are_decoded_or_rejected() {
 }
 
 #[test]
-fn regression_inputs_pass() {
-    for bytes in ordu_fixtures::fuzz::inputs("regressions/encoding") {
+fn corpus_and_regression_inputs_pass() {
+    for bytes in ordu_fixtures::fuzz::known_inputs("encoding") {
         fuzz::encoding(&bytes);
     }
 }

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use ordu_fixtures::fuzz::{corpus, for_random_bytes, inputs};
+use ordu_fixtures::fuzz::{corpus, for_random_bytes, known_inputs};
 
 use super::*;
 use crate::wire::decode_frame;
@@ -46,11 +46,11 @@ fn both_sides_agree_without_an_attacker() {
 }
 
 #[test]
-fn regression_inputs_pass() {
-    for bytes in inputs("regressions/frame") {
+fn corpus_and_regression_inputs_pass() {
+    for bytes in known_inputs("frame") {
         frame(&bytes, 1);
     }
-    for bytes in inputs("regressions/handshake") {
+    for bytes in known_inputs("handshake") {
         handshake(&bytes);
     }
 }
