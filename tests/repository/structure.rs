@@ -121,6 +121,16 @@ fn only_the_entity_layer_and_its_exports_know_the_feature_entities() {
     }
 }
 
+/// Users copy the examples, and a hidden item can change in any release.
+#[test]
+fn examples_use_no_hidden_module() {
+    for folder in ["examples", "entities/examples"] {
+        for (file, code) in sources(folder, &["rs"]) {
+            assert!(!code.contains("internal::"), "{folder}/{file} uses a hidden module");
+        }
+    }
+}
+
 /// A method, a field or an implementation cannot leave its type, so those are hidden in place.
 #[test]
 fn hidden_items_are_in_the_module_internal() {

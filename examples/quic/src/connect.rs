@@ -7,9 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::internal::{Random, hash64};
 use ordu_core::transport::TransportEvent;
-use ordu_core::{Address, Backoff, NodeId};
+use ordu_core::{Address, NodeId};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -23,8 +22,9 @@ use crate::tls::SERVER_NAME;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of incoming connections that have no session yet.
 const HANDSHAKES_MAX: usize = 64;
-/// The pauses between failed attempts to dial.
-const REDIAL: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
+/// The pause between failed attempts to dial doubles from the first length to the second.
+const REDIAL_MIN: Duration = Duration::from_millis(50);
+const REDIAL_MAX: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn accept(shared: Arc<Shared>) {
@@ -75,8 +75,8 @@ pub(crate) fn start_dial(shared: &Arc<Shared>, address: &Address) {
 }
 
 async fn dial(shared: Arc<Shared>, address: Address, stop: CancellationToken) {
-    let mut random = Random::new(shared.instance ^ hash64(address.as_str().as_bytes()));
-    for failures in 1.. {
+    let mut pause = REDIAL_MIN;
+    loop {
         let result = timeout(HANDSHAKE_TIMEOUT, attempt(&shared, &address)).await;
         let result = result.unwrap_or_else(|elapsed| Err(Failure::Io(elapsed.into())));
         let is_done = {
@@ -97,8 +97,15 @@ async fn dial(shared: Arc<Shared>, address: Address, stop: CancellationToken) {
         if is_done {
             return;
         }
-        sleep(REDIAL.delay(failures, &mut random)).await;
+        sleep(with_jitter(pause)).await;
+        pause = REDIAL_MAX.min(2 * pause);
     }
+}
+
+/// Shortens `pause` by up to a half, so that nodes which have failed together do not dial together.
+fn with_jitter(pause: Duration) -> Duration {
+    let fraction = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
+    pause.mul_f64(1.0 - fraction / 2.0)
 }
 
 fn event(failure: Failure, address: Address) -> Option<TransportEvent> {
