@@ -350,7 +350,8 @@ async fn import_with_keys_creates_only_those_and_names_the_missing_ones() {
         node.entity::<Room>(key).book("x".repeat(600_000)).timeout(TIMEOUT).await.unwrap();
     }
     let backup = file_with(&cli.text("export room").await);
-    let deleted = file_with("1\n2\n3\n");
+    // As an editor on Windows saves it.
+    let deleted = file_with("\u{feff}1\r\n\r\n2\r\n3\r\n");
     cli.text(&format!("delete room --keys {} --yes", deleted.display())).await;
     node.entity::<Room>("4").book("new".into()).timeout(TIMEOUT).await.unwrap();
 

@@ -14,7 +14,7 @@ const BUNDLED: &str = include_str!("names.txt");
 const BUNDLED_USED: usize = if cfg!(debug_assertions) { 500 } else { 5_000 };
 
 /// Returns the names in `file`, one per line, or the bundled ones. Lines end with LF or CRLF.
-/// An error names the first problem, and its line.
+/// Blank lines and a byte order mark are ignored. An error names the first problem, and its line.
 pub(crate) fn read(file: Option<&Path>) -> Result<Vec<String>, String> {
     let Some(file) = file else {
         let mut names = parse(BUNDLED.as_bytes())?;
@@ -27,18 +27,21 @@ pub(crate) fn read(file: Option<&Path>) -> Result<Vec<String>, String> {
 fn parse(bytes: &[u8]) -> Result<Vec<String>, String> {
     let mut names = Vec::new();
     let mut lines = HashMap::new();
-    let bytes = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-    if bytes.is_empty() {
-        return Err("the file is empty; add one name per line".into());
-    }
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     for (line, bytes) in (1..).zip(bytes.split(|&byte| byte == b'\n')) {
         let bytes = bytes.strip_suffix(b"\r").unwrap_or(bytes);
         let name = str::from_utf8(bytes).map_err(|_| format!("line {line} is not UTF-8"))?;
+        if name.trim().is_empty() {
+            continue;
+        }
         Name::new(name).map_err(|error| format!("line {line}: {error}; edit or delete it"))?;
         if let Some(first) = lines.insert(name, line) {
             return Err(format!("the name {name:?} in line {line} is in line {first} already"));
         }
         names.push(name.to_owned());
+    }
+    if names.is_empty() {
+        return Err("the file is empty; add one name per line".into());
     }
     Ok(names)
 }
@@ -65,11 +68,18 @@ mod tests {
     }
 
     #[test]
+    fn byte_order_mark_and_blank_lines_are_ignored() {
+        for text in ["a\n\nb\n\n", "\u{feff}a\r\nb\r\n", "\u{feff}\r\na\r\n \t\r\nb\r\n\r\n"] {
+            assert_eq!(parse(text.as_bytes()).unwrap(), ["a", "b"], "{text:?}");
+        }
+    }
+
+    #[test]
     fn errors_contain_the_line_number() {
         assert_eq!(refusal(b""), "the file is empty; add one name per line");
         assert_eq!(refusal(b"\n"), "the file is empty; add one name per line");
-        assert!(refusal(b"a\n\nb\n").starts_with("line 2: "));
-        assert!(refusal(b"a\nb\n\n").starts_with("line 3: "));
+        assert_eq!(refusal("\u{feff}\r\n".as_bytes()), "the file is empty; add one name per line");
+        assert!(refusal(b"a\n\nb\tc\n").starts_with("line 3: "));
         assert!(refusal(&[b'n'; 513]).contains("512"));
         assert_eq!(refusal(b"a\n\xff\n"), "line 2 is not UTF-8");
         assert_eq!(refusal(b"a\nb\na\n"), "the name \"a\" in line 3 is in line 1 already");

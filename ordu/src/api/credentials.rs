@@ -144,6 +144,8 @@ fn read_all(mut file: impl Read) -> io::Result<FileContent> {
 
 fn parse_secrets(content: &[u8]) -> Result<Credentials, String> {
     let text = str::from_utf8(content).map_err(|_| "expected text; use hexadecimal digits")?;
+    // Some editors begin a file with a byte order mark.
+    let text = text.trim_start_matches('\u{feff}');
     if !text.is_empty() && !text.ends_with('\n') {
         return Err("the file is incomplete; end its last line with a line break".to_owned());
     }
@@ -220,6 +222,8 @@ mod tests {
     fn comment_or_empty_file_is_no_secret() {
         let secret = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
         parse_secrets(format!(" {secret} \r\n\n").as_bytes()).unwrap();
+        let marked = parse_secrets("\u{feff}\r\n".as_bytes());
+        assert!(marked.unwrap_err().starts_with("found 0 secrets"));
         assert!(parse_secrets(b"").unwrap_err().starts_with("found 0 secrets"));
         for rest in [
             "\n# rotated on 2026-01-01 by the operator",

@@ -194,7 +194,9 @@ impl<P: Actor> Samples<P> {
             text => text.map_err(|error| error.to_string())?,
         };
         let mut known = Vec::new();
-        for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
+        // Some editors begin a file with a byte order mark.
+        let lines = text.trim_start_matches('\u{feff}').lines();
+        for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.trim().is_empty()) {
             let sample = SampleLine::parse(line).ok_or(format!("line {number} is damaged"))?;
             self.read(&sample).map_err(|error| format!("line {number}: {error}"))?;
             known.push(sample.identity());

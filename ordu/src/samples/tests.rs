@@ -70,6 +70,9 @@ fn later_releases_must_read_each_kept_encoding() {
     assert!(error.starts_with("the state `v1` has a new encoding"), "{error}");
     assert_eq!(second.compare(true), Ok(()));
     assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 5);
+    let saved = fs::read_to_string(&path).unwrap().replace('\n', "\r\n");
+    fs::write(&path, format!("\u{feff}{saved}\r\n")).unwrap();
+    assert_eq!(second.compare(false), Ok(()));
 
     for (result, line, reason) in [
         (Samples::<NewField>::new(&path).compare(true), 1, "missing field `new`"),

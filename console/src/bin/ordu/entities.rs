@@ -1,7 +1,7 @@
 //! The commands for single entities.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::Path;
 use std::{env, process};
 
@@ -94,7 +94,8 @@ impl Run<'_> {
             if edited == shown.as_bytes() {
                 return Err(Failure::Unmet("the editor has saved no change".into()));
             }
-            let result = parse(&*edited).and_then(|new| self.replace(&new, &tag));
+            let result =
+                parse(without_byte_order_mark(&*edited)?).and_then(|new| self.replace(&new, &tag));
             match result {
                 Err(mistake) if mistake.exit_status() == 2 && io::stdin().is_terminal() => {
                     confirm(&format!("{mistake}. Edit it again?"))?;
@@ -238,11 +239,22 @@ impl Run<'_> {
 
 /// The path `-` is the standard input.
 pub(crate) fn open(path: &str) -> Result<Box<dyn BufRead>, Failure> {
-    if path == "-" {
-        return Ok(Box::new(io::stdin().lock()));
+    let input = match path {
+        "-" => without_byte_order_mark(io::stdin().lock()),
+        _ => File::open(path).and_then(|file| without_byte_order_mark(BufReader::new(file))),
+    };
+    input.map_err(|error| unreadable(path, &error))
+}
+
+/// Some editors and shells begin a text with this mark, which is no part of its first line.
+fn without_byte_order_mark<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
+    const MARK: &[u8] = "\u{feff}".as_bytes();
+    let mut start = Vec::new();
+    input.by_ref().take(MARK.len() as u64).read_to_end(&mut start)?;
+    if start == MARK {
+        start.clear();
     }
-    let file = File::open(path).map_err(|error| unreadable(path, &error))?;
-    Ok(Box::new(BufReader::new(file)))
+    Ok(Box::new(io::Cursor::new(start).chain(input)))
 }
 
 pub(crate) fn unreadable(path: &str, error: &io::Error) -> Failure {

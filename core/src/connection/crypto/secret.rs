@@ -65,12 +65,13 @@ impl Secret {
 impl FromStr for Secret {
     type Err = SecretError;
 
-    /// Parses a secret. Whitespace around the secret is ignored.
+    /// Parses a secret. Whitespace around the secret is ignored, and so is the byte order mark with
+    /// which some editors begin a file.
     ///
     /// Text that consists of hexadecimal digits, such as the output of `openssl rand -hex 32`, is
     /// decoded before its length is checked. Other text is used unchanged.
     fn from_str(text: &str) -> Result<Self, SecretError> {
-        let text = text.trim();
+        let text = text.trim_start_matches('\u{feff}').trim();
         if text.len().is_multiple_of(2) && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).expect("two digits");
             return Self::from_bytes(Vec::from_iter((0..text.len()).step_by(2).map(byte)));
@@ -131,6 +132,8 @@ mod tests {
     fn hexadecimal_secret_is_decoded_and_other_text_is_not() {
         let secret: Secret = format!(" {HEX}\n").parse().unwrap();
         assert_eq!(secret.expose(), (0..32).collect::<Vec<u8>>());
+        let marked: Secret = format!("\u{feff}{HEX}\r\n").parse().unwrap();
+        assert_eq!(marked.expose(), secret.expose());
         let text = "correct horse battery staple, twice over";
         assert_eq!(text.parse::<Secret>().unwrap().expose(), text.as_bytes());
     }

@@ -71,7 +71,8 @@ fn parse(path: &Path, text: &str) -> Result<Vec<Address>, DiscoverError> {
         };
         (!address.is_empty()).then(|| Address::new(address).map_err(bad))
     };
-    text.lines().enumerate().filter_map(address).collect()
+    // Some editors begin a file with a byte order mark.
+    text.trim_start_matches('\u{feff}').lines().enumerate().filter_map(address).collect()
 }
 
 #[cfg(test)]
@@ -82,6 +83,7 @@ mod tests {
     fn file_may_contain_addresses_comments_and_blank_lines() {
         let parse = |text: &str| parse(Path::new("seeds"), text).map_err(|error| error.to_string());
         assert_eq!(parse(""), Ok(Vec::new()));
+        assert_eq!(parse("\u{feff}a:1\r\n"), parse("a:1"));
         let found = parse("# all of them\n\n a:1 \r\nb:2 # the second\n[::1]:3").unwrap();
         assert!(found.iter().map(Address::as_str).eq(["a:1", "b:2", "[::1]:3"]), "{found:?}");
         let cause = Address::new("x".repeat(256)).unwrap_err();
