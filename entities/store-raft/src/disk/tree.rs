@@ -6,10 +6,12 @@
 
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use lsm_tree::compaction::filter::Context;
@@ -21,9 +23,6 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::engine::{Batch, Cursor, ScanOrder, Tree, damage};
 use crate::locks::lock;
 
-/// The block cache is small because the operating system caches the files too. A miss costs only
-/// copying and checksumming 4 KiB.
-const CACHE_BYTES: u64 = 16 << 20;
 const FILE_BYTES: u64 = 32 << 20;
 
 /// How many checkpoints accumulate before they are compacted. Fewer would rewrite the older files
@@ -52,8 +51,9 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(lock: fs::File) -> Self {
+        let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         Self {
-            cache: Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)),
+            cache: Arc::new(Cache::with_capacity_bytes(cache_bytes(cores))),
             lock: Mutex::new(Some(lock)),
             interruption: Interruption::default(),
         }
@@ -66,6 +66,16 @@ impl Shared {
     pub(super) fn release(&self) {
         *lock(&self.lock) = None;
     }
+}
+
+/// Returns the size of the block cache. It is small because the operating system caches the files
+/// too. A miss costs only copying and checksumming 4 KiB.
+///
+/// lsm-tree splits its cache into four parts for each core, rounded up to a power of two, but into
+/// no more than 256. It logs a warning if a part has less than 1 MB.
+fn cache_bytes(cores: usize) -> u64 {
+    let parts = (4 * cores as u64).next_power_of_two();
+    parts.clamp(16, 256) << 20
 }
 
 /// A flag that aborts compactions once it is set.
@@ -287,5 +297,49 @@ fn check_table_of_contents(path: &Path) -> io::Result<()> {
             Err(error)
         }
         Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use log::{Level, LevelFilter, Log, Metadata, Record};
+
+    use super::*;
+
+    /// Keeps the warnings about the cache, from all tests of this program.
+    struct CacheWarnings(Mutex<Vec<String>>);
+
+    impl Log for CacheWarnings {
+        fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+            metadata.level() <= Level::Warn
+        }
+
+        fn log(&self, record: &Record<'_>) {
+            let text = record.args().to_string();
+            if text.to_lowercase().contains("cache") {
+                lock(&self.0).push(text);
+            }
+        }
+
+        fn flush(&self) {}
+    }
+
+    #[test]
+    fn cache_grows_with_the_parts_that_it_is_split_into() {
+        let mebibytes = [1, 4, 5, 8, 9, 32, 33, 1_000].map(|cores| cache_bytes(cores) >> 20);
+        assert_eq!(mebibytes, [16, 16, 32, 32, 64, 128, 256, 256]);
+    }
+
+    /// Only a machine with more than four cores needs more than the smallest cache.
+    #[test]
+    fn reopened_tree_does_not_warn_of_its_cache() {
+        static WARNINGS: CacheWarnings = CacheWarnings(Mutex::new(Vec::new()));
+        log::set_logger(&WARNINGS).unwrap();
+        log::set_max_level(LevelFilter::Warn);
+        let folder = tempfile::tempdir().unwrap();
+        let shared = Arc::new(Shared::new(tempfile::tempfile().unwrap()));
+        drop(LsmTree::create(folder.path().to_owned(), &shared).unwrap());
+        drop(LsmTree::open(folder.path().to_owned(), &shared).unwrap());
+        assert_eq!(*lock(&WARNINGS.0), Vec::<String>::new());
     }
 }
