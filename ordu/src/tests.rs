@@ -9,7 +9,7 @@ use ordu_core::internal::services::{
     ASK_CAPACITY, ASK_MAILBOX, ASK_STATE, CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER,
 };
 use ordu_core::placement::Placement;
-use ordu_core::{Blob, CallFailure, ChildSpec, Name, Restart, WallTime};
+use ordu_core::{Blob, CallFailure, CausalToken, ChildId, ChildSpec, Name, Restart, WallTime};
 use ordu_fixtures::golden::{Samples, assert_golden, read_golden};
 use ordu_shards::{
     Action, AttemptId, ClockReading, Control, EncodedCall, EntityCallId, EntityName, EntityRecord,
@@ -26,7 +26,7 @@ use crate::encoding::message::{Message, open_pair};
 use crate::encoding::{Data, encode};
 use crate::entity::api::job_call::JobOutcome;
 use crate::entity::collections::key::EncodedKey;
-use crate::entity::collections::{Cursor, Log, Map, entry_number};
+use crate::entity::collections::{Cursor, Log, Map, Position, entry_number};
 use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Verdict};
 use crate::entity::execution::version_scan::{VersionCounts, VersionScan};
 use crate::entity::node_state::awaited_reads::Target;
@@ -71,7 +71,8 @@ fn golden_values_are_decoded_and_encoded_again() {
     fn again<T: Data>(bytes: &[u8]) -> Vec<u8> {
         encode(&decode_on::<T>(&node(), bytes).unwrap()).unwrap()
     }
-    for (bytes, sort) in read_golden("protocol-1/values.txt") {
+    let stored = read_golden("values-1.txt");
+    for (bytes, sort) in stored.into_iter().chain(read_golden("protocol-1/values.txt")) {
         let again = match &*sort {
             "scalars" => again::<(i32, u128, f64, char, Blob, IpAddr, Duration)>,
             "options" => again::<(Vec<Option<Option<()>>>, Result<Jar, ()>)>,
@@ -114,9 +115,16 @@ fn messages_and_states_match_their_golden_file() {
 #[test]
 fn keys_and_shards_keep_their_golden_hashes_and_names() {
     let key = Key::new("ordu");
-    assert_eq!((key.hash(), [1, 7, 64].map(|count| key.shard(count))), (0x51f4_5fbd, [0, 2, 20]));
     let shard = Shard::new("jar", 2, 7);
-    assert_eq!(shard.own_key(), Key::from_parts(0x4924_924a, Blob::default()));
+    let own_hash = shard.own_key().hash();
+    assert_eq!(shard.own_key(), Key::from_parts(own_hash, Blob::default()));
+    let mut samples = Samples::default();
+    samples.add("hash of a key", &key.hash().to_be_bytes());
+    for count in [1, 7, 64] {
+        samples.add(&format!("its shard among {count}"), &key.shard(count).to_be_bytes());
+    }
+    samples.add("hash in the own key of a shard", &own_hash.to_be_bytes());
+    samples.assert_golden("shards-1.txt");
     let names = [SHARDS, &shard.to_string(), &ShardKind::of("jar").to_string()];
     assert_eq!(names, ["shards", "jar/shard/2", "jar/shard"]);
 }
@@ -388,4 +396,29 @@ fn golden_stored_values_keep_their_bytes() {
     samples.add("kind of an unfinished copy", crate::entity::admin::copy::MARK.as_bytes());
     samples.assert_golden("stored-values-1.txt");
     assert_eq!(entry_number(&[0, 0, 0, 0, 0, 0, 1, 2]), Some(258));
+}
+
+/// Clients keep these values, and so do states.
+#[test]
+fn golden_positions_and_tokens_keep_their_bytes() {
+    let position = Position::from_bytes(&Vec::from_iter(1..=20)).unwrap();
+    assert!(position.is_same_entry(position.to_string().parse().unwrap()));
+    let mut samples = Samples::default();
+    samples.add(&format!("position: {position}"), &bytes(&position));
+    samples.add_variants("token", bytes::<CausalToken>);
+    samples.add_variants("id of a child", bytes::<ChildId>);
+    samples.add_variants("id of a job", bytes::<JobId>);
+    samples.add_variants("time", bytes::<WallTime>);
+    samples.assert_golden("kept-values-1.txt");
+}
+
+/// The rows of timers, messages and jobs contain a call, and a record contains a state.
+#[test]
+fn golden_stored_call_and_state_keep_their_bytes() {
+    let call = Message::Moved(&("jar", "add"), Box::new(Jar { coins: 7 })).encode().unwrap();
+    let jar = Jar { coins: 7 };
+    let mut samples = Samples::default();
+    samples.add("call", &call);
+    samples.add("state", &Jar::STATE.unwrap().pack(&node(), &jar, encode(&jar).unwrap()));
+    samples.assert_golden("payloads-1.txt");
 }

@@ -6,5 +6,6 @@ mod behaviours;
 mod dependencies;
 mod deploy;
 mod fuzz;
+mod samples;
 mod structure;
 mod tidy;

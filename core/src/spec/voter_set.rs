@@ -189,3 +189,21 @@ impl VoterStore {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ordu_fixtures::golden::Samples;
+
+    use super::*;
+
+    /// A stored record names the earlier voter sets by their hashes.
+    #[test]
+    fn golden_lineage_keeps_its_hashes() {
+        let [a, b] = ["a", "b"].map(|name| NodeId::new(name).unwrap());
+        let first = VoterSet::of(&Voters::new([a.clone()]));
+        let second = first.followed_by([a, b].into());
+        let mut samples = Samples::default();
+        samples.add("lineage of the second voter set", &codec::encode(&second.lineage));
+        samples.assert_golden("voter-lineage-1.txt");
+    }
+}

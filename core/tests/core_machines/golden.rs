@@ -24,7 +24,7 @@ use ordu_core::{
     Address, Blob, CausalToken, ChildId, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId,
     Scope, SharedSettings, Stamp, Time, VoterRecord, VoterRecordError, WallTime,
 };
-use ordu_fixtures::golden::{Samples, assert_golden, hex};
+use ordu_fixtures::golden::{Samples, assert_golden, hex, read_golden};
 
 fn member_id() -> MemberId {
     MemberId::new(NodeId::new("a").unwrap(), Incarnation { counter: 2, nonce: 300 })
@@ -254,6 +254,17 @@ fn golden_names_keep_their_ids() {
     samples.assert_golden("protocol-1/names.txt");
 }
 
+/// Stored handles contain these ids, and clients keep tokens, so both outlive a protocol version.
+#[test]
+fn golden_stored_ids_and_tokens_keep_their_bytes() {
+    let mut samples = Samples::default();
+    samples.add("child cart/7", &ChildId::of_name(&Name::new("cart/7").unwrap()).to_bytes());
+    samples.add("scope shop", &Scope::named("shop").to_bytes());
+    samples.add("key of a member", &member_id().key().0.to_be_bytes());
+    samples.add_variants("token", encode::<CausalToken>);
+    samples.assert_golden("ids-1.txt");
+}
+
 #[test]
 fn encoding_of_failures_is_stable() {
     let failures = [
@@ -324,6 +335,18 @@ fn greeting_encoding_is_stable() {
     let greeting = Greeting::new("shop", NodeId::new("a").unwrap());
     assert_eq!(hex(&encode(&greeting)), "0473686f7001610101");
     assert_eq!(decode::<Greeting>(&encode(&greeting)), Ok(greeting));
+}
+
+/// A node that no longer supports protocol 1 must still read these, or it could not tell its
+/// operator why it refuses such a peer.
+#[test]
+fn golden_greetings_of_the_first_protocol_reveal_their_version() {
+    let [(greeting, _), (hello, _)] = &read_golden("greetings-1.txt")[..] else { panic!() };
+    let greeting: Greeting = decode(greeting).unwrap();
+    assert_eq!((greeting.protocol_min, greeting.protocol_max), (1, 1));
+    let message = decode_frame(hello).unwrap().unwrap().message;
+    let Message::Hello(hello) = message else { panic!("{message:?}") };
+    assert_eq!(hello.protocols, ProtocolRange { min: 1, max: 1 });
 }
 
 #[test]

@@ -97,8 +97,11 @@ fn golden_messages_and_jobs_keep_their_keys_and_due_times() {
 #[test]
 fn golden_id_of_a_job_keeps_its_text() {
     let id = JobId::new(0x0123_4567_89ab_cdef, 0xfedc_ba98_7654_3210);
-    assert_eq!(id.to_string(), "01234567-89ab-4def-bfb7-2ea61d950c84");
-    assert_eq!(id.step_key("pay").to_string(), "eccf635e-2e33-4a28-9130-eae9f6145661");
+    let mut samples = Samples::default();
+    for (name, id) in [("job", id), ("key of a step", id.step_key("pay"))] {
+        samples.add(&format!("{name}: {id}"), id.to_string().as_bytes());
+    }
+    samples.assert_golden("job-ids-1.txt");
 }
 
 #[test]

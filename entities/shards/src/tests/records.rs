@@ -3,9 +3,9 @@
 use alloc::vec;
 use core::time::Duration;
 
-use ordu_core::internal::hash64;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::{Blob, Name, Time, WallTime};
+use ordu_fixtures::golden::Samples;
 
 use crate::bounds::Bounds;
 use crate::calls::dedup::{DedupResult, DedupTable};
@@ -92,25 +92,22 @@ fn forgotten_call_is_never_new_again() {
 
 #[test]
 fn rows_beside_a_record_keep_their_golden_bytes() {
+    let mut samples = Samples::default();
     let generation = EntityGeneration::default().next();
-    assert_eq!(*generation.collection(7).row(b"k"), [2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 7, b'k']);
+    samples.add("key of an entry", &generation.collection(7).row(b"k"));
 
     let key = IdempotencyKey::new(&Name::new("k").unwrap(), &"ordu".into(), Some(9));
     let row = key.handled(at(5), generation, Some("r".into()));
-    let hash = hash64(b"ordu").to_le_bytes();
-    assert_eq!(**key.row(), [1, b'k']);
-    assert_eq!(
-        *row.bytes,
-        [&[1, 0xfd], &hash[..], &[1, 9, 5, 1, 1, 1, b'r', 1, 4], b"ordu"].concat()
-    );
+    samples.add("key of an idempotency key", key.row());
+    samples.add("row of an idempotency key", &row.bytes);
 
     let mut shard = LiveShardRecord::new(Time::ZERO, ShardRecord::default(), 0);
     shard.add_key(Time::ZERO, at(5), Duration::from_millis(19));
     shard.stamp(Time::ZERO, &"k".into());
     shard.lineage_mut().begin(CommitId { epoch: 2, sequence: 3 }, 6, &Bounds::default());
     shard.lineage_mut().halt();
-    let golden = [1, 8, 5, 0xfb, 0, 4, 1, 1, 1, b'k', 1, 2, 3, 6, 1, 0, 0, 0, 0, 0, 0];
-    assert_eq!(*shard.raise_watermark(Time::ZERO, 8).bytes, golden);
+    samples.add("record of a shard", &shard.raise_watermark(Time::ZERO, 8).bytes);
+    samples.assert_golden("other-rows-1.txt");
 
     let reply = FeedReply {
         head: "h".into(),

@@ -2,6 +2,7 @@
 
 use ordu::internal::store::Manifest;
 use ordu::store::{Store, conformance};
+use ordu_fixtures::golden::Samples;
 
 use super::*;
 use crate::procedures::OutboxEntry;
@@ -221,9 +222,8 @@ fn golden_outbox_entry_keeps_its_bytes() {
     let id = Shard::new("k", 1, 2).row_id(Key::from_parts(u32::MAX, "e".into()), "r".into());
     let writes = vec![(id, Some(Row::plain("x".into())))];
     let entry = OutboxEntry::all_of(&Commit::new(Shard::new("k", 0, 2), 3, 4, writes)).remove(0);
-    assert_eq!(entry.stamp.as_bytes(), b"\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04");
-    assert_eq!(
-        entry.bytes,
-        b"\x01\x91\x92\x93\xa1k\x92\xce\xff\xff\xff\xff\xc4\x01e\xc4\x01r\x93\xc4\x01x\xc0\xc2"
-    );
+    let mut samples = Samples::default();
+    samples.add("stamp", entry.stamp.as_bytes());
+    samples.add("entry", &entry.bytes);
+    samples.assert_golden("citus-outbox-1.txt");
 }

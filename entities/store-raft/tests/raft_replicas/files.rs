@@ -10,6 +10,7 @@ use ordu::error::StartNodeError;
 use ordu::internal::store::{Commit, Embedded, Manifest, ROW_KEY_BYTES_MAX, Row};
 use ordu::store::{MemoryStore, Store, StoreErrorKind, conformance};
 use ordu::{Node, NodeBuilder};
+use ordu_fixtures::golden::is_blessed;
 use ordu_store_raft::{Backup, Raft};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
@@ -49,7 +50,7 @@ fn layout(directory: &Path) -> BTreeSet<String> {
     files(directory).into_iter().map(name).collect()
 }
 
-/// The files contain random ids, so only their layout can be compared. `ORDU_BLESS` replaces them.
+/// The files contain random ids, so only their layout can be compared.
 #[tokio::test]
 async fn golden_replica_and_backup_are_opened_and_written_again() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/format-1");
@@ -67,7 +68,7 @@ async fn golden_replica_and_backup_are_opened_and_written_again() {
     node.abort().await;
     closed(new.path()).await;
     for name in ["store", "backup"] {
-        if std::env::var_os("ORDU_BLESS").is_some() {
+        if is_blessed(&golden.join(name)) {
             if golden.join(name).exists() {
                 fs::remove_dir_all(golden.join(name)).unwrap();
             }
