@@ -68,6 +68,9 @@ unpack_programs() (
     sed -i -E "s#path = \"(\.\./)*($crates)\"(, version = \"[^\"]*\")?#path = \"$root/\2\"#" \
         Cargo.toml {docs,examples,entities/examples,tests}/*/Cargo.toml tests/Cargo.toml
     cp "$root/Cargo.lock" .
+    # Only the published crates used these, and hundreds of warnings would hide an error.
+    printf '%s\n' '[workspace.lints.cargo]' \
+        unused_workspace_{dependencies,package_fields}' = "allow"' >>Cargo.toml
 
     # These examples belong to the published crates, which the workspace no longer has.
     mkdir docs/doctests/examples
