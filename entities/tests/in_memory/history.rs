@@ -232,6 +232,7 @@ mod next_release {
 
     #[ordu::entity(kind = "order", history)]
     impl Cardless {
+        #[ordu(removed = ["card"])]
         fn place(&mut self, cents: u64) {
             self.cents = cents;
         }

@@ -234,7 +234,7 @@ async fn leave_that_cuts_a_turn_off_says_so_also_if_the_shard_was_already_moving
         let result = leaving.leave().timeout(8 * SECOND).await;
         assert_eq!(result, Err(LeaveError::CutOff { turns: 1, messages: 0 }));
         assert_eq!(began.elapsed().as_secs(), 6);
-        assert_eq!(log.counts("kind=\"customer\" key=7 cause=its shard had to move"), [1]);
+        assert_eq!(log.counts("kind=\"customer\" key=7 cause=\"its shard had to move"), [1]);
         call.await.unwrap().unwrap();
         assert_eq!(customer(&staying, 7).payments().await, Ok(1));
     }
@@ -296,9 +296,9 @@ async fn each_dropped_turn_message_and_task_has_a_log_line_and_a_metric() {
     customer(&node, 3).start_endless_work().await.unwrap_err();
     pass(10).await;
     for line in [
-        "is not undone kind=\"customer\" key=1 cause=its turn did not end within 2s",
-        "dropped a message kind=\"customer\" key=2 cause=it was for ",
-        "dropped a task kind=\"customer\" key=3 cause=its caller has stopped waiting",
+        "is not undone kind=\"customer\" key=1 cause=\"its turn did not end within 2s",
+        "dropped a message kind=\"customer\" key=2 cause=\"it was for ",
+        "dropped a task kind=\"customer\" key=3 cause=\"its caller has stopped waiting",
     ] {
         assert_eq!(log.counts(line), [1], "{line}");
     }

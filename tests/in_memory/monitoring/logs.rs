@@ -161,7 +161,7 @@ async fn drops_of_a_hundred_keys_have_their_own_lines() {
         node.spawn::<Counter>((), ()).await.unwrap().panic().await.unwrap_err();
     }
     pass(12).await;
-    assert_eq!(log.counts("cause=the method \"panic\" panicked: on demand"), [1; 100]);
+    assert_eq!(log.counts(r#"cause="the method \"panic\" panicked: on demand"#), [1; 100]);
     assert_eq!(log.counts("dropped an unfinished turn")[100..], [2]);
 }
 

@@ -70,6 +70,10 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         .entity_with::<Stock>((), config)
         .entity::<Customer>(())
         .entity_with::<Order>(order_env, orders);
+    let builder = match env::var("SHOP_SECRET") {
+        Ok(secret) => builder.secret(secret.parse()?),
+        Err(_) => builder,
+    };
     let own_disk = Raft::new(setting("SHOP_DATA", &format!("shop-data/{name}")))
         .replicas(setting("SHOP_REPLICAS", "a").split(',').map(str::trim))
         .erase_every(Duration::from_secs(setting("SHOP_ERASE_SECONDS", "604800").parse()?));

@@ -351,6 +351,7 @@ impl Shop {
                 .env("SHOP_DATA", self.disk(node))
                 .env("SHOP_REPLICAS", "n0,n1,n2")
                 .env("SHOP_NODE", format!("n{node}"))
+                .env("SHOP_SECRET", "known to everyone who reads this drill")
                 .env("SHOP_HTTP", self.address(node))
                 .env("SHOP_PAYMENTS", format!("http://{}", self.address(PAYMENTS)))
                 .env("SHOP_LISTEN", &peers[node])
