@@ -1,4 +1,4 @@
-//! Tells whether a method and its parameters have reached all nodes, during a deploy that adds them.
+//! Tells whether a deploy has brought a method and its parameters to all nodes.
 //!
 //! Calls are not routed by their method. Otherwise the first node of a new release would attract
 //! all children and shards whose new method somebody calls.

@@ -75,14 +75,15 @@ async fn wrong_certificate_is_named_on_both_sides() {
 
 #[tokio::test]
 async fn other_cluster_is_named() {
-    let host = Node::builder("a");
-    let guest = Node::builder("b").cluster("bank");
-    check_refusal(host, guest, ["other-cluster"; 2]).await;
-    // The key depends on the name of the cluster, so the host cannot read that name.
-    let host = with_secret("a", 1);
-    let guest = with_secret("b", 1).cluster("bank");
-    let reason = check_refusal(host, guest, ["wrong-secret", "other-cluster"]).await;
-    assert!(reason.contains("cluster"), "{reason}");
+    // The key depends on the name of the cluster, so the host cannot read that name. A node without
+    // a secret has that of its user.
+    let nodes: [fn(&str) -> NodeBuilder; 2] =
+        [|name| Node::builder(name), |name| with_secret(name, 1)];
+    for node in nodes {
+        let guest = node("b").cluster("bank");
+        let reason = check_refusal(node("a"), guest, ["wrong-secret", "other-cluster"]).await;
+        assert!(reason.contains("cluster"), "{reason}");
+    }
 }
 
 #[tokio::test]

@@ -184,7 +184,7 @@ async fn text_of_a_user_stays_on_its_line() {
 
     let log = Log::capture();
     let [node] = Network::new().cluster(["a"], |node| node.child::<Shop>(())).await;
-    let shop = node.supervisor().ensure::<Shop>(FORGERY, String::new()).await.unwrap();
+    let shop = node.supervisor().ensure::<Shop>("main", String::new()).await.unwrap();
     shop.buy(FORGERY.into()).await.unwrap_err();
     pass(1).await;
 

@@ -1,6 +1,6 @@
 //! The simulations that the README and the guide show, and their pictures.
 //!
-//! `ORDU_BLESS=1 cargo test -p ordu-simulated-tests --test simulated pictures` draws the pictures again.
+//! `ORDU_BLESS=1 cargo test -p ordu-simulated-tests pictures` draws the pictures again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
