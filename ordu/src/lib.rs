@@ -431,8 +431,8 @@ pub use ordu_macros::Versioned;
 /// # Change the parameters
 ///
 /// A node refuses a call with an argument, or a field in an argument, that its code doesn't know.
-/// The call then has not run. An unknown value passes if it is `None`, `false`, zero or empty, or
-/// if the method lists its path:
+/// The call then has not run. An unknown value passes if it is `None`, `false`, zero or empty, also
+/// within `Some`, or if the method lists its path:
 ///
 /// | on the method | meaning |
 /// |---|---|

@@ -43,7 +43,8 @@ impl ArgumentPaths {
             let first = path.split('.').next().unwrap_or_default();
             parameters.is_some_and(|names| names.iter().all(|name| name != first))
         };
-        let advice = "begin this path with a parameter, or list a former parameter as `removed`";
+        let advice = "begin this path with the name that a parameter has in messages, or list a \
+                      former parameter as `removed`";
         self.ignorable
             .iter()
             .find(is_unknown)

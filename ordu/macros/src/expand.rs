@@ -339,21 +339,7 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
         quote!(#(#serde)* #rename #name: #ty)
     });
     // Only the derive understands serde's attributes, but it is several times slower to compile.
-    let ignorable = ignorable_value(method).map(|value| {
-        let default = quote!(#message::ignorable).to_string();
-        let field = quote! {
-            , #[serde(rename = "$ignorable", skip_deserializing, default = #default)]
-            __ignorable: ::ordu::internal::Ignorable
-        };
-        let function = quote! {
-            #(#cfgs)*
-            impl #message {
-                fn ignorable() -> ::ordu::internal::Ignorable { #value }
-            }
-        };
-        (field, function)
-    });
-    let (ignorable_field, ignorable_function) = ignorable.unzip();
+    let (ignorable_field, ignorable_functions) = ignorable_field(method).unzip();
     let needs_derive = transparent.is_some()
         || ignorable_field.is_some()
         || given.iter().any(|given| !given.serde.is_empty());
@@ -367,7 +353,7 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
         #[serde(crate = "::ordu::internal::serde", #transparent)]
         struct #message #bounds { #(#fields),* #none #ignorable_field }
 
-        #ignorable_function
+        #ignorable_functions
         #deserialize_impl
 
         #(#cfgs)*
@@ -381,6 +367,36 @@ fn ignorable_value(method: &Function) -> Option<TokenStream> {
     let (given, _) = split_parameters(method);
     (!paths.is_empty() && !given.is_empty())
         .then(|| quote!(::ordu::internal::Ignorable(&[#(#paths),*])))
+}
+
+/// Returns the last field of the arguments, which has that list, and the functions that it names.
+/// A receiver keeps its own list, so that the arguments of an equal release encode as they came.
+fn ignorable_field(method: &Function) -> Option<(TokenStream, TokenStream)> {
+    let value = ignorable_value(method)?;
+    let cfgs = &method.cfgs;
+    let message = message_name(method);
+    let default = format!("{message}::ignorable");
+    let read = format!("{message}::read_ignorable");
+    let field = quote! {
+        , #[serde(rename = "$ignorable", default = #default, deserialize_with = #read)]
+        __ignorable: ::ordu::internal::Ignorable
+    };
+    let functions = quote! {
+        #(#cfgs)*
+        impl #message {
+            fn ignorable() -> ::ordu::internal::Ignorable {
+                #value
+            }
+
+            fn read_ignorable<'de, __D: ::ordu::internal::serde::Deserializer<'de>>(
+                from: __D,
+            ) -> ::core::result::Result<::ordu::internal::Ignorable, __D::Error> {
+                from.deserialize_ignored_any(::ordu::internal::serde::de::IgnoredAny)?;
+                ::core::result::Result::Ok(Self::ignorable())
+            }
+        }
+    };
+    Some((field, functions))
 }
 
 /// Returns the constant with the names that the arguments of a method can have.

@@ -91,7 +91,7 @@ impl Function {
     /// Returns the names under which it reads its arguments; `None` if a parameter is flattened.
     pub(crate) fn accepted_names(&self) -> Option<Vec<String>> {
         let mut names = Vec::new();
-        for parameter in &self.parameters {
+        for parameter in self.parameters.iter().filter(|parameter| !parameter.is_skipped()) {
             names.push(parameter.field()?);
             names.extend(parameter.aliases());
         }
@@ -158,6 +158,13 @@ impl Parameter {
     pub(crate) fn aliases(&self) -> impl Iterator<Item = String> {
         let aliases = self.serde_options().filter(|option| option.path().is_ident("alias"));
         aliases.filter_map(|option| text_of(&option))
+    }
+
+    fn is_skipped(&self) -> bool {
+        let skips = |option: Meta| {
+            ["skip", "skip_deserializing"].iter().any(|name| option.path().is_ident(name))
+        };
+        self.serde_options().any(skips)
     }
 
     fn serde_options(&self) -> impl Iterator<Item = Meta> {

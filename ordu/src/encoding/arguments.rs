@@ -74,11 +74,16 @@ fn check_unless_equal(
 
 /// Fails unless the type of `codec` reads the `arguments` without dropping a value.
 pub(crate) fn check(codec: &Codec, arguments: &[u8], source: Source) -> Result<(), EncodingError> {
-    let differences = codec.compare(arguments)?;
+    let differences = match source {
+        Source::Caller => codec.without_guesses().compare(arguments)?,
+        // A caller can retry once the deploy has ended, but a stored call keeps its old names.
+        Source::Store => codec.compare(arguments)?,
+    };
     let ignorable = ignorable_paths(&entries_of(arguments));
     let is_harmful = |found: &&Difference| match found.verdict {
         Verdict::Lost if found.is_drop() => {
-            !found.is_blank && !ignorable.iter().chain(&[IGNORABLE]).any(|path| found.drops(path))
+            !found.is_harmless
+                && !ignorable.iter().chain(&[IGNORABLE]).any(|path| found.drops(path))
         }
         Verdict::Lost => source == Source::Store,
         Verdict::Respelt | Verdict::Added | Verdict::Obsolete => false,
@@ -86,7 +91,10 @@ pub(crate) fn check(codec: &Codec, arguments: &[u8], source: Source) -> Result<(
     let Some(found) = differences.iter().find(is_harmful) else { return Ok(()) };
     let loss = found.loss();
     let remedy = match found.is_drop() {
-        true => "; run a release that knows it, or list it as `removed` or `ignorable`",
+        true => {
+            ", so it has refused the call; retry once all nodes know the field, or if the \
+             field is obsolete, list it as `removed` in this release"
+        }
         false => "",
     };
     Err(codec.error(format!("this release {loss}{remedy}")).about(loss.top_field()))

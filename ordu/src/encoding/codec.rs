@@ -24,7 +24,12 @@ pub(crate) struct Codec {
 
 impl Reader {
     pub(crate) const fn of<T: DeserializeOwned>() -> Self {
-        Self { read: |from| None::<T>.read(from), removed: &[], is_human_readable: true }
+        Self {
+            read: |from| None::<T>.read(from),
+            removed: &[],
+            is_human_readable: true,
+            guesses_aliases: true,
+        }
     }
 }
 
@@ -41,6 +46,11 @@ impl Codec {
     /// Lets the type drop the fields at these paths.
     pub(crate) const fn with_removed(self, removed: &'static [&'static str]) -> Self {
         Self { reader: Reader { removed, ..self.reader }, ..self }
+    }
+
+    /// Counts a field as dropped unless the decoder is seen to read it.
+    pub(super) fn without_guesses(self) -> Self {
+        Self { reader: Reader { guesses_aliases: false, ..self.reader }, ..self }
     }
 
     /// Returns the paths of [`with_removed`](Self::with_removed).

@@ -64,6 +64,12 @@ impl EncodingError {
         self
     }
 
+    /// Forgets in which field the error has occurred, because even that name can be a secret key.
+    pub(crate) fn in_any_field(mut self) -> Self {
+        self.0.field.iter_mut().for_each(String::clear);
+        self
+    }
+
     /// Reduces the text to the name of the top-level field, if it may quote a field for which
     /// `is_redacted` holds. An empty name stands for an unknown field.
     pub(crate) fn redacted(mut self, is_redacted: impl FnOnce(&str) -> bool) -> Self {

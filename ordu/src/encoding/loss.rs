@@ -69,8 +69,9 @@ pub(crate) struct Difference {
     /// Whether the first key is a field that stands on its own. An enum with `tag` or `untagged`
     /// looks like a struct, but its fields belong to one variant.
     pub(super) has_column: bool,
-    /// Whether the type has skipped a field, but only where its value is [blank](is_blank).
-    pub(super) is_blank: bool,
+    /// Whether the type has skipped a field whose value is [blank](is_blank), or that it knows,
+    /// because it writes that field itself.
+    pub(super) is_harmless: bool,
     change: Option<(String, String)>,
 }
 
@@ -126,7 +127,7 @@ impl Difference {
             verdict: Verdict::Obsolete,
             path: Vec::new(),
             has_column: false,
-            is_blank: false,
+            is_harmless: false,
             change: None,
         }
     }
@@ -172,6 +173,9 @@ pub(crate) struct Reader {
     pub(crate) removed: &'static [&'static str],
     /// Only the keys of maps use the binary forms of their types.
     pub(crate) is_human_readable: bool,
+    /// Whether a buffered field counts as renamed if its value turns up under a new name. Two
+    /// unrelated fields can both be `true`, so this is a guess.
+    pub(crate) guesses_aliases: bool,
 }
 
 impl Reader {
@@ -187,6 +191,7 @@ impl Reader {
         });
         let mut comparison = Comparison {
             has_columns: trace.request(stored) != Request::Anything,
+            guesses_aliases: self.guesses_aliases,
             trace,
             reports: reports.unwrap_or_default(),
             path: Vec::new(),
@@ -311,6 +316,7 @@ struct Comparison<'a> {
     trace: Trace,
     reports: Reports,
     has_columns: bool,
+    guesses_aliases: bool,
     path: Vec<&'a [u8]>,
     found: Vec<Difference>,
 }
@@ -489,7 +495,8 @@ impl<'a> Comparison<'a> {
         // A type can write a value that it never reads, such as the `tag` of a struct.
         let unknown = Bag::of(known.unwrap_or_default()).remove(&skipped);
         if unknown.iter().any(|value| *value != NIL) {
-            self.add(Verdict::Lost, None).is_blank = filled(&unknown).is_empty();
+            let is_written = known.is_some_and(|known| stored.len() <= known.len());
+            self.add(Verdict::Lost, None).is_harmless = is_written || filled(&unknown).is_empty();
         }
         let Some(known) = known.filter(|known| known.len() < read.len()) else {
             self.values(&read, known);
@@ -504,7 +511,10 @@ impl<'a> Comparison<'a> {
             self.values(&filled_values, Some(known));
             return None;
         }
-        let vanished = renamed.remove(&Bag::of(known).remove(&filled_values));
+        let mut vanished = Bag::of(known).remove(&filled_values);
+        if self.guesses_aliases || !is_buffered {
+            vanished = renamed.remove(&vanished);
+        }
         if !vanished.is_empty() && !is_buffered {
             self.add(Verdict::Respelt, None);
         }
@@ -528,7 +538,7 @@ impl<'a> Comparison<'a> {
     fn add(&mut self, verdict: Verdict, change: Option<(String, String)>) -> &mut Difference {
         let path = self.path.iter().map(|key| key.to_vec()).collect();
         let has_column = self.has_columns;
-        self.found.push_mut(Difference { verdict, path, has_column, is_blank: false, change })
+        self.found.push_mut(Difference { verdict, path, has_column, is_harmless: false, change })
     }
 }
 

@@ -210,3 +210,56 @@ async fn old_code_receives_a_publication_with_an_unknown_field() {
     pass(1).await;
     assert_eq!(account.balance().await, Ok(-5));
 }
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum NotifyingPayment {
+    Card {
+        cents: i64,
+        #[serde(default = "yes")]
+        notifies: bool,
+    },
+}
+
+fn yes() -> bool {
+    true
+}
+
+#[derive(Serialize, Deserialize)]
+struct Line {
+    #[serde(skip_deserializing)]
+    computed: u32,
+}
+
+/// Has unusual attributes of serde.
+#[derive(Default, Serialize, Deserialize)]
+struct OddAccount;
+
+#[ordu::child(kind = "account")]
+impl OddAccount {
+    fn withdraw(&mut self, _cents: i64, #[serde(skip)] _dry_run: bool) {}
+
+    fn pay(&mut self, _payment: NotifyingPayment) {}
+
+    #[ordu(ignorable = ["line"])]
+    fn tag(&self, _line: Line, #[serde(flatten)] tags: HashMap<String, u8>) -> usize {
+        tags.len()
+    }
+
+    fn add(&self, line: Line) -> u32 {
+        line.computed
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unusual_attributes_hide_no_drop_and_refuse_no_equal_release() {
+    let [_host, caller] = account_and_caller::<OddAccount>().await;
+    let other = caller.supervisor().get::<Account>("ann");
+    assert_refused(other.withdraw(100, true).await, "dry_run");
+    // The default of another field has the same value.
+    assert_refused(other.pay(Payment::Card { cents: 100, is_test: true }).await, "payment.is_test");
+
+    let equal = caller.supervisor().get::<OddAccount>("ann");
+    assert_eq!(equal.tag(Line { computed: 0 }, [("new".into(), 1)].into()).await, Ok(1));
+    assert_eq!(equal.add(Line { computed: 9 }).await, Ok(0));
+}

@@ -273,7 +273,7 @@ pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
     if agrees { Ok(()) } else { Err(Failure::Unmet("nothing has changed".into())) }
 }
 
-pub(crate) fn parse(text: impl io::Read) -> Result<Json, Failure> {
+pub(crate) fn parse(text: impl Read) -> Result<Json, Failure> {
     serde_json::from_reader(text).map_err(|error| Failure::Usage(format!("invalid JSON: {error}")))
 }
 

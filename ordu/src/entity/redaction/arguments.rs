@@ -35,6 +35,9 @@ impl ArgumentMarks {
 
     /// Takes the marked arguments out of the text of `error`.
     pub(crate) fn redact(&self, error: EncodingError) -> EncodingError {
+        // The keys of a flattened map look like parameters.
+        let is_flattened = self.marked.contains(&ALL) && self.known.is_none();
+        let error = if is_flattened { error.in_any_field() } else { error };
         // An error doesn't tell a field of the reply from a parameter.
         error.redacted(|name| {
             !self.marked.is_empty()
