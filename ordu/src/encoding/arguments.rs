@@ -36,9 +36,9 @@ impl Serialize for Ignorable {
 /// Where the arguments of a call come from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Source {
-    /// A type that reads an unknown variant as `#[serde(other)]` has chosen how to answer a caller.
+    /// A type with `#[serde(other)]` or `skip_deserializing` has chosen how to answer a caller.
     Caller,
-    /// A stored call can wait for a release that knows the variant too.
+    /// A stored call can wait for a release that reads such a value too.
     Store,
 }
 
@@ -80,12 +80,11 @@ pub(crate) fn check(codec: &Codec, arguments: &[u8], source: Source) -> Result<(
         Source::Store => codec.compare(arguments)?,
     };
     let ignorable = ignorable_paths(&entries_of(arguments));
+    let is_ignorable =
+        |found: &Difference| ignorable.iter().chain(&[IGNORABLE]).any(|path| found.drops(path));
     let is_harmful = |found: &&Difference| match found.verdict {
-        Verdict::Lost if found.is_drop() => {
-            !found.is_harmless
-                && !ignorable.iter().chain(&[IGNORABLE]).any(|path| found.drops(path))
-        }
-        Verdict::Lost => source == Source::Store,
+        Verdict::Lost if found.is_blank || is_ignorable(found) => false,
+        Verdict::Lost => source == Source::Store || found.is_drop() && !found.is_written,
         Verdict::Respelt | Verdict::Added | Verdict::Obsolete => false,
     };
     let Some(found) = differences.iter().find(is_harmful) else { return Ok(()) };

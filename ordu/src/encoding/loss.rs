@@ -69,9 +69,10 @@ pub(crate) struct Difference {
     /// Whether the first key is a field that stands on its own. An enum with `tag` or `untagged`
     /// looks like a struct, but its fields belong to one variant.
     pub(super) has_column: bool,
-    /// Whether the type has skipped a field whose value is [blank](is_blank), or that it knows,
-    /// because it writes that field itself.
-    pub(super) is_harmless: bool,
+    /// Whether the type has skipped a field, but only where its value is [blank](is_blank).
+    pub(super) is_blank: bool,
+    /// Whether the type has skipped a field that it writes itself, as with `skip_deserializing`.
+    pub(super) is_written: bool,
     change: Option<(String, String)>,
 }
 
@@ -127,7 +128,8 @@ impl Difference {
             verdict: Verdict::Obsolete,
             path: Vec::new(),
             has_column: false,
-            is_harmless: false,
+            is_blank: false,
+            is_written: false,
             change: None,
         }
     }
@@ -495,8 +497,9 @@ impl<'a> Comparison<'a> {
         // A type can write a value that it never reads, such as the `tag` of a struct.
         let unknown = Bag::of(known.unwrap_or_default()).remove(&skipped);
         if unknown.iter().any(|value| *value != NIL) {
-            let is_written = known.is_some_and(|known| stored.len() <= known.len());
-            self.add(Verdict::Lost, None).is_harmless = is_written || filled(&unknown).is_empty();
+            let skip = self.add(Verdict::Lost, None);
+            skip.is_blank = filled(&unknown).is_empty();
+            skip.is_written = known.is_some_and(|known| stored.len() <= known.len());
         }
         let Some(known) = known.filter(|known| known.len() < read.len()) else {
             self.values(&read, known);
@@ -538,7 +541,14 @@ impl<'a> Comparison<'a> {
     fn add(&mut self, verdict: Verdict, change: Option<(String, String)>) -> &mut Difference {
         let path = self.path.iter().map(|key| key.to_vec()).collect();
         let has_column = self.has_columns;
-        self.found.push_mut(Difference { verdict, path, has_column, is_harmless: false, change })
+        self.found.push_mut(Difference {
+            verdict,
+            path,
+            has_column,
+            is_blank: false,
+            is_written: false,
+            change,
+        })
     }
 }
 

@@ -1,13 +1,15 @@
 //! The id by which an operator names a stored call.
 //!
 //! The key of its row would not do, because a new timer or job takes the row of the one with its
-//! name. An operator who has seen a wrong timer would then discard its replacement. So an id is the
-//! byte [`MARKED`], a mark that tells the call from others in that row, and the key.
+//! name. An operator who has seen a wrong timer would then discard its replacement. So its id is
+//! the byte [`MARKED`], a mark that tells the call from others in that row, and the key. A message
+//! or an `ask` has a row of its own, whose key is its id.
 
 use ordu_core::internal::hash64;
 use ordu_core::wire::encode;
 use ordu_core::{Blob, WallTime};
 
+use crate::rows::{JOBS, TIMERS};
 use crate::stored_calls::call::CallIdentity;
 use crate::stored_calls::row::CallRow;
 
@@ -28,6 +30,9 @@ pub(crate) enum Mark {
 impl Mark {
     /// Returns the id of the call with this mark in `row`.
     pub(crate) fn id_in(self, row: &[u8]) -> Blob {
+        if !matches!(row.first(), Some(&(TIMERS | JOBS))) {
+            return row.into();
+        }
         let mark = match self {
             Self::Identity(identity) => hash64(&encode(&identity)),
             Self::Due(time) => hash64(&encode(&time)),
@@ -55,7 +60,7 @@ mod tests {
     use ordu_core::internal::Random;
 
     use super::*;
-    use crate::rows::{EntityGeneration, TIMERS};
+    use crate::rows::EntityGeneration;
     use crate::stored_calls::call::EncodedCall;
     use crate::stored_calls::row::RoleData;
     use crate::stored_calls::timer::Repeat;

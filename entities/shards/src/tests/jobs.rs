@@ -485,7 +485,7 @@ fn damaged_jobs_rest_and_hold_no_place() {
         world.restart();
         world.pass(10_000);
         assert_eq!(world.store.calls.endings.len(), 2);
-        assert_eq!(world.report().stuck[0].id, damaged.1);
+        assert_eq!(world.report().stuck[0].row, damaged.1);
         world.store.rows.insert(damaged, sound);
         world.pass(51_000);
         assert_eq!(world.store.calls.endings.len(), 3);
