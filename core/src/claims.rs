@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use core::mem;
 
 use crate::api::{Config, Holder};
-use crate::resolution::Rank;
+use crate::resolution::{Rank, Rule, Standing};
 use crate::types::{Blob, MemberId, Name, ProcessId, Scope, Set, Stamp, Table, TableSecret};
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::ClaimKey;
@@ -20,12 +20,16 @@ use crate::wire::message::ClaimKey;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Claimant {
     pub(crate) rank: Rank,
+    pub(crate) standing: Standing,
     /// Whether the process is running. `false` while the process is starting, waiting for a lease,
     /// or waiting for a restart.
     pub(crate) running: bool,
     /// Whether the process has ended in a move, and only holds a name for its successor. Such a
     /// claim conflicts with no other, and ranks behind all of them, whatever the rule says.
     pub(crate) is_kept: bool,
+    /// Whether the name was given to an earlier process of the child, which may still run. Such a
+    /// claim conflicts with no other, and gives way to that of any other child or process.
+    pub(crate) is_inherited: bool,
     pub(crate) value: Blob,
 }
 
@@ -40,7 +44,18 @@ impl Claimant {
     /// user-defined priority. `stamp` is the spawn time of the process.
     fn plain(process: &ProcessId, stamp: Stamp) -> Self {
         let rank = Rank::new(process.clone(), stamp);
-        Self { rank, running: true, is_kept: false, value: Blob::default() }
+        Self::new(rank, Standing::default())
+    }
+
+    /// Returns a running claimant without a value.
+    pub(crate) fn new(rank: Rank, standing: Standing) -> Self {
+        let value = Blob::default();
+        Self { rank, standing, running: true, is_kept: false, is_inherited: false, value }
+    }
+
+    /// Returns whether this claim conflicts with others that do.
+    pub(crate) fn contends(&self) -> bool {
+        !self.is_kept && !self.is_inherited
     }
 
     fn holder(&self) -> Holder {
@@ -90,7 +105,7 @@ impl From<Claimants> for Vec<Claimant> {
 /// Invariants:
 ///
 /// * Every key in the index has at least one claimant.
-/// * The claimants of a key are sorted by the conflict rule, best first, and the kept ones last.
+/// * The claimants of a key are in the order of [`sort`].
 /// * `contested` contains exactly the keys on which claimants conflict.
 #[derive(Clone, Debug)]
 pub(crate) struct ClaimIndex {
@@ -129,11 +144,7 @@ impl ClaimIndex {
             claimants.reserve_exact(1);
             claimants.push(claimant);
         }
-        config.rule.sort(&mut claimants);
-        if claimants.iter().any(|claimant| claimant.is_kept) {
-            let (kept, live): (Vec<_>, Vec<_>) = claimants.into_iter().partition(|it| it.is_kept);
-            claimants = [live, kept].concat();
-        }
+        sort(&config.rule, &mut claimants);
         if is_contested(claim_key, &claimants) {
             self.contested.insert(claim_key.clone());
         } else {
@@ -156,7 +167,7 @@ impl ClaimIndex {
         claim_key: &ClaimKey,
         mut claimants: Vec<Claimant>,
     ) {
-        config.rule.sort(&mut claimants);
+        sort(&config.rule, &mut claimants);
         self.contested.set(claim_key.clone(), is_contested(claim_key, &claimants));
         if 1 < claimants.len() || claimants.iter().any(|only| only.rank.process.member_id == *me) {
             *self.claim_keys.get_or_default(claim_key) = Claimants::Any(claimants.into());
@@ -233,6 +244,29 @@ impl ClaimIndex {
     }
 }
 
+/// Sorts the claimants of one key, with the winner first.
+///
+/// The rule orders children and processes, and then the copies of one child swap places by their
+/// standing. So a child and its names have the same winner, and its use never wins it a name.
+fn sort(rule: &Rule, claimants: &mut Vec<Claimant>) {
+    if claimants.len() < 2 {
+        return;
+    }
+    rule.sort(claimants);
+    let (contending, rest): (Vec<_>, Vec<_>) = claimants.drain(..).partition(Claimant::contends);
+    let (kept, inherited): (Vec<_>, Vec<_>) = rest.into_iter().partition(|it| it.is_kept);
+    claimants.extend(contending.into_iter().chain(inherited));
+    let has_served = claimants.iter().any(|claimant| claimant.standing.weight().is_some());
+    for place in (0..claimants.len()).filter(|_| has_served) {
+        let id = claimants[place].rank.origin.id;
+        let copies = (place..claimants.len()).filter(|at| claimants[*at].rank.origin.id == id);
+        let copy = |at: &usize| (&claimants[*at].rank, claimants[*at].standing);
+        let best = copies.min_by(|a, b| rule.compare_copies(copy(a), copy(b)));
+        claimants.swap(place, best.unwrap_or(place));
+    }
+    claimants.extend(kept);
+}
+
 /// Compares the current holder of a name with the previous holder `was`. If they differ, returns
 /// the current holder and the reason why the previous holder lost the name.
 fn holder_change(
@@ -262,7 +296,7 @@ fn first_running(claimants: &[Claimant]) -> Option<&Claimant> {
 fn is_contested(claim_key: &ClaimKey, claimants: &[Claimant]) -> bool {
     let is_leased = matches!(claim_key, ClaimKey::Child(..))
         && claimants.iter().any(|claimant| claimant.rank.fencing_token.is_some());
-    !is_leased && 1 < claimants.iter().filter(|claimant| !claimant.is_kept).count()
+    !is_leased && 1 < claimants.iter().filter(|claimant| claimant.contends()).count()
 }
 
 #[cfg(test)]

@@ -40,7 +40,6 @@ use crate::registry::Registry;
 use crate::replication::Replication;
 use crate::resolution::Rule;
 use crate::supervisor::{Children, Instances, Transfers, send_chunk};
-use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, ProcessId, Set, Sort as _, Time};
 use crate::wire::entry::{DeletionReason, Key, MergedEntry};
 use crate::wire::message::{
@@ -123,6 +122,8 @@ pub(crate) struct LocalState<'a> {
     pub(crate) batch_max: usize,
     /// The size limit of a journal, and so of the names and groups of one process.
     pub(crate) journal_bytes_max: usize,
+    /// `handover_bytes_max` of `Config::tuning`.
+    pub(crate) state_bytes_max: usize,
     /// Whether each process wins all its conflicts. This cache avoids repeated scans of all names
     /// of a process.
     pub(crate) unbeaten: RefCell<Map<u64, bool>>,
@@ -143,7 +144,7 @@ impl LocalState<'_> {
         contested.all(|claim_key| {
             let claimants = self.claim_index.claimants(&claim_key);
             self.claim(&claim_key, self.me, number)
-                .is_none_or(|own| claimants.first() == Some(&own))
+                .is_none_or(|own| !own.contends() || claimants.first() == Some(&own))
         })
     }
 
@@ -338,7 +339,10 @@ impl Conflicts {
             self.notices.get_or_default(notice.loser).insert(from.clone(), notice);
             return;
         };
-        if !own.claim_index.beats(&notice.claim_key, winner, loser) {
+        // This node is about to publish a higher standing, with which the process may win.
+        let instance = own.instances.get(notice.loser);
+        let is_outdated = instance.is_some_and(|instance| instance.standing != loser.standing);
+        if is_outdated || !own.claim_index.beats(&notice.claim_key, winner, loser) {
             return;
         }
         let event = conflict_on(own.rule, &notice.claim_key, winner, loser);
@@ -369,10 +373,11 @@ impl Conflicts {
             own.effects.push_back(Effect::Resume { number });
             return;
         }
-        let oversized = state.take_if(|state| STATE_BYTES_MAX < state.len());
+        let max = own.state_bytes_max;
+        let oversized = state.take_if(|state| max < state.len());
         // The supervisor keeps the state of a child, in case the loser resumes.
         if let Some(state) = oversized.filter(|_| own.registry.is_unsupervised(number)) {
-            let reason = StateLoss::TooLarge { bytes: state.len(), max: STATE_BYTES_MAX };
+            let reason = StateLoss::TooLarge { bytes: state.len(), max };
             own.effects.push_back(Effect::event(Event::StateLost { child: None, number, reason }));
         }
         frozen_loser.legacy = Some(Legacy::of(own, number, frozen_loser, state));
@@ -392,7 +397,7 @@ impl Conflicts {
         }
         let key = (from.key(), offer.loser);
         let is_new = self.offers.get(&key).is_none_or(|(_, known)| known.round < offer.round);
-        if let Some(bytes) = Legacy::length(&offer, own.journal_bytes_max)
+        if let Some(bytes) = Legacy::length(&offer, own)
             && is_new
             && self.may_merge(own, from, &offer)
         {
@@ -505,6 +510,7 @@ impl Conflicts {
         let Some(best) = claimants.first() else { return };
         let winner = best.rank.process.number;
         if !best.running
+            || !best.contends()
             || self.frozen.contains_key(&winner)
             || !own.registry.is_running(winner)
             || !own.is_unbeaten(winner)
@@ -512,7 +518,7 @@ impl Conflicts {
             return;
         }
         self.notified.insert(claim_key.clone(), self.heartbeats);
-        for rival in claimants[1..].iter().filter(|rival| !rival.is_kept) {
+        for rival in claimants[1..].iter().filter(|rival| rival.contends()) {
             let ProcessId { member_id, number } = &rival.rank.process;
             let notice = ConflictNotice { claim_key: claim_key.clone(), winner, loser: *number };
             let to = member_id.clone();
@@ -568,7 +574,8 @@ impl Conflicts {
 impl FrozenLoser {
     /// Returns the message that offers what the process `number` has left, once it has stopped.
     fn offer(&self, number: u64) -> Option<Effect> {
-        let (names_bytes, bytes) = self.legacy.as_ref()?.lengths();
+        let legacy = self.legacy.as_ref()?;
+        let (names_bytes, bytes) = legacy.lengths();
         let offer = LoserState {
             claim_key: self.claim_key.clone(),
             winner: self.winner.number,
@@ -576,6 +583,7 @@ impl FrozenLoser {
             round: self.round,
             bytes,
             names_bytes,
+            has_written_through: legacy.has_written_through,
         };
         let to = self.winner.member_id.clone();
         Some(Effect::SendToIncarnation { to, message: Message::LoserState(offer) })

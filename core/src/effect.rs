@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::api::{Event, NameConflict, Output};
+use crate::resolution::Standing;
 use crate::types::{Blob, ChildKey, Generation, MemberId, Name, Scope};
 use crate::wire::entry::{DeletionReason, Entry, Key, RankInputs};
 use crate::wire::message::{ChunkId, Message};
@@ -27,11 +28,18 @@ pub(crate) enum Effect {
     Emit(Output),
     /// The process of a child is starting, and can now join groups.
     Starting { number: u64, rank_inputs: RankInputs },
+    /// The standing of the process `number` has risen, and its names must show that too.
+    Standing { number: u64, standing: Standing },
+    /// Restart the process `number`, because a loser has changed the data that it caches.
+    Reload { number: u64 },
     /// The process of a child is running.
     Running { number: u64 },
-    /// The process `number` of the child `key` has ended in a planned move. Its names and groups
-    /// wait for the next process, so the following [`Effect::Removed`] does not release them.
-    KeepNames { key: ChildKey, number: u64, generation: Generation },
+    /// The process `number` of the child `key` has ended. The names and groups in `keep` wait for
+    /// the next process, so the following [`Effect::Removed`] does not release them.
+    KeepNames { key: ChildKey, number: u64, generation: Generation, keep: Keep },
+    /// This node has taken over the state of the child `key`, which has no node. Keep the names and
+    /// groups that wait for that child too, as the ended process with this rank.
+    HoldNames { key: ChildKey, rank_inputs: RankInputs, generation: Generation },
     /// A process has stopped. The node releases the process's names, group memberships and pending
     /// requests.
     Removed { number: u64 },
@@ -48,6 +56,10 @@ pub(crate) enum Effect {
     TakeNames { number: u64, entries: Vec<(Blob, Blob)> },
     /// Give the running process `number` the state of an earlier process of its child.
     MergeLateState { number: u64, state: Blob },
+    /// The process `number` has answered an [`Effect::MergeLateState`].
+    LateStateMerged { number: u64, is_merged: bool },
+    /// Copy the record of the last run of the child `key` from the journal of a stopped `writer`.
+    AdoptLastRun { key: ChildKey, writer: MemberId },
     /// The winner of a conflict, on the member `heir`, has dealt with the loser's state. The node
     /// removes the losing process.
     Release { number: u64, heir: MemberId },
@@ -55,7 +67,7 @@ pub(crate) enum Effect {
     /// process lost a conflict over a child or name. The winner or the loser then dropped its
     /// claim, so the winner did not merge that state.
     Resume { number: u64 },
-    /// The stopped process `number` has lost a name to another child, and will resume without it.
+    /// The process `number` has lost a name to another child or process, and goes on without it.
     LoseName { number: u64, scope: Scope, name: Name },
     /// Keep the child `key` alive, because its process here outlives the end of another one.
     Outlive { key: ChildKey },
@@ -71,6 +83,19 @@ pub(crate) enum Effect {
     /// must move to another node. `failures` is the number of recent failures, and `reason`
     /// describes the last one.
     GiveUp { number: u64, failures: u32, reason: String },
+}
+
+/// Which names and groups of an ended process stay in place for the next process of its child.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Keep {
+    /// Those that the process has taken for itself.
+    pub(crate) taken: bool,
+    /// Those that were given to the child.
+    pub(crate) given: bool,
+}
+
+impl Keep {
+    pub(crate) const ALL: Self = Self { taken: true, given: true };
 }
 
 impl Effect {

@@ -91,9 +91,10 @@ pub use crate::api::{
     BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
     ChildView, ClaimView, Command, Config, ConfigError, Conflict, Event, EvictError, ExitReason,
     Explanation, Failing, GivenUp, Holder, Input, JoinError, JoinFailure, Lease, LeaveError,
-    LinkView, MemberStatus, MemberView, NameConflict, Obligation, Output, ProcessEvent, Published,
-    Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartDelay, StartReason,
-    StartedChild, StateLoss, StopReason, Target, ViewChange, WaitError, WriteError, transport,
+    LinkView, MemberStatus, MemberView, NameConflict, Obligation, Output, ProcessEvent,
+    ProcessNote, Published, Quarantined, Replicas, Reply, RequestError, Start, StartChildError,
+    StartDelay, StartReason, StartedChild, StateLoss, StopReason, Target, ViewChange, WaitError,
+    WriteError, transport,
 };
 #[cfg(feature = "secret")]
 pub use crate::connection::crypto::credentials::Credentials;

@@ -4,6 +4,7 @@
 //! from all nodes, whereas this module tracks only local names. Registration is atomic on this
 //! node: the node handles no other `Input` between checking `ClaimIndex` and writing the entry.
 
+mod given;
 mod moves;
 
 use alloc::boxed::Box;
@@ -12,10 +13,13 @@ use alloc::collections::VecDeque;
 use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::registry::moves::PassedNames;
+use crate::resolution::Standing;
 use crate::types::limits::VALUE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Map, MemberId, Name, ProcessId, Scope, Set};
 use crate::wire::entry::{DeletionReason, KeptNameEntry, Key, NameEntry, RankInputs};
 use crate::wire::message::{ClaimKey, Mutation, Refusal};
+
+pub(crate) use crate::registry::given::Given;
 
 /// The names and groups of this node's processes.
 #[derive(Clone, Debug, Default)]
@@ -53,6 +57,8 @@ struct LocalProcess {
     inherited: Option<Set<(Scope, Name)>>,
     names: Set<(Scope, Name)>,
     groups: Set<(Scope, Name)>,
+    /// Those of the names and groups that belong to the child, by their [`Key::listing`].
+    given: Map<Blob, Given>,
 }
 
 impl LocalProcess {
@@ -64,11 +70,22 @@ impl LocalProcess {
         names.chain(groups.map(move |(scope, group)| Key::Group(*scope, group.clone(), number)))
     }
 
+    /// Removes a name or a group. Returns whether the process had it.
+    fn remove(&mut self, key: &Key) -> bool {
+        if !self.given.is_empty() {
+            self.given.remove(&key.listing());
+        }
+        if let Key::Group(scope, group, _) = key {
+            return self.groups.remove(&(*scope, group.clone()));
+        }
+        matches!(key, Key::Name(scope, name) if self.names.remove(&(*scope, name.clone())))
+    }
+
     /// Registers a free name for the process. Because the start hook runs again after a move, the
     /// process may also re-register each inherited name once.
     fn add_name(&mut self, claims: &ClaimIndex, name: (Scope, Name)) -> Result<(), Refusal> {
         let is_inherited = self.inherited.as_mut().is_some_and(|names| names.remove(&name));
-        if is_inherited && self.names.contains(&name) {
+        if self.may_register_given(&name) || is_inherited && self.names.contains(&name) {
             return Ok(());
         }
         // The previous process holds an inherited name until this one runs.
@@ -85,8 +102,10 @@ impl LocalProcess {
     }
 
     fn put_name(&self, scope: Scope, name: Name, value: Blob) -> Effect {
-        let entry = NameEntry { rank_inputs: self.rank_inputs.clone(), value, is_kept: false };
-        Effect::put(&Key::Name(scope, name), &entry)
+        let key = Key::Name(scope, name);
+        let is_inherited = self.given(&key).is_some_and(|given| given.is_inherited);
+        let rank_inputs = self.rank_inputs.clone();
+        Effect::put(&key, &NameEntry { rank_inputs, value, is_kept: false, is_inherited })
     }
 }
 
@@ -116,17 +135,15 @@ impl Registry {
             {
                 return Err(Refusal::NoProcess);
             }
-            Mutation::Register { scope, name, number, value } => {
+            Mutation::Register { scope, name, number, value, .. } => {
                 let local = self.reachable(number).ok_or(Refusal::NoProcess)?;
                 local.add_name(claims, (scope, name.clone()))?;
                 local.put_name(scope, name, value)
             }
             Mutation::Unregister { scope, name, number } => {
-                let local = self.processes.get_mut(&number).ok_or(Refusal::NotHolder)?;
-                if !local.names.remove(&(scope, name.clone())) {
-                    return Err(Refusal::NotHolder);
-                }
-                Effect::delete(&Key::Name(scope, name), DeletionReason::Unregistered)
+                let key = Key::Name(scope, name);
+                self.take_away(number, &key, DeletionReason::Unregistered)
+                    .ok_or(Refusal::NotHolder)?
             }
             Mutation::Update { scope, name, number, expected, value } => {
                 // A lookup of `name` must return this process, with the value `expected`.
@@ -142,17 +159,15 @@ impl Registry {
                 assert!(is_held, "the visible holder holds the name");
                 local.put_name(scope, name, value)
             }
-            Mutation::JoinGroup { scope, group, number, metadata } => {
+            Mutation::JoinGroup { scope, group, number, metadata, .. } => {
                 let local = self.reachable(number).ok_or(Refusal::NoProcess)?;
                 local.groups.insert((scope, group.clone()));
                 Effect::put(&Key::Group(scope, group, number), &metadata)
             }
             Mutation::LeaveGroup { scope, group, number } => {
-                let local = self.processes.get_mut(&number).ok_or(Refusal::NotHolder)?;
-                if !local.groups.remove(&(scope, group.clone())) {
-                    return Err(Refusal::NotHolder);
-                }
-                Effect::delete(&Key::Group(scope, group, number), DeletionReason::Unregistered)
+                let key = Key::Group(scope, group, number);
+                self.take_away(number, &key, DeletionReason::Unregistered)
+                    .ok_or(Refusal::NotHolder)?
             }
         };
         effects.push_back(effect);
@@ -227,10 +242,19 @@ impl Registry {
         self.abandoned.remove(&number)
     }
 
-    /// Takes a name from the process `number`, and returns the deletion of its entry.
-    pub(crate) fn lose_name(&mut self, number: u64, scope: Scope, name: Name) -> Option<Effect> {
-        let was_held = self.processes.get_mut(&number)?.names.remove(&(scope, name.clone()));
-        was_held.then(|| Effect::delete(&Key::Name(scope, name), DeletionReason::LostConflict))
+    /// Takes a name or a group from the process `number`, and returns the deletion of its entry.
+    pub(crate) fn take_away(
+        &mut self,
+        number: u64,
+        key: &Key,
+        reason: DeletionReason,
+    ) -> Option<Effect> {
+        self.processes.get_mut(&number)?.remove(key).then(|| Effect::delete(key, reason))
+    }
+
+    /// Changes the standing of the process `number`. Returns `false` if it no longer runs.
+    pub(crate) fn set_standing(&mut self, number: u64, standing: Standing) -> bool {
+        self.reachable(number).map(|local| local.rank_inputs.standing = standing).is_some()
     }
 
     pub(crate) fn claim_keys(&self, number: u64) -> impl Iterator<Item = ClaimKey> {
@@ -279,6 +303,7 @@ impl Registry {
             inherited: None,
             names: Set::new(),
             groups: Set::new(),
+            given: Map::new(),
         };
         let twin = self.processes.insert(number, Box::new(local));
         assert!(twin.is_none(), "local process ids are unique");

@@ -15,8 +15,9 @@ use crate::resolution::Rule;
 use crate::ring::Weight;
 use crate::spec::{UserStrategies, VoterSet, VoterStore, Voters, VotersError};
 use crate::types::limits::{
-    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, JOURNAL_BYTES_MAX, KINDS_MAX, MEMBERS_MAX,
-    METADATA_ENTRIES_MAX, METHODS_MAX, NAMESPACES_MAX, STRATEGIES_MAX, VALUE_BYTES_MAX,
+    DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, HANDOVER_BYTES_MAX, JOURNAL_BYTES_MAX, KINDS_MAX,
+    MEMBERS_MAX, METADATA_ENTRIES_MAX, METHODS_MAX, NAMESPACES_MAX, STRATEGIES_MAX,
+    VALUE_BYTES_MAX,
 };
 use crate::types::{Address, Blob, Labels, Name, Namespace, NodeId, Role, Scope, hash64};
 use crate::wire::entry::MethodHash;
@@ -199,6 +200,9 @@ pub struct Tuning {
     /// Lowers the bounds that only split work into batches, such as the steps of one input. With a
     /// value like 2, a small simulated cluster takes the paths of a huge one.
     pub batch_max: usize,
+    /// Lowers [`HANDOVER_BYTES_MAX`], so that a test reaches it with a small state. All nodes need
+    /// the same value.
+    pub handover_bytes_max: usize,
 }
 
 impl Default for Tuning {
@@ -212,6 +216,7 @@ impl Default for Tuning {
             delta_entries_max: DELTA_ENTRIES_MAX,
             heartbeat_rows: 128,
             batch_max: usize::MAX,
+            handover_bytes_max: HANDOVER_BYTES_MAX,
         }
     }
 }
@@ -657,6 +662,6 @@ mod tests {
             config.modes.insert(Scope::named("shop"), *mode);
             codec::encode(&config.shared_settings())
         });
-        samples.assert_golden("protocol-1/settings.txt");
+        samples.assert_golden("protocol-2/settings.txt");
     }
 }

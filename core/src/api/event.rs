@@ -257,7 +257,7 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateLoss {
-    /// The state exceeds the size limit of 16 MiB.
+    /// The state exceeds the size limit of 1 GiB.
     #[error("the state has {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// The size of the process's final state, in bytes.
@@ -288,9 +288,9 @@ pub enum StateLoss {
     /// kind its own names.
     #[error("the child runs as another kind")]
     Superseded,
-    /// The node is leaving, and no other member can run the child. Start a suitable member before
-    /// the leave.
-    #[error("no other member can run the child")]
+    /// The node is leaving, and no other member can run the child or has room to hold its state.
+    /// Start a suitable member before the leave.
+    #[error("no other member can run the child or hold its state")]
     NoEligibleMember,
     /// The node is leaving, and has made no progress for nine tenths of the timeout of the leave.
     /// Either the process was still working and was cut off, or no member fetched its state. Drain

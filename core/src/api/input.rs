@@ -122,6 +122,33 @@ pub enum Input {
     /// Replaces [`Config::affinities`](crate::Config::affinities). Running children follow at the
     /// next change of the members.
     Affinities(Vec<u32>),
+    /// What the running process of a child has done. A node works without these notes, but then
+    /// cannot tell which copy of a child is in use.
+    Note {
+        /// Local id of the process.
+        number: u64,
+        /// What the process has done.
+        note: ProcessNote,
+    },
+}
+
+/// What a node cannot see of a process by itself.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ProcessNote {
+    /// The process has changed its state for another caller. Timers and publications don't count.
+    /// Among copies of its child, one that has served on the side of the majority wins.
+    ///
+    /// Report the first such change of a process, and its first since each new value of
+    /// [`Node::apart_since`](crate::Node::apart_since). A process that can merge need not report.
+    Served,
+    /// The process has no state, but has changed data that it caches. Another copy of its child
+    /// therefore restarts if it wins, and loads the data again. Report this before the end.
+    WroteThrough,
+    /// The process cannot encode its state, so it ignores the stop for a
+    /// [move](crate::StopReason::Moving) without a grace period. If the child cannot stay, the node
+    /// stops it again.
+    Stays,
 }
 
 /// A request of a user. The reply reflects only what this node knows.
@@ -187,7 +214,8 @@ pub enum Command {
         /// processes. The bytes do not change while the process runs.
         precedence: Precedence,
     },
-    /// Register a name for a process, and store `value` with the name.
+    /// Register a name for a process, and store `value` with the name. The name moves with the
+    /// child of the process, but a restart or a crash ends it.
     Register {
         /// The registry that holds the entry.
         scope: Scope,
@@ -329,6 +357,34 @@ pub enum Command {
         /// How many members must hold the writes before the node replies.
         replicas: Replicas,
     },
+    /// Like [`Register`](Self::Register), but the name lasts as long as the child of the process,
+    /// through restarts and crashes. Use it unless the process takes the name for itself.
+    GiveName {
+        /// The registry that holds the entry.
+        scope: Scope,
+        /// The name, which is unique within the registry.
+        name: Name,
+        /// The current process of the child. An unsupervised process keeps the name until it ends.
+        process: ProcessId,
+        /// The bytes that lookups of the name return from now on.
+        value: Blob,
+        /// How many members must hold the write before the node replies.
+        replicas: Replicas,
+    },
+    /// Like [`JoinGroup`](Self::JoinGroup), but the membership lasts as long as the child of the
+    /// process, through restarts and crashes.
+    GiveGroup {
+        /// The namespace of the group.
+        scope: Scope,
+        /// The name of the group.
+        group: Name,
+        /// The current process of the child. An unsupervised process is a member until it ends.
+        process: ProcessId,
+        /// Bytes to store with the process's entry in the group.
+        metadata: Blob,
+        /// How many members must hold the write before the node replies.
+        replicas: Replicas,
+    },
 }
 
 /// How many members must store a change before the node replies.
@@ -392,7 +448,8 @@ pub enum ProcessEvent {
     Stopped {
         /// The final state of the process. If the child moves to another node, the child's next
         /// process receives the state. If the process lost a conflict, the winner receives the
-        /// state. After any other stop, the node ignores the state.
+        /// state. It also survives the loss of a quorum or a lease, if no other node runs the child
+        /// meanwhile. After any other stop, the node ignores the state.
         state: Option<Blob>,
         /// Whether the process had a state, but failed or outlasted its grace period before it
         /// handed that state over. If another process was to receive the state, the node reports

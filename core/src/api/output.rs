@@ -110,8 +110,8 @@ pub enum Output {
     Event(Event),
     /// The node has stopped. Stop all processes of the node, and pass no more inputs to it.
     Exit(ExitReason),
-    /// This node has taken over the state of a child that cannot start, and keeps it unread. Needs
-    /// no action. [`Event::StateMoved`] or [`Event::StateLost`] tells what becomes of the state.
+    /// This node has taken over the state of a child that no node can start, and keeps it unread.
+    /// Needs no action. [`Event::StateMoved`] or [`Event::StateLost`] tells what becomes of it.
     Keep {
         /// The child to which the state belongs.
         child: ChildId,
@@ -193,6 +193,8 @@ pub enum Reply {
     /// Answers [`Command::Spawn`](crate::Command::Spawn).
     Spawn(Result<ProcessId, RequestError>),
     /// Answers [`Command::Register`](crate::Command::Register),
+    /// [`Command::GiveName`](crate::Command::GiveName),
+    /// [`Command::GiveGroup`](crate::Command::GiveGroup),
     /// [`Command::Unregister`](crate::Command::Unregister),
     /// [`Command::Update`](crate::Command::Update),
     /// [`Command::JoinGroup`](crate::Command::JoinGroup),

@@ -59,8 +59,7 @@ pub struct Lease {
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StartReason {
-    /// The child starts for the first time, as far as its node knows. A node that joins while no
-    /// node can run the child does not learn of the child's earlier processes.
+    /// The child starts for the first time, as far as its node knows.
     Fresh,
     /// The child's previous process on this node ended, and the restart policy or a user requested
     /// a restart.

@@ -50,8 +50,7 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> 
 }
 
 /// Like [`decode`], but for the state of a process. An invalid length prefix in `bytes` makes the
-/// decoder allocate at most 256 MiB, or 2 GiB if `bytes` exceed [`STATE_BYTES_MAX`]. Such a large
-/// state never comes from a peer: its child could not move, and resumes on the same node.
+/// decoder allocate at most 256 MiB, or 2 GiB if `bytes` exceed [`STATE_BYTES_MAX`].
 ///
 /// # Errors
 ///

@@ -9,7 +9,6 @@ use crate::api::{Conflict, Event, Output, StateLoss};
 use crate::codec;
 use crate::conflicts::{Conflicts, FrozenLoser, LocalState, MergedLoser, conflict_on};
 use crate::effect::Effect;
-use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, MemberId};
 use crate::wire::entry::{ConflictOutcome, Key, MergedEntry};
 use crate::wire::message::{ClaimKey, LoserState};
@@ -23,6 +22,7 @@ pub(super) struct Legacy {
     bytes: Blob,
     names_bytes: usize,
     has_state: bool,
+    pub(super) has_written_through: bool,
 }
 
 impl Legacy {
@@ -35,28 +35,36 @@ impl Legacy {
     ) -> Self {
         let has_state = state.is_some();
         let state = state.unwrap_or_default();
-        let may_pass_names = has_state || own.is_same_child(number, &loser.winner);
+        let is_same_child = own.is_same_child(number, &loser.winner);
+        let has_written_through =
+            is_same_child && own.instances.get(number).is_some_and(|it| it.has_written_through);
         let contested = key_of(&loser.claim_key);
-        let keys = own.registry.keys_of(number).filter(|key| may_pass_names && *key != contested);
+        // Another copy of the child gets the given names from their shared entries.
+        let passes = |key: &Key| match own.registry.given(number, key) {
+            Some(given) => has_state && !is_same_child && !given.is_inherited,
+            None => has_state || is_same_child,
+        };
+        let keys = own.registry.keys_of(number).filter(|key| passes(key) && *key != contested);
         let entries = keys.map(|key| key.encode()).filter_map(|key| {
             let value = own.journals.value(own.me, &key)?.clone();
             Some((key, value))
         });
         let entries: NameEntries = entries.collect();
         if entries.is_empty() {
-            return Self { bytes: state, names_bytes: 0, has_state };
+            return Self { bytes: state, names_bytes: 0, has_state, has_written_through };
         }
         let names = codec::encode(&entries);
         let bytes = Blob::from([&names[..], &state[..]].concat());
-        Self { bytes, names_bytes: names.len(), has_state }
+        Self { bytes, names_bytes: names.len(), has_state, has_written_through }
     }
 
     /// Returns how many bytes to fetch for `offer`. Returns `None` if no correct member can make
     /// that offer, because its state or its journal would be too large.
-    pub(super) fn length(offer: &LoserState, journal_bytes_max: usize) -> Option<usize> {
+    pub(super) fn length(offer: &LoserState, own: &LocalState<'_>) -> Option<usize> {
         let state = usize::try_from(offer.bytes.unwrap_or(0)).ok()?;
         let names = usize::try_from(offer.names_bytes).ok()?;
-        names.checked_add(state).filter(|_| state <= STATE_BYTES_MAX && names <= journal_bytes_max)
+        let is_possible = state <= own.state_bytes_max && names <= own.journal_bytes_max;
+        names.checked_add(state).filter(|_| is_possible)
     }
 
     /// Returns the length of the names, and that of the state if there is one.
@@ -167,22 +175,21 @@ impl Conflicts {
         let Some(merge) = self.merging.get_mut(&number).and_then(|queue| queue.pop_front()) else {
             return;
         };
-        if !is_merged {
-            report_unmerged(own, number);
-        }
-        if let Some(loser) = merge.loser {
-            let outcome =
-                if is_merged { ConflictOutcome::Merged } else { ConflictOutcome::Discarded };
-            self.resolve(own, loser, outcome);
+        match merge.loser {
+            None => own.effects.push_back(Effect::LateStateMerged { number, is_merged }),
+            Some(loser) if is_merged => self.resolve(own, loser, ConflictOutcome::Merged),
+            Some(loser) => {
+                report_unmerged(own, number);
+                self.resolve(own, loser, ConflictOutcome::Discarded);
+            }
         }
         self.pass_next(own, number);
     }
 
-    /// Drops the states that the process `number` has not merged before its end. Losers still have
-    /// theirs, but the source of a late state has been told that it has arrived.
-    pub(crate) fn handle_exit(&mut self, own: &mut LocalState<'_>, number: u64) {
-        let pending = self.merging.remove(&number).into_iter().flatten();
-        pending.filter(|merge| merge.loser.is_none()).for_each(|_| report_unmerged(own, number));
+    /// Drops the states that the process `number` has not merged before its end. Their sources
+    /// still have them.
+    pub(crate) fn handle_exit(&mut self, number: u64) {
+        self.merging.remove(&number);
     }
 
     /// Ends a conflict that a local process has won. The loser's node then removes the loser.
@@ -200,6 +207,7 @@ impl Conflicts {
         let entry = MergedEntry { winner: number, round: offer.round, outcome };
         own.effects.push_back(Effect::put(&Key::Merged(key.0, key.1), &entry));
         own.effects.push_back(Effect::Merged { number });
+        own.effects.extend(offer.has_written_through.then_some(Effect::Reload { number }));
         own.effects.push_back(Effect::event(Event::ConflictResolved {
             claim_key: offer.claim_key,
             winner: conflict.winner.process,

@@ -29,8 +29,7 @@ impl<T> Driver<T> {
     /// A message without a whole stamp comes from a faulty peer. It has counted as a gap.
     pub(super) fn deliver_publication(&mut self, number: u64, stamped: Payload) {
         if let Some(payload) = stamped.skip(PUBLICATION_HEADER_BYTES) {
-            let output = Output::Deliver { number, payload, call: None, is_published: true };
-            self.outputs.push_back(output);
+            self.deliver_to_shell(number, payload, None, true);
         }
     }
 

@@ -7,8 +7,8 @@
 use alloc::vec::Vec;
 
 use crate::api::{
-    CallError, CallId, Command, Event, Input as NodeInput, Reply, RequestError, StartChildError,
-    Target,
+    CallError, CallId, Command, Event, Input as NodeInput, ProcessNote, Reply, RequestError,
+    StartChildError, Target,
 };
 use crate::codec::encode;
 use crate::driver::{
@@ -253,11 +253,24 @@ impl<T> Driver<T> {
                 return self.outputs.push_back(Output::AwaitCapacity { number, call });
             }
             _ => {
-                let output = Output::Deliver { number, payload, call, is_published: false };
-                return self.outputs.push_back(output);
+                return self.deliver_to_shell(number, payload, call, false);
             }
         };
         self.route(RouterInput::Answer { call, result }, REPLY_BYTES_MAX);
+    }
+
+    pub(super) fn deliver_to_shell(
+        &mut self,
+        number: u64,
+        payload: Payload,
+        call: Option<CallId>,
+        is_published: bool,
+    ) {
+        let writes = !(self.only_reads)(&payload);
+        if writes && self.processes.record_write(self.now, number, is_published) {
+            self.tell_node(NodeInput::Note { number, note: ProcessNote::Served });
+        }
+        self.outputs.push_back(Output::Deliver { number, payload, call, is_published });
     }
 
     pub(super) fn next_request_id(&mut self) -> u64 {

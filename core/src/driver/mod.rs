@@ -73,7 +73,7 @@ use core::time::Duration;
 
 use crate::api::{
     Config, ConfigError, Event, ExitReason, Input as NodeInput, LeaveError, Output as NodeOutput,
-    ProcessEvent, Reply, RequestError, StopReason, ViewChange,
+    ProcessEvent, ProcessNote, Reply, RequestError, StopReason, ViewChange,
 };
 use crate::codec::encode;
 use crate::connection::connections::Connections;
@@ -137,6 +137,8 @@ pub struct Driver<T> {
     moves: Moves,
     retries: Retries,
     unanswered: Unanswered,
+    /// See [`Driver::set_reads`].
+    only_reads: fn(&[u8]) -> bool,
     /// The tags of the open requests, by the ids that the node and the router know.
     tags: Map<u64, T>,
     last_request_id: u64,
@@ -213,6 +215,7 @@ impl<T> Driver<T> {
             moves: Moves::default(),
             retries: Retries::default(),
             unanswered: Unanswered::new(now.time(), config.heartbeat_interval),
+            only_reads: |_| false,
             tags: Map::new(),
             last_request_id: 0,
             now: now.time(),
@@ -230,6 +233,15 @@ impl<T> Driver<T> {
         driver.planes.route(now.time(), RouterInput::Started { number: CLOCK_NUMBER });
         driver.settle();
         Ok(driver)
+    }
+
+    /// Tells the driver which messages leave the state of a process as it is. By default, each one
+    /// counts as a change.
+    ///
+    /// If a child has run twice, the copy that users have changed on the side of the majority
+    /// continues. So without this, a mere read of an empty replacement lets it beat the original.
+    pub fn set_reads(&mut self, only_reads: fn(&[u8]) -> bool) {
+        self.only_reads = only_reads;
     }
 
     /// Handles the timers that have expired, and one input. Never blocks, and panics only if a
@@ -252,6 +264,10 @@ impl<T> Driver<T> {
         self.retry_calls();
         self.handle_input(input);
         self.settle();
+        for number in self.processes.handle_split(self.planes.node().apart_since()) {
+            self.tell_node(NodeInput::Note { number, note: ProcessNote::Served });
+            self.settle();
+        }
         self.drain();
         if self.phase != Phase::Stopped && self.unanswered.next_scan() <= self.now {
             self.scan();
@@ -415,6 +431,10 @@ impl<T> Driver<T> {
         if event != ProcessEvent::Started {
             self.unanswered.handle_answer(&Awaited::Stop(number));
             self.end_merge(number);
+        }
+        let is_stateless = event == ProcessEvent::Stopped { state: None, is_state_lost: false };
+        if is_stateless && self.processes.has_written(number) {
+            self.tell_node(NodeInput::Note { number, note: ProcessNote::WroteThrough });
         }
         let restart = self.processes.restart(number);
         let Some(mut event) = self.processes.handle(number, event) else { return };

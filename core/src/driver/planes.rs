@@ -82,6 +82,7 @@ impl<T: Clone + Ord> Planes<T> {
             | Input::Flush
             | Input::Tick
             | Input::Merged { .. }
+            | Input::Note { .. }
             | Input::Persisted { .. }
             | Input::HoldLeave(_)
             | Input::Fitness(_)

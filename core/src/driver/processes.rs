@@ -16,6 +16,8 @@ pub(super) struct Processes {
     processes: Map<u64, Process>,
     /// The end of each lease.
     leases: Map<u64, Time>,
+    /// The last value of `Node::apart_since`.
+    apart_since: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -27,6 +29,26 @@ struct Process {
     is_successor: bool,
     /// Whether the process has got a state to merge, and has not answered yet.
     is_merging: bool,
+    /// When the process last got a message that can change its state, other than a publication.
+    served_at: Option<Time>,
+    /// Whether the node knows that, so that further messages need no note.
+    is_noted: bool,
+    /// Whether the process has got any message that can change its state.
+    has_written: bool,
+}
+
+impl Process {
+    fn new(phase: Phase, restart: Restart, is_successor: bool) -> Self {
+        Self {
+            phase,
+            restart,
+            is_successor,
+            is_merging: false,
+            served_at: None,
+            is_noted: false,
+            has_written: false,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -40,24 +62,44 @@ enum Phase {
 
 impl Processes {
     pub(super) fn start(&mut self, start: &Start) {
-        let process = Process {
-            phase: Phase::Starting,
-            restart: start.restart,
-            is_successor: start.reason != StartReason::Fresh,
-            is_merging: false,
-        };
+        let process =
+            Process::new(Phase::Starting, start.restart, start.reason != StartReason::Fresh);
         self.processes.insert(start.number, process);
         self.leases.set(start.number, start.lease.map(|lease| lease.until));
     }
 
     pub(super) fn spawn(&mut self, number: u64) {
-        let process = Process {
-            phase: Phase::Running,
-            restart: Restart::Permanent,
-            is_successor: false,
-            is_merging: false,
-        };
-        self.processes.insert(number, process);
+        self.processes.insert(number, Process::new(Phase::Running, Restart::Permanent, false));
+    }
+
+    /// Records that a process gets a message that can change its state. Returns whether the node
+    /// must learn that it has served.
+    pub(super) fn record_write(&mut self, now: Time, number: u64, is_published: bool) -> bool {
+        let Some(process) = self.processes.get_mut(&number) else { return false };
+        process.has_written = true;
+        if is_published {
+            return false;
+        }
+        process.served_at = Some(now);
+        !mem::replace(&mut process.is_noted, true)
+    }
+
+    pub(super) fn has_written(&self, number: u64) -> bool {
+        self.processes.get(&number).is_some_and(|process| process.has_written)
+    }
+
+    /// Handles the current value of `Node::apart_since`. If a split has begun, returns the
+    /// processes that have served in it. The others are noted when they do.
+    pub(super) fn handle_split(&mut self, apart_since: Option<Time>) -> Vec<u64> {
+        let is_new = mem::replace(&mut self.apart_since, apart_since) != apart_since;
+        let mut served = Vec::new();
+        for (number, process) in
+            self.processes.iter_mut().take_while(|_| is_new && apart_since.is_some())
+        {
+            process.is_noted = apart_since <= process.served_at;
+            served.extend(process.is_noted.then_some(*number));
+        }
+        served
     }
 
     pub(super) fn numbers(&self) -> Vec<u64> {

@@ -249,7 +249,7 @@ impl Membership {
     ///   take a new incarnation or to stop. For example, the peer may have restarted alone, and
     ///   drawn an incarnation below its previous one.
     /// * After a partition that lasts longer than `forget_after`, two members have forgotten each
-    ///   other. A forgotten node can only rejoin as a new incarnation, so both take new ones.
+    ///   other. If neither side was a minority, each refuses the other, and both take new ones.
     pub(crate) fn handle_stale_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
         if !self.is_joined() {
             self.handle_welcome(from, welcome);

@@ -43,6 +43,7 @@ use crate::membership::peers::{NodeRecord, Peers};
 use crate::membership::policy::{Policy, exit_reason};
 use crate::membership::rivals::Rivals;
 use crate::membership::timeouts::Timeouts;
+use crate::resolution::Side;
 use crate::types::{
     Address, Incarnation, MemberId, MemberKey, NodeId, PeerClock, PeerTimeout, Random, Role, Stamp,
     Time,
@@ -76,9 +77,12 @@ pub(crate) enum MembershipOutput {
     Up { member_id: MemberId },
     /// `member_id` is down. Hide the entries of its journal from lookups.
     Down { member_id: MemberId },
-    /// `member_id` has left, or was replaced, removed or forgotten. Hide its journal from lookups
-    /// permanently.
+    /// `member_id` has left, or was replaced, removed or forgotten. Hide its journal from lookups,
+    /// permanently unless it is [readmitted](Self::Readmitted).
     Retired { member_id: MemberId },
+    /// This node has forgotten `member_id` while it had no majority, and now admits it again.
+    /// Drop what is left of its journal, so that all its entries arrive anew.
+    Readmitted { member_id: MemberId },
     /// The result of [`Members::member`] has changed for at least one node. The outputs
     /// `Joined`, `Up`, `Down` and `Retired` also signal such a change.
     Changed,
@@ -349,6 +353,7 @@ impl Membership {
         }
         if self.next_heartbeat <= now {
             self.check_sessions();
+            self.members.outvote_missed();
             self.forget();
             self.send_heartbeat();
         }
@@ -413,6 +418,12 @@ impl Membership {
 
     pub(crate) fn is_alone(&self) -> bool {
         self.is_alone
+    }
+
+    /// Returns the part of the cluster that this node hears. A node that has created a cluster
+    /// because no seed has answered is probably cut off.
+    pub(crate) fn side(&self) -> Side {
+        if self.is_alone { Side::Minority } else { self.members.side() }
     }
 
     /// Returns whether a node that this one has replaced has had time to stop its children.

@@ -93,6 +93,7 @@ impl RequestValidator<'_> {
         let may_claim = |process: &ProcessId| serving || present && self.0.is_own(process);
         let may_change = |process: &ProcessId| serving || ready && self.0.is_own(process);
         let write = |is_possible, order| admit(is_possible, order, Reply::Write);
+        let is_given = matches!(command, Command::GiveName { .. } | Command::GiveGroup { .. });
         match command {
             Command::Start { scope, spec } => admit(serving, start(scope, spec), Reply::Start),
             Command::Restart { scope, child } => {
@@ -123,18 +124,21 @@ impl RequestValidator<'_> {
             Command::Spawn { precedence } => {
                 admit(ready, Ok(RequestAction::Spawn(precedence)), Reply::Spawn)
             }
-            Command::Register { scope, name, process, value, replicas } => {
-                write(may_claim(&process), self.register((scope, name), process, value, replicas))
-            }
+            Command::Register { scope, name, process, value, replicas }
+            | Command::GiveName { scope, name, process, value, replicas } => write(
+                may_claim(&process),
+                self.register((scope, name), (process, is_given), value, replicas),
+            ),
             Command::Unregister { scope, name, process } => {
                 write(may_change(&process), self.unregister((scope, name), process))
             }
             Command::Update { scope, name, process, expected, value } => {
                 write(may_change(&process), self.update((scope, name), process, expected, value))
             }
-            Command::JoinGroup { scope, group, process, metadata, replicas } => write(
+            Command::JoinGroup { scope, group, process, metadata, replicas }
+            | Command::GiveGroup { scope, group, process, metadata, replicas } => write(
                 may_claim(&process),
-                self.join_group((scope, group), process, metadata, replicas),
+                self.join_group((scope, group), (process, is_given), metadata, replicas),
             ),
             Command::LeaveGroup { scope, group, process } => {
                 write(may_change(&process), self.leave_group((scope, group), process))
@@ -233,7 +237,7 @@ impl RequestValidator<'_> {
     fn register(
         &self,
         (scope, name): (Scope, Name),
-        process: ProcessId,
+        (process, is_given): (ProcessId, bool),
         value: Blob,
         replicas: Replicas,
     ) -> WriteOrder {
@@ -248,7 +252,7 @@ impl RequestValidator<'_> {
                 return Err(WriteError::NoProcess { process });
             }
         }
-        let mutation = Mutation::Register { scope, name: name.clone(), number, value };
+        let mutation = Mutation::Register { scope, name: name.clone(), number, value, is_given };
         Ok(RequestAction::Operate { mutation, name, process, replicas })
     }
 
@@ -287,7 +291,7 @@ impl RequestValidator<'_> {
     fn join_group(
         &self,
         (scope, name): (Scope, Name),
-        process: ProcessId,
+        (process, is_given): (ProcessId, bool),
         metadata: Blob,
         replicas: Replicas,
     ) -> WriteOrder {
@@ -297,7 +301,8 @@ impl RequestValidator<'_> {
             return Err(WriteError::NoProcess { process });
         }
         let number = process.number;
-        let mutation = Mutation::JoinGroup { scope, group: name.clone(), number, metadata };
+        let mutation =
+            Mutation::JoinGroup { scope, group: name.clone(), number, metadata, is_given };
         Ok(RequestAction::Operate { mutation, name, process, replicas })
     }
 

@@ -10,6 +10,9 @@
 //! journal can be deleted: each of its entries must be obsolete or adopted by a member that is up,
 //! and all members, even those that are down, must have acknowledged the adopted copies.
 //!
+//! A claim or a handover is adopted only if it is the record of a child's last run, and that child
+//! does not start again soon.
+//!
 //! A node also adopts entries in newer formats that it cannot decode. The node cannot tell when
 //! such an entry is obsolete, and so never deletes its copy.
 
@@ -25,8 +28,8 @@ use crate::effect::Effect;
 use crate::node::cluster::{Cluster, entry_bytes};
 use crate::ring::Ring;
 use crate::supervisor::{Child, Creation, End};
-use crate::types::{Blob, Map, MemberId, NodeId, PeerTimeout, Role, Set, Time};
-use crate::wire::entry::{EndedEntry, Entry as _, Key, SharedKey};
+use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, PeerTimeout, Role, Set, Time};
+use crate::wire::entry::{EndedEntry, Entry as _, GivenEntry, Key, SharedKey};
 
 /// The time limit for a member to copy a stopped member's entry into its own journal. If no copy
 /// appears within this time, another member tries.
@@ -34,6 +37,10 @@ const ADOPTION_DELAY: PeerTimeout = PeerTimeout::Answer(Duration::from_secs(2));
 
 /// The maximum number of members that step in if the top-ranked one fails to copy an entry.
 const STAND_INS_MAX: usize = 8;
+
+/// How many turns pass before a member adopts the record of a child's last run. Most children start
+/// again by then, and need no copy.
+const LAST_RUN_TURNS: usize = 1;
 
 /// The maximum total size of undecodable entries that a node copies into its journal from stopped
 /// members. Users cannot delete such entries. Without this limit, a faulty member could permanently
@@ -64,6 +71,8 @@ struct InactiveWriter {
     /// The keys of the entries that live members must still copy from the journal of this stopped
     /// or silent member.
     orphans: Set<Blob>,
+    /// The children whose last run may be recorded only in the journal of this stopped member.
+    last_runs: Set<ChildKey>,
     /// The version of each live member's journal, recorded after `orphans` became empty. Each entry
     /// copied from the inactive member is in one of these journal versions. The list is empty while
     /// `orphans` has entries.
@@ -92,6 +101,17 @@ impl Adoption {
         writer.had_entries |= !keys.is_empty();
         writer.orphans.extend(keys);
         writer.adopted_at.clear();
+    }
+
+    /// Records that the journal of the stopped `member_id` has a claim or a handover of `child`.
+    pub(super) fn handle_last_runs(
+        &mut self,
+        now: Time,
+        member_id: &MemberId,
+        child: Option<ChildKey>,
+    ) {
+        let new = || InactiveWriter { since: now, ..InactiveWriter::default() };
+        self.writers.get_or_insert_with(member_id.clone(), new).last_runs.extend(child);
     }
 
     /// Copies an entry to this node's journal. This node also copies entries that it cannot decode,
@@ -169,6 +189,7 @@ impl Adoption {
                 let reason = "this node has no room to adopt its entries; raise max_journal_bytes";
                 refusals.push((member_id.clone(), reason.into()));
             }
+            writer.adopt_last_runs(cluster, member_id, effects);
             let has_stopped = cluster.view.has_stopped(member_id);
             let is_adopted = has_stopped
                 && writer.orphans.is_empty()
@@ -190,9 +211,9 @@ impl Adoption {
             // now would remove the entries too, but the node would not report `NodeLost` as the
             // reason for their removal.
             let is_outdated = cluster.view.is_outdated(member_id);
-            // Keep the journal of `member_id` while this node is joining. This node still needs it
-            // to learn which children ran on that member.
-            if (is_adopted || is_unused || is_given_up) && !is_outdated && !is_joining {
+            // A joining node cannot tell yet which children have last run on that member.
+            let is_needed = is_outdated || is_joining || !writer.last_runs.is_empty();
+            if (is_adopted || is_unused || is_given_up) && !is_needed {
                 let member_id = member_id.clone();
                 effects.push_back(Effect::DeleteJournal { member_id });
             }
@@ -247,6 +268,31 @@ impl InactiveWriter {
         if is_due && self.stand_ins < STAND_INS_MAX {
             self.stand_ins += 1;
             self.since = cluster.now;
+        }
+    }
+
+    /// Forgets the children that have started again, and copies the records of the others for which
+    /// it is this node's turn. A client starts no children, so it needs no such record.
+    fn adopt_last_runs(
+        &mut self,
+        cluster: &Cluster<'_>,
+        writer: &MemberId,
+        effects: &mut VecDeque<Effect>,
+    ) {
+        self.last_runs.retain(|key| {
+            let child = cluster.children.child(key).filter(|_| cluster.config.role.counts());
+            child.is_some_and(|child| child.last_run_in(writer).is_some())
+        });
+        let Some(stand_ins) = self.stand_ins.checked_sub(LAST_RUN_TURNS) else { return };
+        for &key in &self.last_runs {
+            let mut adopters = cluster
+                .candidates
+                .ring
+                .candidates(&key.1.to_bytes())
+                .take(stand_ins.saturating_add(1));
+            if adopters.any(|node| *node == cluster.config.id) {
+                effects.push_back(Effect::AdoptLastRun { key, writer: writer.clone() });
+            }
         }
     }
 
@@ -338,6 +384,12 @@ fn is_held(
     {
         // A `GivenUp` record is valid only while its writer is up, so it needs no adoption. Only
         // the tombstone that releases the child must outlive its writer.
+        true
+    } else if let Key::SharedEntry(SharedKey::Given(scope, child, _), _) = key
+        && let Some(given) =
+            value.and_then(|value| GivenEntry::decode(&Write::decode(value)?.value?))
+        && !cluster.children.is_active(&(scope, child), given.generation)
+    {
         true
     } else if let Key::SharedEntry(shared_key, dot) = key {
         let orphans = || cluster.shared_entries.orphans(&shared_key, is_up);

@@ -80,6 +80,7 @@ impl Announcement {
             role: config.role,
             labels: config.labels.clone(),
             is_full: self.is_full,
+            max_children: config.max_children.map(|max| max as u64),
             strategies: config.strategies.names().map(String::from).collect(),
             weight: config.weight,
             can_lease: self.can_lease,

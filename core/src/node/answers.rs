@@ -95,6 +95,15 @@ impl Answers<'_> {
         Some(reply.map(|started| StartedChild { has_other_args, ..started }))
     }
 
+    /// Returns the journal and the version of the specification of the child `key`, if that child
+    /// runs on this node.
+    pub(super) fn local_spec(&self, key: ChildKey) -> Option<(MemberId, Version)> {
+        let child = self.0.children.child(&key)?;
+        let (_, generation) = child.run(&self.0.config.rule).filter(|run| self.0.is_own(&run.0))?;
+        let journal = child.generations.get(generation)?.journal()?;
+        Some((journal.clone(), self.0.version_of(journal, &Key::Spec(key.0, key.1, generation))?))
+    }
+
     /// Returns an error if `child` has failed too often to restart, if its placement strategy
     /// has failed, or if no member supports the child's process kind.
     fn permanent_start_error(&self, key: ChildKey, child: &Child) -> Option<StartChildError> {
@@ -173,9 +182,9 @@ impl Answers<'_> {
         // A process on another member proves that this member has the specification.
         let replicated =
             !self.0.is_own(&process) || !found && has_spread || unchecked.any(is_on_two);
-        // A child that only this node knows would vanish with this node, so its creator waits for a
+        // A child that only this node knows would vanish with this node, so the request waits for a
         // second copy, unless there is no member to hold one.
-        if !found && !replicated && !self.0.is_only_member() {
+        if !replicated && !self.0.is_only_member() {
             return None;
         }
         // With the token, another node must be able to see the child run. That takes both the

@@ -9,7 +9,7 @@ use crate::crdt::{HeldWrite, SharedEntry, Write};
 use crate::node::cluster::Cluster;
 use crate::node::view::{claim, is_oversized_spec};
 use crate::registry::Registry;
-use crate::types::{Blob, Map, Set, TableSecret};
+use crate::types::{Blob, Map, MemberId, Set, TableSecret};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry as _, HandoverEntry, Key,
     SharedKey, SpecEntry,
@@ -87,15 +87,17 @@ impl Audit<'_> {
         }
         let mut expected = Set::new();
         for member_id in self.0.replication.writers() {
-            let counts = !self.0.view.has_stopped(member_id);
+            let has_stopped = self.0.view.has_stopped(member_id);
             let is_visible = self.0.view.visible().contains(member_id);
-            let owned = |entry: Option<Blob>| Some((is_visible, entry.filter(|_| counts)?));
+            let owned = |entry: Option<Blob>| Some((is_visible, entry?));
             for (key, value) in self.0.decoded(member_id) {
                 let state = match &key {
                     Key::Spec(..) if is_oversized_spec(value) => None,
                     Key::Spec(..) => SpecEntry::decode(value).map(|_| (false, Blob::default())),
                     Key::Ended(..) => EndedEntry::decode(value).map(|_| (false, Blob::default())),
                     Key::Claim(..) => owned(ClaimEntry::decode(value).map(|entry| entry.encode())),
+                    Key::Assigned(..) if has_stopped => None,
+                    Key::Handover(..) if has_stopped && self.is_refused(member_id, &key) => None,
                     Key::Assigned(..) => {
                         owned(AssignedEntry::decode(value).map(|entry| entry.encode()))
                     }
@@ -145,12 +147,24 @@ impl Audit<'_> {
         })
     }
 
+    /// Returns whether `key` is a handover beyond the number that a member may have for one child.
+    fn is_refused(&self, member_id: &MemberId, key: &Key) -> bool {
+        let Key::Handover(scope, id, number) = *key else { return false };
+        let child = self.0.children.child(&(scope, id));
+        child.is_some_and(|it| it.is_full_for(member_id) && !it.has_handover(member_id, number))
+    }
+
     /// Checks that this node's journal matches the children, names and groups of its processes.
     fn audit_own_journal(&self, registry: &Registry) -> Result<(), String> {
         let Some(me) = self.0.me else { return Ok(()) };
         let mut listed = Set::new();
         for (key, value) in self.0.decoded(me) {
-            if let Key::Group(.., number) | Key::Handover(.., number) = key {
+            let has_state = || HandoverEntry::decode(value).is_some_and(|it| it.bytes.is_some());
+            if let Key::Group(.., number) = key {
+                listed.insert((key, Some(number)));
+            } else if let Key::Handover(.., number) = key
+                && has_state()
+            {
                 listed.insert((key, Some(number)));
             } else if let Key::Claim(..) | Key::Name(..) = key {
                 let claimant = claim(me, &key, value);
@@ -203,7 +217,8 @@ mod tests {
     fn join_group(node: &mut Node, me: &MemberId, group: &str) {
         let group = Name::new(group).unwrap();
         let metadata = Blob::default();
-        let mutation = Mutation::JoinGroup { scope: scope(), group, number: 1, metadata };
+        let mutation =
+            Mutation::JoinGroup { scope: scope(), group, number: 1, metadata, is_given: false };
         node.registry.apply(me, node.view.claims(), mutation, &mut node.effects).unwrap();
     }
 

@@ -412,7 +412,8 @@ pub(super) fn obsolete_decisions(
         | SharedKey::Members
         | SharedKey::MovesPaused(_)
         | SharedKey::Cordon(_)
-        | SharedKey::Rollout(_) => false,
+        | SharedKey::Rollout(_)
+        | SharedKey::Given(..) => false,
     };
     let obsolete = cluster.shared_entries.values().filter(is_obsolete).map(|(key, _)| key);
     obsolete.filter(|key| cluster.shared_entries.is_held_by(me, key)).cloned().collect()

@@ -1,6 +1,7 @@
 //! Carries out the commands in users' requests, and answers the requests that complete or expire.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use core::time::Duration;
 
 use crate::api::{
@@ -18,7 +19,9 @@ use crate::node::waits::Wait;
 use crate::quorum::Mode;
 use crate::spec::{ChildOutcome, ChildSpec, VoterChange};
 use crate::supervisor::Creation;
-use crate::types::{Address, Blob, ChildId, ChildKey, Map, MemberId, NodeId, ProcessId, Scope};
+use crate::types::{
+    Address, Blob, ChildId, ChildKey, Generation, Map, MemberId, NodeId, ProcessId, Scope,
+};
 use crate::wire::entry::{Entry as _, Key, MemberPhase, RankInputs, SharedKey};
 use crate::wire::message::{Forward, Message, Mutation, Refusal};
 
@@ -189,7 +192,7 @@ impl Node {
                 self.carry_out_effects();
             }
             if self.cluster().active_child(key).is_some() {
-                return Ok(Wait::Found { key, spec: Box::new(spec) });
+                return Ok(Wait::Found { key, spec: Box::new(spec), entry: None });
             }
         }
         let wait = self.create(scope, spec)?;
@@ -234,7 +237,10 @@ impl Node {
     pub(super) fn apply_operation(&mut self, mutation: Mutation) -> Result<(), Refusal> {
         let Mutation::RestartChild { scope, child } = mutation else {
             let me = self.me.as_ref().expect("only a node that has joined runs processes");
-            return self.registry.apply(me, self.view.claims(), mutation, &mut self.effects);
+            let gift = self.gift_in(&mutation);
+            self.registry.apply(me, self.view.claims(), mutation, &mut self.effects)?;
+            gift.into_iter().for_each(|gift| self.record_gift(gift));
+            return Ok(());
         };
         let restarts = self.with_runs(|runs, context| runs.restart_child(context, (scope, child)));
         if restarts { Ok(()) } else { Err(Refusal::NoProcess) }
@@ -266,8 +272,7 @@ impl Node {
             if let Some((key, generation, reason)) =
                 self.requests.failed_start(&cluster!(self), request_id)
             {
-                let outcome = ChildOutcome::StartFailed { reason };
-                self.with_supervisor(|_, context| context.end_generation(key, generation, outcome));
+                self.end_unstarted(key, generation, reason);
             }
             self.requests.check(&cluster!(self), request_id);
             // A request that still waits for an entry that this node has lacks only the copies of
@@ -282,6 +287,30 @@ impl Node {
 
     pub(super) fn check_child_requests(&mut self, key: ChildKey) {
         self.check_requests(self.requests.of_child(key));
+        if let Some((generation, reason)) =
+            self.requests.failed_unattended_start(&cluster!(self), key)
+        {
+            self.end_unstarted(key, generation, reason);
+        }
+    }
+
+    /// Ends a generation that has never run. A process that starts meanwhile outlives this end.
+    fn end_unstarted(&mut self, key: ChildKey, generation: Generation, reason: String) {
+        let outcome = ChildOutcome::StartFailed { reason };
+        self.with_supervisor(|_, context| context.end_generation(key, generation, outcome));
+    }
+
+    /// Decides what becomes of a new child when the request that has created it fails with `error`.
+    fn abandon_start(&mut self, key: ChildKey, generation: Generation, error: &StartChildError) {
+        let Some(child) = self.children.child(&key).filter(|child| child.is_new(generation)) else {
+            return;
+        };
+        if child.is_claimed() {
+            self.requests.watch_first_start(key, generation);
+        } else if error.is_lack_of_room() {
+            // Nobody waits for it, yet it would take the next free place from a child with a state.
+            self.end_unstarted(key, generation, "no member has room for it".into());
+        }
     }
 
     /// Checks the requests that wait for an entry of `journal`, and answers the complete ones.
@@ -304,6 +333,9 @@ impl Node {
             return self.requests.wait_until(request_id, deadline, Wait::Leave);
         }
         let reply = self.late_reply(request_id, wait);
+        if let (Wait::Start { key, generation, .. }, Reply::Start(Err(error))) = (wait, &reply) {
+            self.abandon_start(*key, *generation, error);
+        }
         self.requests.reply(request_id, reply);
         if *wait == Wait::Leave {
             self.exit(ExitReason::Left);

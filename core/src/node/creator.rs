@@ -101,7 +101,7 @@ mod tests {
     use crate::node::tests::{ask, bootstrap_node, member, outputs, scope};
     use crate::resolution::Precedence;
     use crate::types::{Name, Stamp, Time};
-    use crate::wire::entry::{ClaimEntry, DeletionReason, RankInputs};
+    use crate::wire::entry::{ClaimEntry, RankInputs};
 
     #[test]
     fn each_generation_is_new_and_only_a_name_repeats_the_id() {
@@ -137,6 +137,8 @@ mod tests {
             epoch,
             running,
             has_exited: false,
+            has_started: false,
+            predecessor: None,
             crashes: 0,
             creator,
             failure,
@@ -144,8 +146,7 @@ mod tests {
             inherited: <_>::default(),
         };
         let key = (scope(), ChildId::of_name(&name));
-        let reason = DeletionReason::Ended;
-        node.update_child(key, |child| child.set_claim(&peer, Some(claim), false, reason));
+        node.update_child(key, |child| child.set_claim(&peer, Some(claim), false));
 
         let spec = ChildSpec { name: Some(name), ..ChildSpec::new("cart", "") };
         ask(&mut node, 1, 1_000, Command::Start { scope: scope(), spec });

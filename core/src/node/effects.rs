@@ -34,6 +34,7 @@ use crate::membership::MembershipOutput;
 use crate::messages::shorten;
 use crate::node::Node;
 use crate::node::cluster::cluster;
+use crate::node::given::Occasion;
 use crate::node::leasing::Response;
 use crate::node::view::decode;
 use crate::node::waits::Wait;
@@ -211,8 +212,11 @@ impl Node {
                 self.registry.handle_starting(number, rank_inputs);
                 self.inherit_names(number);
             }
-            Effect::KeepNames { key, number, generation } => {
-                self.keep_names(key, number, generation)
+            Effect::KeepNames { key, number, generation, keep } => {
+                self.keep_names((key, keep), number, generation)
+            }
+            Effect::HoldNames { key, rank_inputs, generation } => {
+                self.hold_names(key, rank_inputs, generation);
             }
             Effect::SealNames { number } => self.registry.seal(number),
             Effect::TakeNames { number, entries } => self.take_names(number, &entries),
@@ -220,6 +224,16 @@ impl Node {
                 self.with_conflicts(|conflicts, own| {
                     conflicts.merge_late_state(own, number, state)
                 });
+            }
+            Effect::LateStateMerged { number, is_merged } => {
+                self.with_runs(|runs, context| runs.handle_late_merge(context, number, is_merged));
+            }
+            Effect::AdoptLastRun { key, writer } => {
+                self.with_runs(|runs, context| runs.adopt(context, key, &writer));
+            }
+            Effect::Standing { number, standing } => self.set_standing(number, standing),
+            Effect::Reload { number } => {
+                self.with_runs(|runs, context| runs.reload(context, number))
             }
             Effect::Running { number } => self.handle_running(number),
             Effect::Removed { number } => self.handle_ended(number),
@@ -238,20 +252,20 @@ impl Node {
             }
             Effect::LoseName { number, scope, name } => {
                 // Delete it now, or the resumed process could get another notice about it.
-                if let Some(deletion) = self.registry.lose_name(number, scope, name) {
-                    self.carry_out(deletion);
-                }
+                self.take_away(number, &Key::Name(scope, name), DeletionReason::LostConflict);
             }
             Effect::Outlive { key } => self.with_runs(|runs, context| runs.outlive(context, key)),
             Effect::Ended { key } => self.create_again(key),
             Effect::Merged { number } => {
                 self.with_runs(|runs, context| runs.handle_merged(context, number));
+                self.apply_all_given(number, Occasion::Running);
             }
             Effect::GiveUp { number, failures, reason } => self.give_up(number, failures, reason),
             Effect::DeleteJournal { member_id } => {
-                self.adoption.remove(&member_id);
-                self.view.handle_deleted_journal(&member_id);
-                self.replication.forget(&member_id);
+                self.drop_copy(&member_id);
+                if !self.membership.table().misses(&member_id) {
+                    self.replication.forget(&member_id);
+                }
                 self.readiness.update(|bootstrap| bootstrap.handle_forgotten(&member_id));
             }
         }
@@ -444,6 +458,10 @@ impl Node {
                 self.retire(&member_id);
                 self.check_requests(self.requests.ids(|wait| matches!(wait, Wait::Evict { .. })));
             }
+            MembershipOutput::Readmitted { member_id } if self.view.has_stopped(&member_id) => {
+                self.drop_copy(&member_id);
+            }
+            MembershipOutput::Readmitted { .. } => (),
             MembershipOutput::Changed => self.placement_view.mark_changed(),
             MembershipOutput::Emit(output) => self.outputs.push_back(output),
         }

@@ -63,14 +63,14 @@ impl Node {
         self.outputs.push_back(Output::Event(event));
     }
 
-    /// Copies the offers of states, names and groups from the journal of `before` to that of `me`.
+    /// Copies the handovers and the kept names from the journal of `before` to that of `me`.
     ///
     /// They precede the member entry. Peers place no child until they have that entry, so none of
     /// them starts a child without its state.
     pub(super) fn carry_over(&mut self, before: &MemberId, me: &MemberId) {
-        let states = self.supervisor.runs().kept().iter();
-        let states = states.map(|((scope, child), number)| Key::Handover(scope, child, number));
-        for key in Vec::from_iter(states.chain(self.registry.kept_keys())) {
+        let keys = self.cluster().decoded(before).map(|(key, _)| key);
+        let handovers = keys.filter(|key| matches!(key, Key::Handover(..)));
+        for key in Vec::from_iter(handovers.chain(self.registry.kept_keys())) {
             let bytes = key.encode();
             let old = self.replication.value(before, &bytes);
             let is_copied = self.replication.value(me, &bytes).is_some();

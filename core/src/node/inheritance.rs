@@ -8,13 +8,20 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::crdt::Version;
-use crate::effect::Effect;
+use crate::effect::{Effect, Keep};
 use crate::node::Node;
-use crate::types::{Blob, ChildKey, Generation, MemberId};
-use crate::wire::entry::DeletionReason;
+use crate::node::given::Occasion;
+use crate::resolution::Standing;
+use crate::types::{Blob, ChildKey, Generation, MemberId, Stamp};
+use crate::wire::entry::{DeletionReason, Entry as _, Key, NameEntry, RankInputs};
 
 impl Node {
-    pub(super) fn keep_names(&mut self, key: ChildKey, number: u64, generation: Generation) {
+    pub(super) fn keep_names(
+        &mut self,
+        (key, keep): (ChildKey, Keep),
+        number: u64,
+        generation: Generation,
+    ) {
         // These writes must precede the deletion of the claim, which is already queued.
         let Some(me) = &self.me else { return };
         // A claim names the offers that it has taken by their stamps. If this one had such a stamp
@@ -22,7 +29,8 @@ impl Node {
         let claims = self.children.child(&key).into_iter().flat_map(|child| child.active_claims());
         let taken = claims.flat_map(|claim| claim.entry.inherited.iter().copied());
         let stamp = || self.clock.stamp().after(taken);
-        let writes = self.registry.keep(key, (number, generation), stamp, (me, &self.replication));
+        let writes =
+            self.registry.keep((key, keep), (number, generation), stamp, (me, &self.replication));
         self.carry_out_all(writes);
     }
 
@@ -33,15 +41,45 @@ impl Node {
         // Most starts follow no move, so they have no names to take and no old stamps to clear.
         let has_none = !self.registry.has_offers(&key) && self.registry.kept_for(&key).is_none();
         if has_none && instance.claim.inherited.is_empty() {
+            return self.apply_all_given(number, Occasion::Start);
+        }
+        let stamps = self.take_offered_names(key, number);
+        self.with_runs(|runs, context| runs.record_inherited(context, number, stamps));
+    }
+
+    /// Keeps the names and groups of the child `key` in place of a member that leaves.
+    pub(super) fn hold_names(
+        &mut self,
+        key: ChildKey,
+        rank_inputs: RankInputs,
+        generation: Generation,
+    ) {
+        if !self.registry.has_offers(&key) {
             return;
         }
-        let Some(me) = &self.me else { return };
+        let number = rank_inputs.number;
+        self.registry.handle_starting(number, rank_inputs);
+        self.take_offered_names(key, number);
+        self.keep_names((key, Keep::ALL), number, generation);
+        self.handle_ended(number);
+    }
+
+    /// Gives the new process `number` the names and groups of the child `key`. Returns the stamps
+    /// of the offers that it has dealt with.
+    fn take_offered_names(&mut self, key: ChildKey, number: u64) -> Vec<Stamp> {
+        let Some(me) = &self.me else { return Vec::new() };
         let is_active = |generation| self.children.is_active(&key, generation);
         let mut writes = VecDeque::new();
-        let stamps =
+        let (stamps, previous) =
             self.registry.inherit((me, number), key, is_active, &self.replication, &mut writes);
         self.carry_out_all(writes);
-        self.with_runs(|runs, context| runs.record_inherited(context, number, stamps));
+        self.apply_all_given(number, Occasion::Start);
+        if let Some(previous) = previous {
+            let mut deletions = VecDeque::new();
+            self.registry.remove(previous, DeletionReason::Moved, &mut deletions);
+            self.carry_out_all(deletions);
+        }
+        stamps
     }
 
     /// Gives the running process of the child `key` the names and groups that another member has
@@ -116,7 +154,27 @@ impl Node {
         }
     }
 
-    fn carry_out_all(&mut self, writes: impl IntoIterator<Item = Effect>) {
+    /// Writes the new `standing` of the process `number` into the entries of its names.
+    pub(super) fn set_standing(&mut self, number: u64, standing: Standing) {
+        let Some(me) = self.me.as_ref().filter(|_| self.registry.set_standing(number, standing))
+        else {
+            return;
+        };
+        let names = self.registry.keys_of(number).filter(|key| matches!(key, Key::Name(..)));
+        let writes = names.filter_map(|key| {
+            let mut entry = NameEntry::decode(self.replication.value(me, &key.encode())?)?;
+            entry.rank_inputs.standing = standing;
+            Some(Effect::put(&key, &entry))
+        });
+        self.carry_out_all(Vec::from_iter(writes));
+    }
+
+    pub(super) fn take_away(&mut self, number: u64, key: &Key, reason: DeletionReason) {
+        let deletion = self.registry.take_away(number, key, reason);
+        self.carry_out_all(deletion);
+    }
+
+    pub(super) fn carry_out_all(&mut self, writes: impl IntoIterator<Item = Effect>) {
         writes.into_iter().for_each(|write| self.carry_out(write));
     }
 }

@@ -43,6 +43,9 @@ impl Node {
                     conflicts.handle_answer(own, number, is_merged)
                 });
             }
+            Input::Note { number, note } => {
+                self.with_runs(|runs, context| runs.handle_note(context, number, note));
+            }
             Input::WallTime(wall) => {
                 self.clock.handle_wall(wall);
                 self.membership.handle_wall(wall);
@@ -214,7 +217,7 @@ impl Node {
     fn handle_process(&mut self, number: u64, event: ProcessEvent) {
         let has_started = event == ProcessEvent::Started;
         if !has_started {
-            self.with_conflicts(|conflicts, own| conflicts.handle_exit(own, number));
+            self.conflicts.handle_exit(number);
         }
         if !has_started && self.registry.take_abandoned(number) {
             if let ProcessEvent::Stopped { state, is_state_lost } = event

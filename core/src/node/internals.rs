@@ -8,7 +8,7 @@ use crate::leases::Voter;
 use crate::node::Node;
 use crate::node::audit::Audit;
 use crate::spec::ChildOutcome;
-use crate::types::{ChildId, Generation, MemberId, Name, Scope, Stamp};
+use crate::types::{Blob, ChildId, Generation, MemberId, Name, Scope, Stamp};
 use crate::wire::entry::{Key, SharedKey};
 
 /// How much work is in progress on a node, by kind.
@@ -83,6 +83,9 @@ pub trait NodeInternals {
     /// Returns whether a member that is up offers a state of `child` that no process has received.
     fn awaits_state(&self, scope: Scope, child: ChildId) -> bool;
 
+    /// Returns whether a journal records that a name or a group was taken away from `child`.
+    fn has_removed_gift(&self, scope: Scope, child: ChildId) -> bool;
+
     /// Returns the number of metadata writes in the journals, including deletes and superseded
     /// writes. Takes O(n) time for n metadata keys.
     fn metadata_writes(&self) -> usize;
@@ -149,7 +152,13 @@ impl NodeInternals for Node {
     }
 
     fn awaits_state(&self, scope: Scope, child: ChildId) -> bool {
-        self.children.child(&(scope, child)).is_some_and(|child| 0 < child.open_handovers().count())
+        self.children.child(&(scope, child)).is_some_and(|child| 0 < child.open_states().count())
+    }
+
+    fn has_removed_gift(&self, scope: Scope, child: ChildId) -> bool {
+        let key = |listing: &Blob| SharedKey::Given(scope, child, listing.clone());
+        let mut listings = self.shared_entries.given_to((scope, child));
+        listings.any(|listing| !self.shared_entries.has_value(&key(listing)))
     }
 
     fn metadata_writes(&self) -> usize {

@@ -3,10 +3,11 @@
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use crate::api::{Output, ViewChange};
+use crate::api::{ChildMove, Output, ViewChange};
 use crate::crdt::{Change, Written};
 use crate::node::Node;
 use crate::node::cluster::cluster;
+use crate::node::given::Occasion;
 use crate::node::view::{child_claimant, decode, is_oversized_spec, name_claimant};
 use crate::spec::ChildOutcome;
 use crate::supervisor::{Child, Supervisor};
@@ -34,9 +35,12 @@ impl Node {
         };
         if self.view.has_stopped(member_id) {
             if !Key::is_shared_key(&change.key) {
-                // Treat the entry as deleted, because the member that wrote it has stopped.
                 // The view may still contain the previous value, which must be removed.
-                let entries = (change.before.as_ref(), None);
+                let entries =
+                    (change.before.as_ref(), after.filter(|_| key.succeeded_child().is_some()));
+                if entries.1.is_some() {
+                    self.adoption.handle_last_runs(self.now, member_id, key.succeeded_child());
+                }
                 return self.handle_owned(member_id, key, entries, DeletionReason::NodeLost);
             }
             // A shared entry stays valid without its writer, and is applied below. It may have
@@ -193,7 +197,7 @@ impl Node {
                 self.update_name(member_id, (scope, name), (before, shown), reason);
             }
             Key::Claim(scope, child) => {
-                self.update_claim(member_id, (scope, child), decode(after), reason);
+                self.update_claim(member_id, (scope, child), decode(after));
             }
             Key::Assigned(scope, child) => {
                 let entry: Option<AssignedEntry> = decode(after);
@@ -224,7 +228,7 @@ impl Node {
                     self.clock.handle_stamp(entry.stamp);
                 }
                 self.update_child((scope, child), |child| {
-                    child.set_handover((member_id, number), entry, is_visible, reason);
+                    child.set_handover((member_id, number), entry, is_visible);
                 });
             }
             Key::KeptName(scope, child, name) => {
@@ -313,6 +317,9 @@ impl Node {
             self.children.change_generations(&self.config.rule, me, key, |_| ());
         }
         self.release_kept_names(key);
+        if has_choice {
+            self.discard_given(key);
+        }
         // The specification of the generation that an offer belongs to can arrive after the offer.
         self.inherit_late_names(key);
         let parents = self.children.take_changed_parents();
@@ -322,22 +329,17 @@ impl Node {
         }
     }
 
-    /// Replaces the claim of `member_id` on the child `key`. `reason` tells why a claim was
-    /// deleted.
-    fn update_claim(
-        &mut self,
-        member_id: &MemberId,
-        key: ChildKey,
-        entry: Option<ClaimEntry>,
-        reason: DeletionReason,
-    ) {
+    /// Replaces the claim of `member_id` on the child `key`.
+    fn update_claim(&mut self, member_id: &MemberId, key: ChildKey, entry: Option<ClaimEntry>) {
         let Some(me) = &self.me else { return };
         let is_visible = self.view.visible().contains(member_id);
         if let Some(entry) = entry.as_ref().filter(|_| is_visible && me != member_id) {
             self.clock.handle_stamp(entry.rank_inputs.stamp);
         }
+        let passage = entry.as_ref().and_then(|entry| self.move_of(member_id, entry));
         let claimants = self.children.change(key, |child| {
-            child.set_claim(member_id, entry, is_visible, reason);
+            child.set_claim(member_id, entry, is_visible);
+            passage.into_iter().for_each(|passage| child.record_move(passage));
             child
                 .visible_claims()
                 .map(|claim| child_claimant(&claim.member_id, &claim.entry))
@@ -348,6 +350,16 @@ impl Node {
         self.check_conflict(&claim_key);
         self.reconcile(key);
         self.check_child_requests(key);
+    }
+
+    /// Returns the move that has brought a child to `member_id`, once a process has started there.
+    fn move_of(&self, member_id: &MemberId, claim: &ClaimEntry) -> Option<ChildMove> {
+        let (runner, cause) = claim.predecessor.filter(|_| claim.has_started)?;
+        let known = self.membership.table().by_key(runner);
+        let from = known.or_else(|| self.replication.writer(runner))?.node();
+        let to = member_id.node();
+        let at = claim.rank_inputs.stamp.wall();
+        (from != to).then(|| ChildMove { at, from: from.clone(), to: to.clone(), cause })
     }
 
     /// Replaces the claim of `member_id` on a name, from the entry `before` to the entry `after`.
@@ -368,6 +380,7 @@ impl Node {
         let claims = self.view.claims_mut();
         let claim_key = ClaimKey::Name(scope, name.clone());
         let change = claims.replace(&self.config, &claim_key, before.as_ref(), after, loss);
+        self.yield_inherited(scope, &name);
         if let Some((holder, loss)) = change {
             self.outputs.push_back(Output::View(ViewChange::Name { scope, name, holder, loss }));
         }
@@ -437,6 +450,12 @@ impl Node {
                 self.placement_view.set_rollout(&kind, decode(value.as_ref()));
                 self.with_supervisor(Supervisor::handle_restrictions);
             }
+            SharedKey::Given(scope, child, listing) => {
+                self.apply_given((scope, child), &listing, Occasion::Running);
+                if self.children.has_ends(&(scope, child)) {
+                    self.discard_given((scope, child));
+                }
+            }
             SharedKey::MovesPaused(_) => {
                 if value.is_none() {
                     self.with_supervisor(|own, context| own.recheck_placement(context));
@@ -455,8 +474,11 @@ impl Node {
         if let Some((Key::SharedEntry(SharedKey::GivenUp(scope, child, node), _), _)) = entry {
             self.update_given_up((scope, child), node);
         } else if let Some((key, Some(value))) = entry {
-            let has_stopped = self.view.has_stopped(&member_id);
-            let after = (!has_stopped).then_some(&value);
+            let is_void = self.view.has_stopped(&member_id) && key.succeeded_child().is_none();
+            if self.view.has_stopped(&member_id) && !is_void {
+                self.adoption.handle_last_runs(self.now, &member_id, key.succeeded_child());
+            }
+            let after = (!is_void).then_some(&value);
             self.handle_owned(&member_id, key, (Some(&value), after), DeletionReason::NodeLost);
         }
         if !self.view.is_outdated(&member_id) {

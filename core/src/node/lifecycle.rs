@@ -16,9 +16,7 @@ use crate::node::waits::Wait;
 use crate::supervisor::{Runs, Supervisor};
 use crate::types::limits::METADATA_ENTRIES_MAX;
 use crate::types::{MemberId, Stamp};
-use crate::wire::entry::{
-    ClaimEntry, DeletionReason, Entry as _, HandoverEntry, Key, MemberPhase, SharedKey,
-};
+use crate::wire::entry::{Entry as _, Key, MemberPhase, SharedKey};
 
 impl Node {
     /// Opens the empty journal of a new incarnation, and ends the previous incarnation if any.
@@ -91,11 +89,13 @@ impl Node {
     /// whose ends the cluster has already deleted. The client copies again what members still hold.
     fn drop_copies(&mut self, me: &MemberId) {
         let others = self.replication.writers().filter(|writer| *writer != me);
-        for writer in Vec::from_iter(others.cloned()) {
-            self.adoption.remove(&writer);
-            self.view.handle_deleted_journal(&writer);
-            self.replication.remove(&writer);
-        }
+        Vec::from_iter(others.cloned()).iter().for_each(|writer| self.drop_copy(writer));
+    }
+
+    pub(super) fn drop_copy(&mut self, writer: &MemberId) {
+        self.adoption.remove(writer);
+        self.view.handle_deleted_journal(writer);
+        self.replication.remove(writer);
     }
 
     /// Completes the current bootstrap phase if this node has copied the state of the other
@@ -123,7 +123,6 @@ impl Node {
         let Some(nodes) = self.readiness.finish(&cluster!(self)) else { return };
         let member_id = self.me.clone().expect("only a node that has joined bootstraps");
         if self.announcement.presence() == MemberPhase::Bootstrapping {
-            self.recall_lost_children();
             self.readiness.copy_again(self.now);
             self.write_member(MemberPhase::Active);
         }
@@ -132,34 +131,6 @@ impl Node {
         }
         self.outputs.push_back(Output::Event(Event::Ready { member_id }));
         self.add_configured_value();
-    }
-
-    /// Records which children ran on stopped incarnations, such as this node's previous one, or
-    /// were moving away from them. Otherwise, this node would mistake the restart of such a child
-    /// for a first start.
-    fn recall_lost_children(&mut self) {
-        let journals = self.replication.writers();
-        let stopped = journals.filter(|journal| self.view.has_stopped(journal));
-        let entries = stopped.flat_map(|journal| {
-            let entries = self.cluster().decoded(journal);
-            let runs = entries.filter(|(key, _)| matches!(key, Key::Claim(..) | Key::Handover(..)));
-            runs.map(move |(key, value)| (journal.clone(), key, value.clone()))
-        });
-        let reason = DeletionReason::NodeLost;
-        for (member_id, key, value) in entries.collect::<Vec<_>>() {
-            if let Key::Claim(scope, child) = key {
-                self.update_child((scope, child), |child| {
-                    child.set_claim(&member_id, ClaimEntry::decode(&value), false, reason);
-                    child.set_claim(&member_id, None, false, reason);
-                });
-            } else if let Key::Handover(scope, child, number) = key {
-                let location = (&member_id, number);
-                self.update_child((scope, child), |child| {
-                    child.set_handover(location, HandoverEntry::decode(&value), false, reason);
-                    child.set_handover(location, None, false, reason);
-                });
-            }
-        }
     }
 
     /// Writes the next metadata value or the member list from the configuration, once the node is

@@ -72,6 +72,7 @@ mod convergence;
 mod creator;
 mod departure;
 mod effects;
+mod given;
 mod incarnations;
 mod inheritance;
 mod inputs;
@@ -507,6 +508,7 @@ impl Node {
             unbeaten: RefCell::default(),
             journals: &self.replication,
             journal_bytes_max: self.config.journal_limit(),
+            state_bytes_max: self.config.tuning.handover_bytes_max,
             batch_max: self.config.tuning.batch_max,
             effects: &mut self.effects,
         };

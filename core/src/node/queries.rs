@@ -239,7 +239,11 @@ impl Node {
         if !self.is_ready() {
             return Err(RequestError::NotReady.into());
         }
-        self.cluster().reports().explanation((scope, child)).ok_or(ChildError::Unknown { child })
+        let explanation = self.cluster().reports().explanation((scope, child));
+        let mut explanation = explanation.ok_or(ChildError::Unknown { child })?;
+        // Such a claim is only the record of a past run.
+        explanation.claims.retain(|claim| !self.view.has_stopped(&claim.rank.process.member_id));
+        Ok(explanation)
     }
 
     /// Returns the moves that would bring each child of the supervisor `scope` to its preferred
@@ -269,14 +273,28 @@ impl Node {
     }
 
     /// Iterates over the children of the supervisor `scope` that stay on this node, because their
-    /// states exceed [`STATE_BYTES_MAX`](crate::limits::STATE_BYTES_MAX). Each item includes the
+    /// states exceed [`STATE_BYTES_MAX`](crate::limits::STATE_BYTES_MAX) in rebalancing, or
+    /// [`HANDOVER_BYTES_MAX`](crate::limits::HANDOVER_BYTES_MAX). Each item includes the
     /// size that the state had when the child tried to move.
     ///
     /// A child is listed until it restarts or ends, or until a cordon or a rollout changes.
     pub fn oversized(&self, scope: Scope) -> impl Iterator<Item = (ChildId, usize)> {
         let of_scope =
             self.supervisor.runs().oversized().iter().filter(move |(key, _)| key.0 == scope);
-        of_scope.map(|(key, bytes)| (key.1, *bytes))
+        // The other children stay because their states cannot be encoded.
+        of_scope.filter(|(_, bytes)| **bytes < usize::MAX).map(|(key, bytes)| (key.1, *bytes))
+    }
+
+    /// Returns when this node last heard the members without which it has no majority. Returns
+    /// `None` while it has one. See [`ProcessNote::Served`](crate::ProcessNote::Served).
+    pub fn apart_since(&self) -> Option<Time> {
+        self.supervisor.runs().apart_since()
+    }
+
+    /// Returns the kinds of which children fail to start on this node, although they start on
+    /// others. Each comes with the last error. A kind is listed until a start succeeds here.
+    pub fn broken_kinds(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.supervisor.runs().start_failures().broken_kinds()
     }
 
     /// Returns the quarantined children of the supervisor `scope`, sorted by id. A child is in

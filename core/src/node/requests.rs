@@ -19,6 +19,9 @@ use crate::wire::message::Forwarded;
 pub(super) struct Requests {
     open: Map<u64, Pending>,
     index: WaitIndex,
+    /// The children whose first start has outlasted the request that created them, each with its
+    /// generation. Such a child still ends if that start fails.
+    unattended: Map<ChildKey, Generation>,
     /// Replies to users. The node outputs them only after it has fully handled the current input. A
     /// request's changes are therefore readable when its reply arrives.
     replies: VecDeque<Output>,
@@ -213,6 +216,25 @@ impl Requests {
         Some((key, generation, cluster.children.child(&key)?.start_failure(generation)?.into()))
     }
 
+    pub(super) fn watch_first_start(&mut self, key: ChildKey, generation: Generation) {
+        self.unattended.insert(key, generation);
+    }
+
+    /// Like [`Self::failed_start`], for a child whose request has timed out during that start.
+    pub(super) fn failed_unattended_start(
+        &mut self,
+        cluster: &Cluster<'_>,
+        key: ChildKey,
+    ) -> Option<(Generation, String)> {
+        let generation = *self.unattended.get(&key)?;
+        let child = cluster.children.child(&key).filter(|child| child.is_new(generation));
+        let failure = child.and_then(|child| child.start_failure(generation));
+        if child.is_none() || failure.is_some() {
+            self.unattended.remove(&key);
+        }
+        Some((generation, failure?.into()))
+    }
+
     /// Handles the result of an operation that this node has forwarded to a peer. Returns whether
     /// its request now waits for something else.
     pub(super) fn handle_forwarded(&mut self, from: &MemberId, forwarded: Forwarded) -> bool {
@@ -262,7 +284,14 @@ impl Requests {
                 }
                 reply.map(Reply::Start)
             }
-            Wait::Found { key, spec } => answers.found_reply(*key, spec).map(Reply::Start),
+            Wait::Found { key, spec, entry: awaited } => {
+                let reply = answers.found_reply(*key, spec);
+                let entry = reply.is_none().then(|| answers.local_spec(*key)).flatten();
+                if reply.is_none() && entry != *awaited {
+                    self.wait_for(request_id, Wait::Found { key: *key, spec: spec.clone(), entry });
+                }
+                reply.map(Reply::Start)
+            }
             Wait::Restarted { key, at, after } => {
                 answers.restart_reply(*key, at.as_ref(), *after).map(Reply::Restart)
             }

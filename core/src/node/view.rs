@@ -155,10 +155,11 @@ pub(super) fn claim(member_id: &MemberId, key: &Key, value: &Blob) -> Option<(Cl
 
 pub(super) fn child_claimant(member_id: &MemberId, entry: &ClaimEntry) -> Claimant {
     let rank = entry.rank_inputs.rank(member_id);
-    Claimant { rank, running: entry.running, is_kept: false, value: Blob::default() }
+    Claimant { running: entry.running, ..Claimant::new(rank, entry.rank_inputs.standing) }
 }
 
 pub(super) fn name_claimant(member_id: &MemberId, entry: NameEntry) -> Claimant {
-    let rank = entry.rank_inputs.rank(member_id);
-    Claimant { rank, running: true, is_kept: entry.is_kept, value: entry.value }
+    let NameEntry { rank_inputs, value, is_kept, is_inherited } = entry;
+    let rank = rank_inputs.rank(member_id);
+    Claimant { rank, standing: rank_inputs.standing, running: true, is_kept, is_inherited, value }
 }

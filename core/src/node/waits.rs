@@ -26,8 +26,9 @@ pub(crate) enum Wait {
         entry: Option<(MemberId, Version)>,
     },
     /// The request has found an existing child by name, and waits until that child is running. If
-    /// the child ends before that, the request creates it again from `spec`.
-    Found { key: ChildKey, spec: Box<ChildSpec> },
+    /// the child ends before that, the request creates it again from `spec`. `entry` is set while
+    /// only this node has the child, and identifies its specification.
+    Found { key: ChildKey, spec: Box<ChildSpec>, entry: Option<(MemberId, Version)> },
     /// Waits until a restarted child runs in a new process.
     ///
     /// The field `at` is the member that ran the child before the restart, if any. The field
@@ -85,6 +86,7 @@ impl Wait {
     /// Returns the journal and the version that the request waits for.
     pub(super) fn entry(&self) -> Option<(&MemberId, Version)> {
         let (Self::Start { entry: Some((journal, version)), .. }
+        | Self::Found { entry: Some((journal, version)), .. }
         | Self::Terminate { entry: Some((journal, version)), .. }
         | Self::Written { journal, version, .. }
         | Self::CatchUp { behind: (journal, version), .. }) = self

@@ -24,6 +24,8 @@ pub(crate) struct CandidateSet {
     /// members.
     capacity_changed: Map<NodeId, Time>,
     cluster_health: ClusterHealth,
+    /// When this node last gained a majority of the voters.
+    majority_since: Time,
     pub(crate) restrictions: Restrictions,
     pub(crate) ring: Ring,
 }
@@ -94,6 +96,9 @@ impl CandidateSet {
         let entries = members.iter().map(|(node, entry)| (*node, *entry));
         if self.cluster_health == cluster_health && entries.clone().eq(&self.members) {
             return change;
+        }
+        if cluster_health.has_majority && !self.cluster_health.has_majority {
+            self.majority_since = now;
         }
         self.cluster_health = cluster_health;
         self.capacity_changed.clear();
@@ -191,9 +196,7 @@ impl CandidateSet {
     /// Returns whether children may have to move off `node`, because it is drained or unfit, or
     /// because a rollout is in progress.
     pub(crate) fn may_end_runs_on(&self, node: &NodeId) -> bool {
-        !self.restrictions.rollouts.is_empty()
-            || self.restrictions.cordons.get(node) == Some(&Cordon::Drained)
-            || self.is_unfit(node)
+        !self.restrictions.rollouts.is_empty() || self.is_drained(node) || self.is_unfit(node)
     }
 
     /// Returns whether `node` is unfit for any kind.
@@ -247,6 +250,22 @@ impl CandidateSet {
 
     pub(crate) fn newest_version(&self, kind: &str) -> Option<u32> {
         self.members.values().filter_map(|member| member.version_of(kind)).max()
+    }
+
+    pub(crate) fn max_children(&self, node: &NodeId) -> Option<u64> {
+        self.members.get(node)?.max_children
+    }
+
+    pub(crate) fn is_witness(&self, node: &NodeId) -> bool {
+        self.members.get(node).is_some_and(|member| !member.role.runs_children())
+    }
+
+    pub(crate) fn is_drained(&self, node: &NodeId) -> bool {
+        self.restrictions.cordons.get(node) == Some(&Cordon::Drained)
+    }
+
+    pub(crate) fn majority_since(&self) -> Time {
+        self.majority_since
     }
 
     pub(crate) fn cluster_health(&self) -> ClusterHealth {
@@ -414,6 +433,6 @@ mod tests {
         samples.add_variants("names", |children: &[(Name, Generation); 3]| {
             encode(&children.each_ref().map(|(name, first)| percentile(Some(name), *first)))
         });
-        samples.assert_golden("protocol-1/rollout.txt");
+        samples.assert_golden("protocol-2/rollout.txt");
     }
 }

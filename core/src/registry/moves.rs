@@ -24,7 +24,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::crdt::Version;
-use crate::effect::Effect;
+use crate::effect::{Effect, Keep};
 use crate::registry::Registry;
 use crate::replication::Replication;
 use crate::types::{Blob, ChildKey, Generation, Map, MemberId, Name, Scope, Set, Stamp};
@@ -40,30 +40,40 @@ pub(super) struct PassedNames {
 }
 
 impl Registry {
-    /// Keeps the names and groups of the ended process `number` for the next process of `child`.
-    /// Returns the writes that announce them. `stamp` is called only if there are any.
+    /// Keeps the names and groups of the ended process `number` for the next process of `child`,
+    /// and deletes those that `keep` does not cover. Returns the writes. `stamp` is called only if
+    /// anything is kept.
     pub(crate) fn keep(
         &mut self,
-        child: ChildKey,
+        (child, keep): (ChildKey, Keep),
         (number, generation): (u64, Generation),
         stamp: impl FnOnce() -> Stamp,
         (me, journals): (&MemberId, &Replication),
     ) -> Vec<Effect> {
-        let Some(local) = self.processes.get_mut(&number) else { return Vec::new() };
+        let mut writes = Vec::new();
+        let Some(local) = self.processes.get_mut(&number).filter(|local| !local.is_kept) else {
+            return writes;
+        };
         // Do not keep names registered only by a failed start: no running child ever held them.
-        let is_owner = local.has_started || local.inherited.is_some();
-        if !is_owner || local.keys().next().is_none() {
-            return Vec::new();
+        let keeps_taken = keep.taken && (local.has_started || local.inherited.is_some());
+        for key in Vec::from_iter(local.keys()) {
+            if !local.given(&key).map_or(keeps_taken, |_| keep.given) {
+                local.remove(&key);
+                writes.push(Effect::delete(&key, DeletionReason::Ended));
+            }
+        }
+        if local.keys().next().is_none() {
+            return writes;
         }
         // The next process takes the latest offer.
         let offers = self.offers.get(&child).into_iter().flat_map(Map::values);
         let stamp = stamp().after(offers.map(|offer| offer.stamp));
-        let entry = KeptNameEntry { generation, stamp, count: local.keys().count() as u64 };
+        let count = local.keys().count().saturating_sub(local.given.len()) as u64;
+        let entry = KeptNameEntry { generation, stamp, count, is_given: false };
         local.is_kept = true;
         local.is_sealed = true;
         let earlier = self.kept.insert(child, (number, entry));
         assert!(earlier.is_none(), "each start releases the names that were kept for its child");
-        let mut writes = Vec::new();
         for key in local.keys() {
             if let Key::Name(..) = key
                 && let Some(name) =
@@ -71,7 +81,8 @@ impl Registry {
             {
                 writes.push(Effect::put(&key, &NameEntry { is_kept: true, ..name }));
             }
-            writes.push(Effect::put(&marker(child, &key), &entry));
+            let is_given = local.given(&key).is_some();
+            writes.push(Effect::put(&marker(child, &key), &KeptNameEntry { is_given, ..entry }));
         }
         writes
     }
@@ -98,7 +109,9 @@ impl Registry {
     /// Gives the starting process `number` the names and groups of the latest process of `child`.
     /// `is_active` tells whether a generation of the child has not ended.
     ///
-    /// Returns the stamps of all offers. The earlier ones are outdated, and so dealt with too.
+    /// Returns the stamps of all offers. The earlier ones are outdated, and so dealt with too. Also
+    /// returns the previous process if it has run here, which the caller must
+    /// [`remove`](Self::remove).
     pub(crate) fn inherit(
         &mut self,
         (me, number): (&MemberId, u64),
@@ -106,7 +119,7 @@ impl Registry {
         is_active: impl Fn(Generation) -> bool,
         journals: &Replication,
         effects: &mut VecDeque<Effect>,
-    ) -> Vec<Stamp> {
+    ) -> (Vec<Stamp>, Option<u64>) {
         let offers = self.offers.get(&child).into_iter().flat_map(Map::values);
         let active = offers.filter(|entry| is_active(entry.generation));
         let stamps = Vec::from_iter(Set::from_iter(active.map(|entry| entry.stamp)));
@@ -118,10 +131,7 @@ impl Registry {
             let local = self.processes.get_mut(&number).expect("the process is starting");
             local.inherited.get_or_insert_default().extend(names);
         }
-        previous
-            .into_iter()
-            .for_each(|previous| self.remove(previous, DeletionReason::Moved, effects));
-        stamps
+        (stamps, previous)
     }
 
     /// Gives the running process `number` the names and groups of each complete offer for `child`
@@ -145,8 +155,9 @@ impl Registry {
         let mut new = Vec::new();
         for entry in offers.values().filter(|entry| is_active(entry.generation)) {
             let count = arrived.get_or_default(entry.stamp);
-            *count = count.saturating_add(1);
-            if *count == entry.count && !known.contains(&entry.stamp) {
+            *count = count.saturating_add(u64::from(!entry.is_given));
+            if *count == entry.count && !known.contains(&entry.stamp) && !new.contains(&entry.stamp)
+            {
                 new.push(entry.stamp);
             }
         }
@@ -161,8 +172,9 @@ impl Registry {
     /// Returns the keys and values of the entries that the offer `stamp` keeps for `child`.
     fn offered(&self, child: ChildKey, stamp: Stamp, journals: &Replication) -> Vec<(Blob, Blob)> {
         let markers = self.offers.get(&child).into_iter().flatten();
-        let entries =
-            markers.filter(|(_, entry)| entry.stamp == stamp).filter_map(|(marker, _)| {
+        let entries = markers
+            .filter(|(_, entry)| entry.stamp == stamp && !entry.is_given)
+            .filter_map(|(marker, _)| {
                 let (source, key) = marker;
                 Some((key.clone(), journals.value(source, key)?.clone()))
             });
@@ -187,14 +199,8 @@ impl Registry {
             if let Some(Key::Name(scope, name)) = decoded {
                 let Some(entry) = NameEntry::decode(value) else { continue };
                 let scoped = (scope, name.clone());
-                // A local process that has registered the name during a partition keeps it. One
-                // that has ended only holds the place, unless it offers the name to its successor.
-                if let Some(own) = journals.value(me, key).and_then(|own| NameEntry::decode(own)) {
-                    let holder = self.processes.get_mut(&own.rank_inputs.number);
-                    let ended = holder.filter(|local| local.is_kept && !local.is_sealed);
-                    if !ended.is_some_and(|ended| ended.names.remove(&scoped)) {
-                        continue;
-                    }
+                if !self.free_entry(me, &Key::Name(scope, name.clone()), journals) {
+                    continue;
                 }
                 let local = self.processes.get_mut(&number).expect("the heir was just found");
                 local.names.insert(scoped.clone());
@@ -209,6 +215,18 @@ impl Registry {
             }
         }
         names
+    }
+
+    /// Returns whether a process may write `key` into the journal of `me`.
+    ///
+    /// A local process that has registered the name during a partition keeps it. One that has ended
+    /// only holds the place, and gives it up here, unless it offers the name to its successor.
+    pub(super) fn free_entry(&mut self, me: &MemberId, key: &Key, journals: &Replication) -> bool {
+        let own = journals.value(me, &key.encode()).filter(|_| matches!(key, Key::Name(..)));
+        own.and_then(|own| NameEntry::decode(own)).is_none_or(|own| {
+            let holder = self.processes.get_mut(&own.rank_inputs.number);
+            holder.filter(|it| it.is_kept && !it.is_sealed).is_some_and(|ended| ended.remove(key))
+        })
     }
 
     /// Returns the ended process whose names this node keeps for `child`, and its offer.
@@ -306,7 +324,13 @@ impl Registry {
         }
     }
 
-    fn remove(&mut self, number: u64, reason: DeletionReason, effects: &mut VecDeque<Effect>) {
+    /// Deletes the entries that the ended process `number` still holds.
+    pub(crate) fn remove(
+        &mut self,
+        number: u64,
+        reason: DeletionReason,
+        effects: &mut VecDeque<Effect>,
+    ) {
         let local = self.processes.remove(&number).expect("a kept process stays until its release");
         effects.extend(local.keys().map(|key| Effect::delete(&key, reason)));
     }

@@ -301,6 +301,11 @@ impl Replication {
         self.copies.forget(member_id);
     }
 
+    /// Returns the writer with this key, if this node has its journal.
+    pub fn writer(&self, key: MemberKey) -> Option<&MemberId> {
+        self.keys.get(&key)
+    }
+
     pub fn is_forgotten(&self, member_id: &MemberId) -> bool {
         self.copies.is_forgotten(member_id)
     }

@@ -6,7 +6,7 @@ use alloc::{format, vec};
 
 use crate::crdt::{Dot, HeldWrite, SharedEntry, Version, Write};
 use crate::effect::Effect;
-use crate::types::{Blob, Map, MemberId, Scope, Set, Stamp};
+use crate::types::{Blob, ChildKey, Map, MemberId, Scope, Set, Stamp};
 use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 
 /// The shared entries in all journals on this node.
@@ -82,8 +82,35 @@ impl SharedEntries {
         self.reported.get(key)
     }
 
+    /// Iterates over the values, except for what was given to children, which can be a lot.
     pub(crate) fn values(&self) -> impl Iterator<Item = (&SharedKey, &Blob)> {
-        self.entries.keys().filter_map(|key| Some((key, self.value(key)?)))
+        self.settings().filter_map(|key| Some((key, self.value(key)?)))
+    }
+
+    fn settings(&self) -> impl Iterator<Item = &SharedKey> {
+        self.entries.keys().take_while(|key| !matches!(key, SharedKey::Given(..)))
+    }
+
+    /// Iterates over the listings of the names and groups that were ever given to a child.
+    pub(crate) fn given_to(&self, child: ChildKey) -> impl Iterator<Item = &Blob> {
+        let later = self.entries.range(SharedKey::Given(child.0, child.1, Blob::default())..);
+        later.map_while(move |(key, _)| {
+            let SharedKey::Given(scope, id, listing) = key else { return None };
+            ((*scope, *id) == child).then_some(listing)
+        })
+    }
+
+    /// Removes the values of `key` for which `is_void` holds from this node's journal.
+    pub(crate) fn discard(
+        &self,
+        me: &MemberId,
+        key: &SharedKey,
+        is_void: impl Fn(&Blob) -> bool,
+        effects: &mut VecDeque<Effect>,
+    ) {
+        let own = self.entries.get(key).into_iter().flat_map(|entry| entry.of(me));
+        let void = own.filter(|held| held.write.value.as_ref().is_some_and(&is_void));
+        effects.extend(void.map(|held| delete(key, held.dot)));
     }
 
     /// Returns whether any journal on this node contains a write of `key`. A delete is a write too.
@@ -107,7 +134,7 @@ impl SharedEntries {
     /// Returns the number of metadata keys in the registry `scope`, including deleted keys.
     pub(crate) fn count(&self, scope: Scope) -> usize {
         let is_of_it = |key: &&SharedKey| matches!(key, SharedKey::Meta(of, _) if *of == scope);
-        self.entries.keys().filter(is_of_it).count()
+        self.settings().filter(is_of_it).count()
     }
 
     pub(crate) fn writes(&self) -> usize {

@@ -35,8 +35,10 @@
 pub mod laws;
 mod rank;
 mod rule;
+mod standing;
 #[cfg(feature = "proptest")]
 pub mod strategies;
 
 pub use crate::resolution::rank::{Origin, Rank};
 pub use crate::resolution::rule::{ConflictRule, Contender, Precedence, Rule};
+pub(crate) use crate::resolution::standing::{Side, Standing};

@@ -35,6 +35,9 @@ pub struct Origin {
 /// A takeover differs: a node restarts the child because the old process's node seems down. If the
 /// old process is in fact still running, it wins by default. For example, an isolated node may take
 /// over all children, but its new processes lose when it reconnects.
+///
+/// Between two copies of a child that cannot merge, one thing precedes the default order: a copy
+/// that users have written to on the side of the majority wins, as it would after a crash.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Rank {
     /// The creation time and the id of the child that the process runs.

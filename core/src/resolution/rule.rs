@@ -7,7 +7,7 @@ use core::fmt;
 use serde::de::{Deserialize, Deserializer, Error};
 use serde::{Serialize, Serializer};
 
-use crate::resolution::{Origin, Rank};
+use crate::resolution::{Origin, Rank, Standing};
 use crate::types::limits::{PRECEDENCE_BYTES_MAX, RULE_BYTES_MAX};
 use crate::types::{Blob, IdError, Sort as _, check_text};
 
@@ -223,19 +223,30 @@ impl Rule {
     /// `compare(a, b)` and `compare(b, a)` never contradict each other, even if a custom rule gives
     /// contradictory results.
     pub fn compare(&self, a: &Rank, b: &Rank) -> Ordering {
+        self.preference(a, b).then_with(|| a.cmp(b))
+    }
+
+    /// Like [`compare`](Self::compare), for two copies of one child. If the rule prefers neither,
+    /// the copy in use wins.
+    pub(crate) fn compare_copies(&self, a: (&Rank, Standing), b: (&Rank, Standing)) -> Ordering {
+        let by_use = b.1.weight().cmp(&a.1.weight());
+        self.preference(a.0, b.0).then(by_use).then_with(|| a.0.cmp(b.0))
+    }
+
+    /// Returns how the rule departs from the default order.
+    fn preference(&self, a: &Rank, b: &Rank) -> Ordering {
         match &self.0 {
-            Kind::Oldest => a.cmp(b),
-            Kind::Newest => b.origin.cmp(&a.origin).then_with(|| a.cmp(b)),
+            Kind::Oldest => Ordering::Equal,
+            Kind::Newest => b.origin.cmp(&a.origin),
             Kind::User { code, .. } => {
                 let one = a.contender();
                 let other = b.contender();
                 if one == other {
-                    return a.cmp(b);
+                    return Ordering::Equal;
                 }
                 let verdict = code.compare(&one, &other);
                 let is_mutual = verdict == code.compare(&other, &one).reverse();
-                let verdict = if is_mutual { verdict } else { Ordering::Equal };
-                verdict.then_with(|| a.cmp(b))
+                if is_mutual { verdict } else { Ordering::Equal }
             }
         }
     }

@@ -1,20 +1,13 @@
 //! The target of a move: decides which states this node fetches from other members.
-//!
-//! The source of a move keeps the state until a new process has started from it, which may never
-//! happen after a bad deploy. If the source is leaving or being drained, another member
-//! therefore *takes over* the state: it fetches the bytes without decoding them, and offers them
-//! under the same id. This falls to the member on which the child keeps failing or, if the child is
-//! quarantined, to a member chosen by the hash ring.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::placement::Cordon;
 use crate::supervisor::Context;
-use crate::supervisor::child::Handover;
-use crate::supervisor::instances::{Instance, Instances, RunPhase};
+use crate::supervisor::handover::Handover;
+use crate::supervisor::instances::{Instance, RunPhase};
 use crate::supervisor::transfers::Transfers;
-use crate::types::{ChildKey, MemberId, NodeId, Set};
+use crate::types::{ChildKey, MemberId, NodeId};
 
 /// The transfers of children's states to this node.
 pub(super) type Fetches = Transfers<ChildKey>;
@@ -28,31 +21,29 @@ pub(super) enum Abort {
 }
 
 impl Fetches {
-    /// Starts to fetch the latest state of the child that no process has received yet. Returns
+    /// Starts to fetch the best state of the child that no process has received yet. Returns
     /// `false` if there is no such state.
-    pub(super) fn fetch_latest(&mut self, context: &mut Context<'_>, instance: &Instance) -> bool {
+    pub(super) fn fetch_best(&mut self, context: &mut Context<'_>, instance: &Instance) -> bool {
         let child = context.children.child(&instance.key);
         let Some(child) = child.filter(|child| !child.handovers.is_empty()) else { return false };
         let open = child
-            .open_handovers()
+            .open_states()
             .filter(|handover| !instance.claim.includes.contains(&handover.id()));
-        let Some(latest) = open.max_by_key(|handover| {
-            (handover.entry.fencing_token, handover.entry.stamp, handover.id())
-        }) else {
+        let Some(best) = open.min_by(|a, b| a.compare_state(&context.config.rule, b)) else {
             return false;
         };
-        self.fetch(context, instance.key, latest);
+        self.fetch(context, instance.key, best);
         true
     }
 
     /// Starts to fetch the state that `handover` offers, unless that transfer is already under way.
     /// For example, a failing child can be due for its restart while this node takes its state
     /// over.
-    fn fetch(&mut self, context: &mut Context<'_>, key: ChildKey, handover: &Handover) {
+    pub(super) fn fetch(&mut self, context: &mut Context<'_>, key: ChildKey, handover: &Handover) {
         if self.get(&key).is_some_and(|transfer| handover.is_fetched_by(key, transfer)) {
             return;
         }
-        let bytes = handover.entry.bytes as usize;
+        let bytes = handover.bytes();
         let batch_max = context.config.tuning.batch_max;
         self.begin(context.now, key, handover.source(key), bytes, batch_max, context.effects);
     }
@@ -67,7 +58,7 @@ impl Fetches {
         let has_running_rival = rivals().any(|claim| claim.entry.running);
         let transfer = self.get(&key);
         let is_open = transfer.is_some_and(|own| {
-            child.open_handovers().any(|handover| handover.is_fetched_by(key, own))
+            child.open_states().any(|handover| handover.is_fetched_by(key, own))
         });
         let is_active = instance.runs_active_generation(context.children);
         if phase == RunPhase::Fetching {
@@ -81,33 +72,11 @@ impl Fetches {
             // If another member also claims the child, wait until that conflict is resolved. Only
             // the winner should merge the state that an earlier process of the child handed over.
             let may_merge = !context.config.is_exclusive(key.0) && !has_rival;
-            if phase == RunPhase::Running && may_merge && is_active {
-                self.fetch_latest(context, instance);
+            if phase == RunPhase::Running && may_merge && is_active && instance.merging.is_none() {
+                self.fetch_best(context, instance);
             }
         }
         false
-    }
-
-    /// Begins to fetch the states that this node must take over, and ends the transfers that it no
-    /// longer needs. Runs at every heartbeat. Looks only at children that fail, or were given up.
-    pub(super) fn fetch_unread_states(&mut self, context: &mut Context<'_>, instances: &Instances) {
-        let waiting = instances.timers().iter().map(|(_, number)| &instances[*number].key);
-        let given_up = context.children.given_up().map(|(key, _)| key);
-        let keys = waiting.chain(given_up).chain(self.keys());
-        for key in keys.copied().collect::<Set<ChildKey>>() {
-            let phase = instances.of_child(&key).map(|instance| instance.phase);
-            if matches!(phase, Some(RunPhase::Fetching | RunPhase::Running)) {
-                continue;
-            }
-            let mut open =
-                context.children.child(&key).into_iter().flat_map(|child| child.open_handovers());
-            let Some(of) = open.find(|handover| must_take_over(context, instances, key, handover))
-            else {
-                self.remove(&key, context.effects);
-                continue;
-            };
-            self.fetch(context, key, of);
-        }
     }
 }
 
@@ -133,43 +102,10 @@ pub(super) fn abort(
         .checked_candidates(key.1, context.candidate_set)
         .filter(|(node, exclusion)| exclusion.is_none() && *node != context.me.node())
         .map(|(node, _)| node)
+        .filter(|node| !context.config.is_exclusive(key.0) || context.candidate_set.can_lease(node))
         .collect();
     let is_connected =
         |node: &&&NodeId| is_cut_off && context.membership.table().reaches(node, source);
     let next = able.iter().find(|node| **node == source.node());
     next.or_else(|| able.iter().find(is_connected)).map(|&node| Abort::AssignTo(node.clone()))
-}
-
-/// Returns whether this node must take over the state that `handover` offers.
-pub(super) fn must_take_over(
-    context: &Context<'_>,
-    instances: &Instances,
-    key: ChildKey,
-    handover: &Handover,
-) -> bool {
-    let me = context.me;
-    let source = &handover.member_id;
-    let candidates = context.candidate_set;
-    let Some(child) = context.children.child(&key) else { return false };
-    let is_drained =
-        |node: &NodeId| candidates.restrictions.cordons.get(node) == Some(&Cordon::Drained);
-    let is_holder = || match instances.of_child(&key) {
-        Some(instance) => 0 < instance.failures && instance.phase != RunPhase::Running,
-        None if child.is_claimed() || child.owner(key.1, candidates).is_some() => false,
-        None => {
-            let reaches_source = |node: &NodeId| {
-                let membership = context.membership;
-                let own = (node == me.node()).then(|| membership.is_open(source.node()));
-                own.unwrap_or_else(|| membership.table().reaches(node, source))
-            };
-            let mut nodes = candidates.ring.candidates(&child.placement_key(key.1));
-            nodes.find(|node| !is_drained(node) && reaches_source(node)) == Some(me.node())
-        }
-    };
-    source != me
-        && !context.is_leaving
-        && !is_drained(me.node())
-        && is_holder()
-        && (is_drained(source.node())
-            || context.membership.table().staying().all(|member| member != source))
 }

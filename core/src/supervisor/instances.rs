@@ -3,15 +3,18 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::ops::Index;
 
 use crate::api::{Config, StartReason, StopReason};
 use crate::quorum::Quorums;
+use crate::resolution::Standing;
 use crate::spec::{ChildOutcome, ChildSpec};
 use crate::supervisor::Children;
 use crate::supervisor::child::Child;
-use crate::types::{Blob, ChildKey, Map, ProcessId, Set, Sort as _, Time};
-use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId};
+use crate::supervisor::handover::Handover;
+use crate::types::{Blob, ChildKey, Map, ProcessId, Set, Sort as _, ThinList, Time};
+use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId, RankInputs};
 use crate::wire::message::ClaimKey;
 
 /// The number of consecutive failures after which a child is considered to be failing.
@@ -32,12 +35,23 @@ pub(crate) struct Instance {
     pub(crate) reason: StartReason,
     /// The state that the previous process of the child left for the next process.
     pub(crate) state: Option<Blob>,
-    /// The final state of a process that lost a conflict or could not move. No handover offers this
-    /// state, so it stays here until a process has started from it or merged it.
+    /// The final state of a process that has stopped. It stays here until a process has started
+    /// from it or merged it, or until the claim is released.
     pub(crate) own_state: Option<Blob>,
-    /// The id of the state that this process started from, if an earlier process of the child
-    /// handed that state over. The field becomes `None` once the id has moved to `claim.includes`.
+    /// The handover whose state this process starts from, until the claim includes it.
     pub(crate) initial_state: Option<HandoverId>,
+    /// The handovers that were open when this process began to start.
+    pub(crate) predecessors: ThinList<HandoverId>,
+    /// The handover whose state this process has got to merge, until it answers.
+    pub(crate) merging: Option<HandoverId>,
+    /// The fencing token under which a process last ran. The claim has the requested one.
+    pub(crate) used_token: Option<u64>,
+    /// The current standing. That in the claim can lag while the child has no rival.
+    pub(crate) standing: Standing,
+    /// When this node claimed the child, or when its standing last entered a new round.
+    pub(crate) round_began: Time,
+    /// See [`ProcessNote::WroteThrough`](crate::ProcessNote::WroteThrough).
+    pub(crate) has_written_through: bool,
     /// The number of failed runs in a row. The number is reset if a run lasts at least as long as
     /// the maximum back-off.
     pub(crate) failures: u32,
@@ -47,8 +61,8 @@ pub(crate) struct Instance {
     pub(crate) failed_at: VecDeque<Time>,
     /// Whether the child has ever run, on any node.
     pub(crate) has_run: bool,
-    /// Whether a start of the child has succeeded since this node claimed it.
-    pub(crate) has_started: bool,
+    /// The largest state with which a voluntary move goes ahead. `None` if the child cannot stay.
+    pub(crate) move_limit: Option<usize>,
     pub(crate) stop_limit: StopLimit,
     /// The time at which the last successful start ended, or else the time of the claim.
     pub(crate) since: Time,
@@ -114,6 +128,53 @@ pub(crate) enum AfterStop {
 }
 
 impl Instance {
+    /// Returns the record of a new `claim`, whose first process starts for `reason`.
+    pub(super) fn new(
+        now: Time,
+        key: ChildKey,
+        spec: ChildSpec,
+        claim: ClaimEntry,
+        reason: StartReason,
+    ) -> Self {
+        Self {
+            key,
+            spec,
+            standing: claim.rank_inputs.standing,
+            round_began: now,
+            has_written_through: false,
+            claim,
+            phase: RunPhase::Starting,
+            reason,
+            state: None,
+            own_state: None,
+            initial_state: None,
+            predecessors: ThinList::default(),
+            merging: None,
+            used_token: None,
+            failures: 0,
+            last_failure: None,
+            failed_at: VecDeque::new(),
+            has_run: reason != StartReason::Fresh,
+            move_limit: None,
+            stop_limit: StopLimit::Grace,
+            since: now,
+            deferred_stop: None,
+        }
+    }
+
+    /// Returns the rank of the process with its current standing, and the lease that it has used.
+    pub(super) fn rank_inputs(&self) -> RankInputs {
+        let Self { standing, used_token: fencing_token, .. } = *self;
+        RankInputs { standing, fencing_token, ..self.claim.rank_inputs.clone() }
+    }
+
+    /// Records that the start of the process has succeeded.
+    pub(super) fn set_started(&mut self, children: &Children) {
+        self.claim.has_started = true;
+        self.used_token = self.claim.rank_inputs.fencing_token;
+        self.include_predecessors(children);
+    }
+
     /// Returns whether this node has decided to stop the process and release the child.
     pub(super) fn is_ending(&self) -> bool {
         self.deferred_stop.is_some()
@@ -123,7 +184,7 @@ impl Instance {
     /// Returns whether the child ends if its process ends with `outcome`. A failed start from a
     /// moved state does not end even a temporary child, because the state is still intact.
     pub(super) fn ends_with(&self, outcome: &ChildOutcome) -> bool {
-        let is_unread = self.initial_state.is_some() && !self.has_started;
+        let is_unread = self.initial_state.is_some() && !self.claim.has_started;
         self.spec.restart.is_final(outcome) && !(is_unread && outcome.is_failure())
     }
 
@@ -137,7 +198,7 @@ impl Instance {
     /// Returns whether the child's first start here is delayed because its previous nodes crashed.
     pub(super) fn is_delayed_failover(&self) -> bool {
         matches!(self.phase, RunPhase::Waiting { .. })
-            && !self.has_started
+            && !self.claim.has_started
             && self.failures == 0
             && self.last_failure.is_some()
     }
@@ -174,9 +235,11 @@ impl Instance {
         if FAILING_MIN <= self.failures || self.is_delayed_failover() {
             return own;
         }
-        let child = children.child(&self.key)?;
-        let from = &child.deleted_claim.as_ref()?.node;
-        let given_up = child.given_up().find(|by| by.node == *from)?;
+        // A child that has started here is well, unless it also ran on the node that gave it up.
+        let has_failed_there =
+            self.claim.predecessor.is_some_and(|(_, why)| why == DeletionReason::GivenUp);
+        let is_suspect = has_failed_there || !self.claim.has_started;
+        let given_up = children.child(&self.key)?.given_up().next().filter(|_| is_suspect)?;
         own.or(Some((Time::ZERO, &given_up.reason)))
     }
 
@@ -186,15 +249,19 @@ impl Instance {
             .is_some_and(|child| child.generations.is_active(self.claim.generation()))
     }
 
-    /// Updates the claim with the id of the state that the process started from. Returns `false` if
-    /// the process received no state from an earlier process, or if the state is already recorded.
-    pub(super) fn include_initial_state(&mut self, children: &Children) -> bool {
-        self.initial_state.take().map(|id| self.include(children, id)).is_some()
+    /// Records in the claim what the process has started from: its initial state, and the handovers
+    /// without a state. Returns whether there was anything.
+    pub(super) fn include_predecessors(&mut self, children: &Children) -> bool {
+        let handovers = children.child(&self.key).into_iter().flat_map(|child| &*child.handovers);
+        let stateless = handovers.filter(|it| it.entry.bytes.is_none()).map(Handover::id);
+        let known = stateless.filter(|id| self.predecessors.contains(id));
+        let ids = Vec::from_iter(known.chain(self.initial_state.take()));
+        ids.iter().for_each(|id| self.include(children, *id));
+        !ids.is_empty()
     }
 
-    /// Records in the claim that the process has received the child state `id`. The state's sender
-    /// can then delete the state. Also adds the earlier states that `id` derives from, and removes
-    /// states that no longer exist.
+    /// Records in the claim that the process has received the handover `id`, whose writer can then
+    /// delete it. Also adds the handovers that `id` includes, and removes those that are gone.
     pub(super) fn include(&mut self, children: &Children, id: HandoverId) {
         let Some(child) = children.child(&self.key) else { return };
         let handover = child.handovers.iter().filter(|handover| handover.id() == id);

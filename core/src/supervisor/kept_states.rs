@@ -1,15 +1,15 @@
-//! The source of a move: keeps the final state of a child until its next process has received it.
+//! The source of a move: writes a handover, and keeps its state until a process has received it.
 
 use crate::api::{Event, StateLoss};
 use crate::crdt::Version;
 use crate::effect::Effect;
-use crate::spec::Requirement;
 use crate::supervisor::Context;
+use crate::supervisor::child::{Child, ChildClaim};
+use crate::supervisor::handover::Handover;
 use crate::supervisor::instances::Instance;
 use crate::supervisor::leave_timer::LeaveTimer;
 use crate::supervisor::transfers::send_chunk;
-use crate::types::limits::STATE_BYTES_MAX;
-use crate::types::{Blob, ChildKey, Generation, Map, MemberId, Time};
+use crate::types::{Blob, ChildKey, Map, MemberId, Time};
 use crate::wire::entry::{DeletionReason, HandoverEntry, Key};
 use crate::wire::message::{ChunkRequest, StateId};
 
@@ -27,10 +27,7 @@ pub(crate) struct KeptStates {
 #[derive(Clone, Debug)]
 struct KeptState {
     bytes: Blob,
-    generation: Generation,
     since: Time,
-    /// The fencing token of the lease that the child held when it produced the state.
-    fencing_token: Option<u64>,
     /// The member that last received a chunk of this state, and the version of its journal when it
     /// requested that chunk.
     target: Option<(MemberId, Version)>,
@@ -38,60 +35,39 @@ struct KeptState {
     chunks_sent: u64,
 }
 
-impl KeptState {
-    /// Returns the reason to discard the state, or `None` if a process can still receive it.
-    fn loss(&self, context: &Context<'_>, key: ChildKey, is_overdue: bool) -> Option<StateLoss> {
-        let child = context.children.child(&key)?;
-        let mut running = child.active_claims().filter(|claim| claim.entry.running);
-        if let Some(reason) = context.children.loss_by_end(&key, self.generation) {
-            Some(reason)
-        } else if running.any(|claim| self.fencing_token < claim.entry.rank_inputs.fencing_token) {
-            Some(StateLoss::LaterLease)
-        } else if !context.is_leaving {
-            None
-        } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
-            // No member can run the child now. Keep waiting for one, unless time is up, this is the
-            // last member, or the child can only run on this node.
-            let is_last = is_last_member(context);
-            let here = Requirement::Node(context.me.node().clone());
-            let is_bound = child.settings().is_some_and(|spec| spec.needs.contains(&here));
-            (is_overdue || is_last || is_bound).then_some(StateLoss::NoEligibleMember)
-        } else {
-            is_overdue.then_some(StateLoss::TimedOut)
-        }
-    }
-}
-
 impl KeptStates {
-    /// Keeps the final state of the process `number` while its child moves to another node.
-    /// Announces the state in the journal. Call this before deleting the claim on the child.
-    /// Otherwise, another member could start the child without the state.
-    pub(super) fn keep(
+    /// Writes the handover for the claim of `instance`, and keeps its state. Call this before
+    /// deleting the claim. Otherwise, another member could start the child without the state.
+    pub(super) fn hand_over(
         &mut self,
         context: &mut Context<'_>,
         number: u64,
-        instance: &Instance,
-        bytes: Blob,
+        instance: Instance,
+        reason: DeletionReason,
     ) {
-        let key = instance.key;
-        let fencing_token = instance.claim.rank_inputs.fencing_token;
-        let generation = instance.claim.generation();
-        if let Some(reason) = context.children.loss_by_end(&key, generation) {
-            return self.report_loss(context, key, number, reason);
-        }
-        if STATE_BYTES_MAX < bytes.len() {
-            let reason = StateLoss::TooLarge { bytes: bytes.len(), max: STATE_BYTES_MAX };
+        let rank_inputs = instance.rank_inputs();
+        let Instance { key, claim, own_state: mut state, has_written_through, .. } = instance;
+        let max = context.config.tuning.handover_bytes_max;
+        if let Some(state) = state.take_if(|state| max < state.len()) {
             context.end_if_temporary(key);
-            return self.report_loss(context, key, number, reason);
+            self.report_loss(context, key, number, StateLoss::TooLarge { bytes: state.len(), max });
         }
-        let earlier = context.children.child(&key).into_iter().flat_map(|it| it.open_handovers());
-        let stamp = context.clock.stamp().after(earlier.map(|handover| handover.entry.stamp));
-        let includes = instance.claim.includes.clone();
-        let length = bytes.len() as u64;
-        let taken_over = None;
-        let entry =
-            HandoverEntry { generation, stamp, fencing_token, bytes: length, includes, taken_over };
-        self.offer(context, (key, number), &entry, bytes);
+        let child = context.children.child(&key);
+        let earlier = child.into_iter().flat_map(|child| &*child.handovers);
+        let entry = HandoverEntry {
+            generation: claim.generation(),
+            runner: context.me.key(),
+            epoch: child.map_or(0, Child::epoch).max(claim.epoch),
+            crashes: claim.crashes,
+            stamp: context.clock.stamp().after(earlier.map(|handover| handover.entry.stamp)),
+            reason,
+            bytes: state.as_ref().map(|state| state.len() as u64),
+            includes: claim.includes,
+            taken_over: None,
+            has_written_through,
+            rank_inputs,
+        };
+        self.offer(context, (key, number), &entry, state);
     }
 
     pub(super) fn offer(
@@ -99,19 +75,13 @@ impl KeptStates {
         context: &mut Context<'_>,
         (key, number): (ChildKey, u64),
         entry: &HandoverEntry,
-        bytes: Blob,
+        state: Option<Blob>,
     ) {
         context.effects.push_back(Effect::put(&Key::Handover(key.0, key.1, number), entry));
-        let HandoverEntry { generation, fencing_token, .. } = *entry;
-        let state = KeptState {
-            bytes,
-            generation,
-            since: context.now,
-            fencing_token,
-            target: None,
-            chunks_sent: 0,
-        };
-        self.states.insert((key, number), state);
+        if let Some(bytes) = state {
+            let state = KeptState { bytes, since: context.now, target: None, chunks_sent: 0 };
+            self.states.insert((key, number), state);
+        }
     }
 
     /// Sends the requested chunk of a child's state to `to`. Sends nothing if a different member
@@ -145,36 +115,43 @@ impl KeptStates {
         context.effects.push_back(send);
     }
 
-    /// Deletes the final state of the stopped process `number` once its handover has succeeded or
-    /// become impossible.
+    /// Deletes a handover of this node once a process has received it, or its child has ended.
+    /// Drops only its state if no process can receive that any more.
     pub(super) fn check(
         &mut self,
         context: &mut Context<'_>,
         leave: &mut LeaveTimer,
-        key: ChildKey,
-        number: u64,
+        (key, child): (ChildKey, &Child),
+        handover: &Handover,
     ) {
-        let Some(state) = self.states.get(&(key, number)) else { return };
-        let Some(child) = context.children.child(&key) else { return };
-        let bytes = state.bytes.len();
-        let handover = child.handover_at((context.me.key(), number));
-        if let Some(to) = handover.and_then(|handover| child.recipient_of(handover)) {
-            let to = to.node().clone();
-            let duration = context.now.since(state.since);
-            let event = Event::StateMoved { child: key.1, number, to, bytes, duration };
-            context.effects.push_back(Effect::event(event));
-            leave.record_progress(context.now);
-        } else if let Some(reason) = state.loss(context, key, leave.is_overdue(context.now)) {
-            if matches!(reason, StateLoss::TimedOut | StateLoss::NoEligibleMember) {
+        let number = handover.number;
+        let entry_key = Key::Handover(key.0, key.1, number);
+        if let Some(to) = child.recipient_of(handover) {
+            if let Some(state) = self.states.remove(&(key, number)) {
+                let to = to.node().clone();
+                let bytes = state.bytes.len();
+                let duration = context.now.since(state.since);
+                let event = Event::StateMoved { child: key.1, number, to, bytes, duration };
+                context.effects.push_back(Effect::event(event));
+                leave.record_progress(context.now);
+            }
+            context.effects.push_back(Effect::delete(&entry_key, DeletionReason::Ended));
+        } else if let Some(reason) = context.children.loss_by_end(&key, handover.entry.generation) {
+            if self.states.remove(&(key, number)).is_some() {
+                self.report_loss(context, key, number, reason);
+            }
+            context.effects.push_back(Effect::delete(&entry_key, DeletionReason::Ended));
+        } else if self.states.contains_key(&(key, number))
+            && let Some(reason) = loss(context, leave, (key, child), handover)
+        {
+            if reason != StateLoss::LaterLease {
                 context.end_if_temporary(key);
             }
             self.report_loss(context, key, number, reason);
-        } else {
-            return;
+            self.states.remove(&(key, number));
+            let entry = HandoverEntry { bytes: None, ..handover.entry.clone() };
+            context.effects.push_back(Effect::put(&entry_key, &entry));
         }
-        self.states.remove(&(key, number));
-        let handover = Key::Handover(key.0, key.1, number);
-        context.effects.push_back(Effect::delete(&handover, DeletionReason::Ended));
     }
 
     pub(super) fn report_loss(
@@ -204,6 +181,34 @@ impl KeptStates {
 
     pub(super) fn clear(&mut self) {
         self.states.clear();
+    }
+}
+
+/// Returns the reason to discard the state of `handover`, or `None` if a process can receive it.
+fn loss(
+    context: &Context<'_>,
+    leave: &LeaveTimer,
+    (key, child): (ChildKey, &Child),
+    handover: &Handover,
+) -> Option<StateLoss> {
+    let fencing_token = handover.entry.rank_inputs.fencing_token;
+    let mut running = child.active_claims().filter(|claim| claim.entry.running);
+    let is_overdue = leave.is_overdue(context.now);
+    // Tokens can fall if the voters have lost their records, so a later run counts too.
+    let has_lapsed = handover.entry.reason == DeletionReason::LeaseExpired;
+    let is_later = |ChildClaim { entry, .. }: &ChildClaim| {
+        fencing_token < entry.rank_inputs.fencing_token
+            || has_lapsed && handover.entry.epoch < entry.epoch
+    };
+    if running.any(is_later) {
+        Some(StateLoss::LaterLease)
+    } else if !context.is_leaving {
+        None
+    } else if !child.is_claimed() && child.owner(key.1, context.candidate_set).is_none() {
+        // No member can run the child, so one of them has to hold the state.
+        (is_overdue || is_last_member(context)).then_some(StateLoss::NoEligibleMember)
+    } else {
+        is_overdue.then_some(StateLoss::TimedOut)
     }
 }
 

@@ -32,7 +32,8 @@
 //!
 //! A failover needs no further messages. The claims of a member that is down are ignored, so step 2
 //! applies again. If that member is merely silent, it may still be running its children, so
-//! takeovers are rate-limited (`failover_pace.rs`).
+//! takeovers are rate-limited (`failover_pace.rs`). `succession.rs` tells what the new process
+//! continues from.
 
 mod child;
 mod children;
@@ -40,6 +41,8 @@ mod context;
 mod failover_pace;
 mod fetches;
 mod generations;
+mod handover;
+mod holders;
 mod instances;
 mod kept_states;
 mod leave_timer;
@@ -49,6 +52,8 @@ mod placer;
 mod planner;
 mod reports;
 mod runs;
+mod start_failures;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod transfers;
@@ -130,6 +135,8 @@ impl Supervisor {
     /// Aborts overdue operations, and retries unanswered requests. Rebalances if `may_rebalance`.
     pub(crate) fn handle_heartbeat(&mut self, context: &mut Context<'_>, may_rebalance: bool) {
         self.runs.escalate(context);
+        self.runs.check_split(context);
+        self.runs.start_failures_mut().expire(context);
         self.placer.handle_heartbeat(context);
         self.runs.check_fetches(context);
         self.moves.check_moves(context, &mut self.runs);
@@ -166,6 +173,7 @@ impl Supervisor {
         }
         if let Some(child) = child {
             self.runs.reconcile_handovers(context, key, child);
+            self.runs.start_failures_mut().check_probe(context, key, child);
         }
         self.moves.check_move(context, &mut self.runs, key);
         let Some(child) = child else {
@@ -197,6 +205,7 @@ impl Supervisor {
                 self.runs.stop_nested_first(context, number, StopReason::Terminated);
                 return is_new.then_some(shown);
             }
+            self.runs.publish_standing_to_rivals(context, number);
             self.runs.check_suspended_end(context, (key, child), (number, generation));
         }
         if is_unclaimed {
@@ -305,6 +314,7 @@ impl Supervisor {
     }
 
     pub(crate) fn handle_candidates(&mut self, context: &mut Context<'_>, change: CandidateChange) {
+        self.runs.check_split(context);
         match change {
             // Capacity can change every second, so resetting the timer each time could postpone
             // rebalancing forever.
@@ -365,7 +375,7 @@ impl Supervisor {
         let child = context.children.child(&key).expect("claimed children are known");
         // A claim can wait for its lease while another node runs the child, and moves or loses it.
         // The claim then has the wrong reason, and this node may not see that node's state yet.
-        let is_outdated = instance.reason != child.succession().0
+        let is_outdated = instance.reason != child.succession().reason
             || !context.candidate_set.cluster_health().is_informed;
         self.placer.contention_mut().forget(key);
         if is_first && is_outdated {

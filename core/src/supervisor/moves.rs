@@ -20,9 +20,8 @@ use crate::replication::shared_entries::SharedEntries;
 use crate::supervisor::Context;
 use crate::supervisor::child::ChildClaim;
 use crate::supervisor::instances::{Instance, RunPhase};
-use crate::supervisor::planner::MovePlanner;
+use crate::supervisor::planner::{Destination, MovePlanner};
 use crate::supervisor::runs::Runs;
-use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{ChildKey, Map, NodeId, Set, Time};
 use crate::wire::message::ClaimKey;
 
@@ -65,12 +64,13 @@ impl Moves {
     ) -> impl Iterator<Item = u64> {
         let may_move = planner.may_move_from_here() && self.misplaced_since.is_some();
         let instances = runs.instances().iter().take_while(move |_| may_move);
-        let movable =
-            instances.filter(|(_, instance)| !runs.oversized().contains_key(&instance.key));
-        movable.filter_map(move |(number, instance)| {
-            let (to, _) = planner.destination(instance.key, shared_entries)?;
-            planner.count(instance.key, &to);
-            Some(number)
+        instances.filter_map(move |(number, instance)| {
+            let Destination { to, bytes_max, .. } =
+                planner.destination(instance.key, shared_entries)?;
+            runs.fits(&instance.key, bytes_max).then(|| {
+                planner.count(instance.key, &to);
+                number
+            })
         })
     }
 
@@ -124,47 +124,63 @@ impl Moves {
         let contested = context.claim_index.contested();
         let is_in_conflict = instance.phase.is_frozen()
             || contested.contains(&ClaimKey::Child(instance.key.0, instance.key.1));
-        let can_move = if context.is_leaving {
+        if context.is_leaving {
             let waits = is_in_conflict
                 || runs.instances().has_nested_to_stop(context.children, &instance.key);
-            !instance.is_ending() && (!waits || self.is_stalled)
-        } else {
-            matches!(instance.phase, RunPhase::Running | RunPhase::Waiting { .. })
-                && !is_in_conflict
-                // A move would cut the backoff short, and reset the count of crashes.
-                && !instance.is_delayed_failover()
-                && instance.own_state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX)
-                && !runs.oversized().contains_key(&instance.key)
-                && self.has_target(context, instance.key)
-        };
-        if can_move {
-            self.begin_move(context, runs, number);
+            if !instance.is_ending() && (!waits || self.is_stalled) {
+                self.begin_move(context, runs, number, None);
+            }
+        } else if matches!(instance.phase, RunPhase::Running | RunPhase::Waiting { .. })
+            && !is_in_conflict
+            // A move would cut the backoff short, and reset the count of crashes.
+            && !instance.is_delayed_failover()
+            && let Some(limit) = self.possible_move(context, instance.key)
+            && instance.own_state.as_ref().is_none_or(|state| state.len() <= limit)
+            && runs.fits(&instance.key, limit)
+        {
+            self.begin_move(context, runs, number, Some(limit));
         }
     }
 
-    /// Returns whether the local child `key` is misplaced, and its next node can receive it now.
-    fn has_target(&self, context: &Context<'_>, key: ChildKey) -> bool {
+    /// If the local child `key` is misplaced, and its next node can receive it now, returns how
+    /// many bytes its state may have.
+    fn possible_move(&self, context: &Context<'_>, key: ChildKey) -> Option<usize> {
         let candidate_set = context.candidate_set;
         let planner = MovePlanner::new(context.children, candidate_set, context.config, None);
-        let destination = planner.destination(key, context.shared_entries);
-        let Some((to, is_ordered)) = destination else { return false };
+        let Destination { to, is_ordered, bytes_max } =
+            planner.destination(key, context.shared_entries)?;
         // A member that was recently full probably has room for only a few more children.
         let has_capacity = |period| !candidate_set.has_changed_capacity(&to, context.now, period);
         // The target needs the session to fetch the state.
-        (is_ordered || self.rebalancing(context).is_some_and(has_capacity))
+        let is_possible = (is_ordered || self.rebalancing(context).is_some_and(has_capacity))
             && candidate_set.cluster_health().is_informed
             && context.membership.is_open(&to)
-            && (!candidate_set.is_unfit(&context.config.id) || has_proven_fitness(context, &to))
+            && self.has_room(context, &to)
+            && (!candidate_set.is_unfit(&context.config.id) || has_proven_fitness(context, &to));
+        is_possible.then_some(bytes_max)
+    }
+
+    /// Returns whether `node` has room for one more child, even if all that are moving go there. A
+    /// child that finds it full would only come back, and restart for nothing.
+    fn has_room(&self, context: &Context<'_>, node: &NodeId) -> bool {
+        let coming = self.window.len().saturating_add(context.children.loads().on(node, None));
+        context.candidate_set.max_children(node).is_none_or(|max| (coming as u64) < max)
     }
 
     /// Stops the process `number`, so that its child starts on another node. Only a running child
     /// takes a slot in the window, because any other child might never start and free the slot.
-    fn begin_move(&mut self, context: &mut Context<'_>, runs: &mut Runs, number: u64) {
+    fn begin_move(
+        &mut self,
+        context: &mut Context<'_>,
+        runs: &mut Runs,
+        number: u64,
+        limit: Option<usize>,
+    ) {
         let instance = &runs.instances()[number];
         if instance.phase == RunPhase::Running {
             self.window.insert(instance.key, context.now);
         }
-        runs.move_away(context, number);
+        runs.move_away(context, number, limit);
     }
 
     /// Removes the child `key` from the window if it runs again with its state, has ended, or has
@@ -223,7 +239,7 @@ impl Moves {
         for &number in &runs.instances().not_running().clone() {
             let instance = &runs.instances()[number];
             if !instance.phase.is_frozen() && !instance.is_ending() {
-                self.begin_move(context, runs, number);
+                self.begin_move(context, runs, number, None);
             }
         }
     }

@@ -1,18 +1,28 @@
 //! Finds the nodes on which running children belong.
 
 use alloc::borrow::Cow;
+use alloc::vec::Vec;
 
 use crate::api::Config;
 use crate::placement::Rebalance;
 use crate::placement::candidates::CandidateSet;
 use crate::replication::shared_entries::SharedEntries;
-use crate::spec::{Choice, Exclusion, Restart};
+use crate::spec::{Candidate, Choice, Exclusion, Restart};
 use crate::supervisor::Children;
 use crate::supervisor::child::Child;
 use crate::supervisor::loads::{ChildLocation, Loads};
-use crate::supervisor::placer::describe_candidates;
+use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{ChildKey, NodeId, hash64};
 use crate::wire::entry::SharedKey;
+
+/// Where a running child has to move.
+pub(super) struct Destination {
+    pub(super) to: NodeId,
+    /// Whether a drain or a rollout requires the move. Otherwise it only balances the load.
+    pub(super) is_ordered: bool,
+    /// The largest state that is worth the move.
+    pub(super) bytes_max: usize,
+}
 
 pub(super) struct MovePlanner<'a> {
     children: &'a Children,
@@ -41,18 +51,16 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Returns the node to which the local child `key` must move because of rebalancing, a drain or
-    /// a rollout. The flag tells whether a drain or a rollout requires the move.
-    pub(super) fn destination(
-        &self,
-        key: ChildKey,
-        shared: &SharedEntries,
-    ) -> Option<(NodeId, bool)> {
+    /// a rollout.
+    pub(super) fn destination(&self, key: ChildKey, shared: &SharedEntries) -> Option<Destination> {
         let is_ordered = self.is_ordered(key, &self.config.id);
         let is_paused = || shared.has_value(&SharedKey::MovesPaused(key.0));
         if !is_ordered && (self.config.rebalance == Rebalance::Passive || is_paused()) {
             return None;
         }
-        Some((self.preferred_node(key, &self.config.id)?, is_ordered))
+        let max = self.config.tuning.handover_bytes_max;
+        let bytes_max = if is_ordered { max } else { max.min(STATE_BYTES_MAX) };
+        Some(Destination { to: self.preferred_node(key, &self.config.id)?, is_ordered, bytes_max })
     }
 
     /// Returns whether the child `key` must leave the node `from`, because an operator is draining
@@ -126,4 +134,28 @@ impl<'a> MovePlanner<'a> {
             .find(|(node, exclusion)| self.without != Some(*node) && is_able(node, exclusion));
         first.map(|(node, _)| node).filter(|node| *node != from).cloned()
     }
+}
+
+/// Returns a `Candidate` for each member, as input to the placement strategy of `child`. The
+/// candidates are in the hash ring's order of preference for the child. The callback `is_able`
+/// decides whether a member can run the child. Its second argument is the reason to exclude the
+/// member, if there is one.
+pub(super) fn describe_candidates<'a>(
+    key: ChildKey,
+    child: &'a Child,
+    candidate_set: &'a CandidateSet,
+    loads: &Loads,
+    is_able: impl Fn(&NodeId, Option<Exclusion>) -> bool,
+) -> Vec<Candidate<'a>> {
+    let group = child.group(key.0);
+    let location = child.location(key.0);
+    let candidates = child.checked_candidates(key.1, candidate_set).map(|(node, exclusion)| {
+        let (labels, weight) = candidate_set.labels_and_weight(node);
+        let itself = usize::from(location.as_ref().is_some_and(|place| place.node == *node));
+        let others = |group| loads.on(node, group).saturating_sub(itself);
+        let with_same_key = group.as_ref().map_or(0, |group| others(Some(group)));
+        let able = is_able(node, exclusion);
+        Candidate { node, labels, weight, children: others(None), with_same_key, able }
+    });
+    candidates.collect()
 }

@@ -15,8 +15,7 @@ use crate::spec::PlacementStrategy as _;
 use crate::supervisor::Children;
 use crate::supervisor::child::Child;
 use crate::supervisor::instances::Instances;
-use crate::supervisor::placer::describe_candidates;
-use crate::supervisor::planner::MovePlanner;
+use crate::supervisor::planner::{MovePlanner, describe_candidates};
 use crate::types::{ChildId, ChildKey, NodeId, Scope, Set, Sort as _, Time};
 
 /// Read-only queries about the children of all supervisors.
@@ -207,11 +206,7 @@ impl<'a> Reports<'a> {
     fn delay(self, key: ChildKey, child: &Child) -> Option<StartDelay> {
         if child.is_claimed() {
             let runs = child.process(&self.config.rule).is_some();
-            return child
-                .open_handovers()
-                .next()
-                .filter(|_| !runs)
-                .map(|_| StartDelay::AwaitsState);
+            return child.open_states().next().filter(|_| !runs).map(|_| StartDelay::AwaitsState);
         }
         if self.quorums.missing(key.0).is_some() {
             return Some(StartDelay::NoQuorum);

@@ -12,6 +12,7 @@ use crate::placement::Cordon;
 use crate::placement::candidates::{CandidateSet, ClusterHealth};
 use crate::quorum::{Mode, Quorums};
 use crate::replication::shared_entries::SharedEntries;
+use crate::resolution::{Origin, Standing};
 use crate::spec::{ChildOutcome, ChildSpec, Placement, Restart, Voters};
 use crate::supervisor::fetches::{Fetches, abort};
 use crate::supervisor::instances::{Instance, RunPhase};
@@ -20,6 +21,7 @@ use crate::supervisor::leave_timer::LeaveTimer;
 use crate::supervisor::moves::Moves;
 use crate::supervisor::placer::Placer;
 use crate::supervisor::planner::MovePlanner;
+use crate::supervisor::succession::Succession;
 use crate::supervisor::{Children, Context, Instances, Runs};
 use crate::testing::network::{address, id, member};
 use crate::types::limits::HANDOVERS_MAX;
@@ -118,28 +120,18 @@ impl Scene {
 
     /// Lets `node` offer a state of the child 1. A higher `node` offers a later state.
     fn offer(&mut self, node: usize, is_up: bool) {
-        let generation = Generation::default();
-        let stamp = Stamp::from_u64(node as u64);
-        let includes = <_>::default();
-        let entry = HandoverEntry {
-            generation,
-            stamp,
-            fencing_token: None,
-            bytes: 1,
-            includes,
-            taken_over: None,
-        };
-        self.children.change(key(1), |child| {
-            child.set_handover((&member(node, 1), 1), Some(entry), is_up, DeletionReason::Ended)
-        });
+        let mut entry = HandoverEntry::of_move();
+        entry.stamp = Stamp::from_u64(node as u64);
+        entry.rank_inputs.moves = node as u64;
+        entry.rank_inputs.origin = Some(Origin { stamp: Stamp::default(), id: key(1).1 });
+        self.children
+            .change(key(1), |child| child.set_handover((&member(node, 1), 1), Some(entry), is_up));
     }
 
     /// Lets the member 1 claim `key`.
     fn claim_elsewhere(&mut self, key: ChildKey, entry: ClaimEntry, is_up: bool) {
         let rival = member(1, 1);
-        self.children.change(key, |child| {
-            child.set_claim(&rival, Some(entry), is_up, DeletionReason::Ended)
-        });
+        self.children.change(key, |child| child.set_claim(&rival, Some(entry), is_up));
     }
 
     fn owned_by(&self, node: usize) -> ChildKey {
@@ -162,26 +154,70 @@ fn first_chunk() -> ChunkId {
     ChunkId { state: StateId::Moved(key(1).0, key(1).1, 1), index: 0 }
 }
 
-/// The node sees neither the claim of the member that ran the child meanwhile, nor its deletion.
+/// The records of the runs: the lease of the member 0 has expired with the token 2.
 #[test]
-fn state_that_is_offered_after_an_expired_lease_makes_the_next_start_a_move() {
-    for (fencing_token, reason) in [(1, StartReason::FailedOver), (3, StartReason::Moved)] {
+fn state_of_an_expired_lease_counts_unless_a_later_lease_may_have_run() {
+    let failed_over = StartReason::FailedOver;
+    for (token, is_up, reason) in
+        [(1, false, StartReason::Moved), (3, true, StartReason::Moved), (3, false, failed_over)]
+    {
         let mut scene = Scene::new();
-        let mut claim = scene.instance().claim;
-        claim.rank_inputs.fencing_token = Some(2);
-        let offer = HandoverEntry {
-            generation: claim.generation(),
-            stamp: claim.rank_inputs.stamp,
-            fencing_token: Some(fencing_token),
-            bytes: 1,
-            includes: <_>::default(),
-            taken_over: None,
-        };
+        let mut request =
+            ClaimEntry { running: false, has_started: false, ..scene.instance().claim };
+        request.rank_inputs.fencing_token = Some(token);
+        let mut lapsed =
+            HandoverEntry { reason: DeletionReason::LeaseExpired, ..HandoverEntry::of_move() };
+        lapsed.rank_inputs.fencing_token = Some(2);
+        scene.claim_elsewhere(key(1), request, is_up);
         scene.children.change(key(1), |child| {
-            child.set_claim(&member(0, 1), Some(claim), true, DeletionReason::Ended);
-            child.set_claim(&member(0, 1), None, true, DeletionReason::LeaseExpired);
-            child.set_handover((&member(1, 1), 1), Some(offer), true, DeletionReason::Ended);
-            assert_eq!(child.succession().0, reason);
+            child.set_handover((&member(0, 1), 1), Some(lapsed), true);
+            assert_eq!(child.succession().reason, reason, "token {token}, up: {is_up}");
+        });
+    }
+}
+
+/// A dead member has run the child, its replacement has moved, and the target of that has died too.
+#[test]
+fn succession_does_not_depend_on_the_order_of_arrival() {
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let mut scene = Scene::new();
+        let claim = scene.instance().claim;
+        let mut moved = HandoverEntry { epoch: 2, ..HandoverEntry::of_move() };
+        moved.rank_inputs.takeovers = 1;
+        let target =
+            ClaimEntry { epoch: 3, rank_inputs: moved.rank_inputs.clone(), ..claim.clone() };
+        scene.children.change(key(1), |child| {
+            for entry in order {
+                match entry {
+                    0 => child.set_claim(&member(1, 1), Some(claim.clone()), false),
+                    1 => child.set_handover((&member(2, 1), 1), Some(moved.clone()), true),
+                    _ => child.set_claim(&member(3, 1), Some(target.clone()), false),
+                }
+            }
+            let summary = |it: Succession| (it.reason, it.takeovers_and_moves());
+            assert_eq!(summary(child.succession()), (StartReason::FailedOver, (2, 0)));
+            child.set_claim(&member(3, 1), None, false);
+            assert_eq!(summary(child.succession()), (StartReason::Moved, (1, 1)));
+        });
+    }
+}
+
+/// The source of a move deletes its record when it sees the claim of the target. A node that is cut
+/// off from the target sees only the deletion, and perhaps never the handover.
+#[test]
+fn deleted_record_counts_until_the_next_one_arrives() {
+    for sees_handover in [false, true] {
+        let mut scene = Scene::new();
+        let claim = scene.instance().claim;
+        let source = member(1, 1);
+        scene.children.change(key(1), |child| {
+            child.set_claim(&source, Some(claim.clone()), true);
+            child.set_handover((&source, 1), sees_handover.then(HandoverEntry::of_move), true);
+            child.set_claim(&source, None, true);
+            child.set_handover((&source, 1), None, true);
+            assert_eq!(child.succession().reason, StartReason::FailedOver);
+            child.set_claim(&member(2, 1), Some(claim), true);
+            assert_eq!(child.overtaken, None);
         });
     }
 }
@@ -193,10 +229,9 @@ fn claim_of_an_unknown_generation_does_not_make_the_next_start_fresh() {
     let unknown = ClaimEntry { creator: member(2, 1).key(), epoch: 2, ..known.clone() };
     scene.children.change(key(1), |child| {
         for (incarnation, claim) in [(1, known), (2, unknown)] {
-            child.set_claim(&member(1, incarnation), Some(claim), true, DeletionReason::Ended);
-            child.set_claim(&member(1, incarnation), None, false, DeletionReason::NodeLost);
+            child.set_claim(&member(1, incarnation), Some(claim), false);
         }
-        assert_eq!(child.succession().0, StartReason::FailedOver);
+        assert_eq!(child.succession().reason, StartReason::FailedOver);
     });
 }
 
@@ -233,7 +268,8 @@ fn kept_state_goes_to_one_member_at_a_time() {
     let mut kept = KeptStates::default();
     let instance = scene.instance();
     let leave = &mut LeaveTimer::default();
-    scene.act(|context| kept.keep(context, 1, &instance, Blob::from("state")));
+    let moved = HandoverEntry::of_move();
+    scene.act(|context| kept.offer(context, (key(1), 1), &moved, Some(Blob::from("state"))));
     let mut is_sent = |scene: &mut Scene, node| {
         let request = ChunkRequest { id: first_chunk(), head: 7 };
         scene.act(|context| kept.send_chunk(context, leave, &member(node, 1), request));
@@ -248,9 +284,7 @@ fn kept_state_goes_to_one_member_at_a_time() {
     scene.membership.handle_closed(&member(1, 1), 7);
     scene.claim_elsewhere(key(1), instance.claim.clone(), true);
     assert!(!is_sent(&mut scene, 2), "the member 1 claims the child");
-    scene.children.change(key(1), |child| {
-        child.set_claim(&member(1, 1), None, true, DeletionReason::Ungranted)
-    });
+    scene.children.change(key(1), |child| child.set_claim(&member(1, 1), None, true));
     assert!(is_sent(&mut scene, 2), "the member 1 has withdrawn its claim");
     assert!(is_sent(&mut scene, 1), "the member 2 is not up");
 }
@@ -259,13 +293,17 @@ fn kept_state_goes_to_one_member_at_a_time() {
 fn leaving_node_keeps_a_state_until_its_leave_is_overdue() {
     let mut scene = Scene::new();
     let mut kept = KeptStates::default();
-    let instance = scene.instance();
     let leave = &mut LeaveTimer::default();
     scene.is_leaving = true;
-    scene.act(|context| kept.keep(context, 1, &instance, Blob::from("state")));
+    let moved = HandoverEntry::of_move();
+    scene.act(|context| kept.offer(context, (key(1), 1), &moved, Some(Blob::from("state"))));
+    scene
+        .children
+        .change(key(1), |child| child.set_handover((&member(0, 1), 1), Some(moved), true));
+    let child = scene.children.child(&key(1)).unwrap().clone();
     for (ms, is_kept) in [(26_999, true), (27_000, false)] {
         scene.now = Time::from_millis(ms);
-        scene.act(|context| kept.check(context, leave, key(1), 1));
+        scene.act(|context| kept.check(context, leave, (key(1), &child), &child.handovers[0]));
         assert_eq!((kept.contains(key(1)), kept.lost_on_leave()), (is_kept, usize::from(!is_kept)));
     }
     let lost = Event::StateLost { child: Some(key(1).1), number: 1, reason: StateLoss::TimedOut };
@@ -277,9 +315,9 @@ fn latest_state_is_fetched_while_its_source_is_up() {
     let mut scene = Scene::new();
     let mut fetches = Fetches::default();
     let instance = Instance { phase: RunPhase::Fetching, ..scene.instance() };
-    assert!(!scene.act(|context| fetches.fetch_latest(context, &instance)), "there is no state");
+    assert!(!scene.act(|context| fetches.fetch_best(context, &instance)), "there is no state");
     [2, 3, 1].into_iter().for_each(|node| scene.offer(node, true));
-    assert!(scene.act(|context| fetches.fetch_latest(context, &instance)));
+    assert!(scene.act(|context| fetches.fetch_best(context, &instance)));
     assert_eq!(scene.effects, [Effect::RequestChunk { from: member(3, 1), id: first_chunk() }]);
     for (node, must_withdraw) in [(2, false), (3, true)] {
         scene.offer(node, false);
@@ -355,7 +393,7 @@ fn next_incarnation_waits_for_a_process_that_was_already_stopping() {
     let mut runs = Runs::default();
     scene.act(|context| runs.claim(context, own, 0));
     scene.act(|context| runs.handle_process(context, 1, ProcessEvent::Started));
-    scene.act(|context| runs.move_away(context, 1));
+    scene.act(|context| runs.move_away(context, 1, None));
     scene.act(|context| runs.abandon(context));
     let mut placer = Placer::default();
     assert!(!scene.claims(&mut placer, &runs, own));
@@ -370,6 +408,8 @@ fn duplicate_does_not_move_before_its_conflict_is_resolved() {
     let mut runs = scene.run(2);
     let claimants = [0, 1].map(|node| Claimant {
         is_kept: false,
+        is_inherited: false,
+        standing: Standing::default(),
         rank: runs.instances()[1].claim.rank_inputs.rank(&member(node, 1)),
         running: true,
         value: Blob::default(),
@@ -535,24 +575,4 @@ fn state_survives_a_start_that_fails_while_its_stop_is_deferred() {
     scene.act(|context| runs.handle_process(context, 1, failed));
     assert!(runs.kept().contains(key(1)));
     assert_eq!(runs.instances().len(), 0);
-}
-
-/// The member 1 has lost its lease, and has asked for it again in vain. A temporary child that
-/// seemed fresh would run a second time.
-#[test]
-fn later_request_does_not_hide_that_a_lease_has_ended() {
-    for is_request_seen in [false, true] {
-        let mut scene = Scene::new();
-        let mut claim = scene.instance().claim;
-        claim.rank_inputs.fencing_token = Some(1);
-        scene.claim_elsewhere(key(1), claim.clone(), true);
-        if is_request_seen {
-            scene.claim_elsewhere(key(1), ClaimEntry { running: false, ..claim }, true);
-        }
-        let (reason, ..) = scene.children.change(key(1), |child| {
-            child.set_claim(&member(1, 1), None, true, DeletionReason::Ungranted);
-            child.succession()
-        });
-        assert_eq!(reason, StartReason::FailedOver);
-    }
 }

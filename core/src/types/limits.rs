@@ -44,8 +44,11 @@ pub const FRAME_BYTES_MAX: usize = 3 << 20;
 pub const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// Maximum bytes of a message to a process, or of its reply.
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - (4 << 10);
-/// Maximum bytes of a state that moves with its child, or goes to the winner of a conflict.
+/// Maximum bytes of a state that rebalancing moves. A child with a larger one stays on its node.
 pub const STATE_BYTES_MAX: usize = 16 << 20;
+/// Maximum bytes of a state that moves in a leave, a drain or a rollout, or goes to the winner of a
+/// conflict. Also the most that a member holds of states that no node can run yet.
+pub const HANDOVER_BYTES_MAX: usize = 1 << 30;
 /// Maximum bytes of state that one frame carries.
 pub const CHUNK_BYTES_MAX: usize = 128 << 10;
 /// Maximum bytes of the entries in one delta, the message that replicates journal entries. An entry

@@ -7,13 +7,14 @@
 //! entry (the value under a key) is its format version. A node also stores and relays entries that
 //! it cannot decode.
 //!
-//! The classes 18 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
+//! The classes 19 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
 //! A node with an older software version can thus tell from the class whether an unknown entry must
 //! outlive its writer.
 
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::mem;
 use core::time::Duration;
 
@@ -23,13 +24,13 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::codec;
 use crate::crdt::Dot;
 use crate::quorum::{Mode, SharedSettings};
-use crate::resolution::{Origin, Precedence, Rank};
+use crate::resolution::{Origin, Precedence, Rank, Rule, Standing};
 use crate::ring::Weight;
 use crate::spec::{ChildOutcome, ChildSpec, Fitness, Restart};
 use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, METHODS_MAX, NAMESPACES_MAX, STRATEGIES_MAX};
 use crate::types::{
-    Address, Blob, ChildId, Generation, Incarnation, Labels, MemberId, MemberKey, Name, Namespace,
-    NodeId, ProcessId, Role, Scope, Stamp, ThinList, hash64, hash64_seeded,
+    Address, Blob, ChildId, ChildKey, Generation, Incarnation, Labels, MemberId, MemberKey, Name,
+    Namespace, NodeId, ProcessId, Role, Scope, Stamp, ThinList, hash64, hash64_seeded,
 };
 
 /// The format version of the journal entries that this build writes.
@@ -58,8 +59,8 @@ pub(crate) enum Key {
     SharedEntry(SharedKey, Dot),
     /// Records that the journal's writer has chosen a member to run this child.
     Assigned(Scope, ChildId),
-    /// Announces that the journal's writer holds the state of a moving child. The number is the
-    /// local id of the process that produced the state.
+    /// What a released claim leaves for the next process of the child. The number is the local id
+    /// of the last process under that claim.
     Handover(Scope, ChildId, u64),
     /// Announces that a name or group membership belongs to a moving child, and waits for the next
     /// process of that child. The bytes are the encoded [`Key::Name`] or [`Key::Group`] of that
@@ -88,6 +89,9 @@ pub(crate) enum SharedKey {
     /// The rollout of new code for one kind of child. The entry holds the percentage of these
     /// children that must run the new code.
     Rollout(Name),
+    /// A name or group that was given to a child, and so outlasts its process. The bytes are the
+    /// [`Key::listing`]. This variant comes last, so that a scan of the others can stop at it.
+    Given(Scope, ChildId, Blob),
 }
 
 impl SharedKey {
@@ -104,6 +108,9 @@ impl SharedKey {
             Self::MovesPaused(scope) => concat(12, &[&scope.to_bytes(), dot]),
             Self::Cordon(node) => concat(14, &[dot, node.as_str().as_bytes()]),
             Self::Rollout(kind) => concat(15, &[dot, kind.as_bytes()]),
+            Self::Given(scope, child, listing) => {
+                concat(18, &[&scope.to_bytes(), &child.to_bytes(), dot, listing])
+            }
         }
     }
 }
@@ -175,6 +182,10 @@ impl Key {
             15 => shared(rest.dot()?, SharedKey::Rollout(rest.name()?)),
             16 => Self::KeptName(rest.scope()?, rest.child()?, Blob::from(mem::take(&mut rest.0))),
             17 => Self::LostStates,
+            18 => {
+                let (scope, child, dot) = (rest.scope()?, rest.child()?, rest.dot()?);
+                shared(dot, SharedKey::Given(scope, child, Blob::from(mem::take(&mut rest.0))))
+            }
             _ => return None,
         };
         rest.0.is_empty().then_some(key)
@@ -183,7 +194,7 @@ impl Key {
     /// Returns whether `bytes` are the key of an entry that outlives the incarnation that wrote it.
     /// Reads only the first byte, which identifies the kind of entry.
     pub(crate) fn is_shared_key(bytes: &[u8]) -> bool {
-        matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12 | 14 | 15))
+        matches!(bytes.first(), Some(3 | 4 | 7..=10 | 12 | 14 | 15 | 18))
     }
 
     /// Returns whether `key` and `value` form a shared (cluster-wide) entry that is too new for
@@ -191,6 +202,32 @@ impl Key {
     pub(crate) fn is_unknown_shared(key: &[u8], value: &[u8]) -> bool {
         matches!(key.first(), Some(128..=254))
             || Self::is_shared_key(key) && value.first().is_some_and(|format| FORMAT < *format)
+    }
+
+    /// Returns the bytes that identify a name or a group, whichever process has it.
+    pub(crate) fn listing(&self) -> Blob {
+        if let Self::Group(scope, group, _) = self {
+            return Self::Group(*scope, group.clone(), 0).encode();
+        }
+        self.encode()
+    }
+
+    /// Returns the key under which the process `number` has the name or the group `listing`.
+    pub(crate) fn of_listing(listing: &[u8], number: u64) -> Option<Self> {
+        let key = Self::decode(listing)?;
+        if let Self::Group(scope, group, _) = key {
+            return Some(Self::Group(scope, group, number));
+        }
+        matches!(key, Self::Name(..)).then_some(key)
+    }
+
+    /// Returns the child, if this is the key of a claim or a handover. The next process of the
+    /// child continues from such an entry, even if its writer has stopped.
+    pub(crate) fn succeeded_child(&self) -> Option<ChildKey> {
+        let (Self::Claim(scope, child) | Self::Handover(scope, child, _)) = *self else {
+            return None;
+        };
+        Some((scope, child))
     }
 
     /// Returns whether `bytes` are the key of an [`EndedEntry`].
@@ -304,6 +341,19 @@ pub(crate) struct NameEntry {
     pub(crate) value: Blob,
     /// Whether the process has ended in a move, and only holds the name for its successor.
     pub(crate) is_kept: bool,
+    /// Whether the name was given to an earlier process of the child, which may still run.
+    pub(crate) is_inherited: bool,
+}
+
+/// The value under a [`SharedKey::Given`].
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct GivenEntry {
+    /// The generation of the child with which the name or the membership ends.
+    pub(crate) generation: Generation,
+    /// The takeovers of the process that got it. A process with another count has inherited it.
+    pub(crate) takeovers: u32,
+    /// The value of the name, or the metadata in the group.
+    pub(crate) value: Blob,
 }
 
 /// A claim: a journal entry in which a node announces that it is starting, running or stopping a
@@ -320,15 +370,18 @@ pub(crate) struct ClaimEntry {
     pub(crate) running: bool,
     /// Whether the process has started and then ended by itself. The child waits for its restart.
     pub(crate) has_exited: bool,
+    /// Whether any process has started under this claim.
+    pub(crate) has_started: bool,
     /// How many nodes in a row have died soon after they started the child.
     pub(crate) crashes: u32,
+    /// The member that ran the child before, and why it no longer does.
+    pub(crate) predecessor: Option<(MemberKey, DeletionReason)>,
     /// The member that created the generation that the process runs. The creation time is in
     /// `rank_inputs.origin`.
     pub(crate) creator: MemberKey,
     /// Why the last start of the child failed. A successful start resets the field to `None`.
     pub(crate) failure: Option<Box<str>>,
-    /// The ids of the states that earlier processes of the child have handed over to the current
-    /// process.
+    /// The handovers that a process under this claim has received. Their writers can delete them.
     #[serde(deserialize_with = "includes")]
     pub(crate) includes: ThinList<HandoverId>,
     /// The [stamps](KeptNameEntry::stamp) of the offers of names and groups that the process has
@@ -359,6 +412,8 @@ pub(crate) struct RankInputs {
     pub(crate) fencing_token: Option<u64>,
     pub(crate) moves: u64,
     pub(crate) precedence: Precedence,
+    /// Decides between copies of one child. Unlike the rank, it can rise while the process runs.
+    pub(crate) standing: Standing,
 }
 
 impl RankInputs {
@@ -371,7 +426,21 @@ impl RankInputs {
             fencing_token: None,
             moves: 0,
             precedence,
+            standing: Standing::default(),
         }
+    }
+
+    /// Returns `Less` if this copy of a child wins against `other`. The members are theirs.
+    pub(crate) fn compare_copy(
+        &self,
+        rule: &Rule,
+        (ours, theirs): (&MemberId, &MemberId),
+        other: &Self,
+    ) -> Ordering {
+        rule.compare_copies(
+            (&self.rank(ours), self.standing),
+            (&other.rank(theirs), other.standing),
+        )
     }
 
     pub(crate) fn rank(&self, member_id: &MemberId) -> Rank {
@@ -471,40 +540,52 @@ pub enum ConflictOutcome {
     NoState,
 }
 
-/// Identifies the state that a child hands over when it moves to another node. Consists of the
-/// incarnation and the local id of the process that produced the state.
+/// Identifies a handover by the incarnation that first wrote it, and the number in its key.
 pub(crate) type HandoverId = (MemberKey, u64);
 
-/// Announces that the writer of this entry holds the state of a moving child. Only the child's next
-/// node needs the state, so the state itself is not replicated in the journal.
+/// What a released claim leaves for the next process of its child. The entry stays until a later
+/// claim includes it. Only the child's next node needs the state, so the state is not replicated.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HandoverEntry {
-    /// The generation of the child that produced the state.
+    /// The generation of the child that the process ran.
     pub(crate) generation: Generation,
-    /// The time at which the child's process stopped, so that the child could move.
+    /// The member that ran the process.
+    pub(crate) runner: MemberKey,
+    /// The rank of the process. Its fencing token is that of the lease under which it last ran.
+    pub(crate) rank_inputs: RankInputs,
+    /// The highest epoch of the child that the member knew.
+    pub(crate) epoch: u64,
+    /// [`ClaimEntry::crashes`] of the claim.
+    pub(crate) crashes: u32,
+    /// When the claim was released.
     pub(crate) stamp: Stamp,
-    /// The fencing token of the lease that the child's process held before the move.
-    pub(crate) fencing_token: Option<u64>,
-    /// The length of the child's state in bytes.
-    pub(crate) bytes: u64,
-    /// The ids of earlier handovers (state transfers) that the child's process received before this
-    /// move. This handover supersedes them.
+    /// Why the claim was released.
+    pub(crate) reason: DeletionReason,
+    /// The length of the state that the writer holds, if it holds one.
+    pub(crate) bytes: Option<u64>,
+    /// Whether a process has changed data that it only caches, so that another copy is outdated.
+    pub(crate) has_written_through: bool,
+    /// The earlier handovers that the claim included. This one supersedes them.
     #[serde(deserialize_with = "includes")]
     pub(crate) includes: ThinList<HandoverId>,
     /// Set if the writer took the state over from another member before any process read it. Holds
-    /// the id of the state, and the number of such takeovers.
+    /// the id of the handover, and the number of such takeovers.
     pub(crate) taken_over: Option<(HandoverId, u32)>,
 }
 
-/// The value under a [`Key::KeptName`]. It is the same for all names kept from one process.
+/// The value under a [`Key::KeptName`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct KeptNameEntry {
     /// The generation of the child that the process ran.
     pub(crate) generation: Generation,
     /// When the process ended. Only the names of the child's latest process pass to the next one.
     pub(crate) stamp: Stamp,
-    /// The number of names and groups that the process had, which tells when all have arrived.
+    /// How many names and groups the process has taken for itself, which tells when all have
+    /// arrived.
     pub(crate) count: u64,
+    /// Whether this entry was given to the child. It then only holds the place, because the next
+    /// process reads the shared entry.
+    pub(crate) is_given: bool,
 }
 
 /// A journal entry that names the member that must run a child. A node writes this entry when the
@@ -609,6 +690,8 @@ pub(crate) struct MemberEntry {
     pub(crate) labels: Labels,
     /// Whether the member runs its maximum number of children.
     pub(crate) is_full: bool,
+    /// That maximum, if the member has one.
+    pub(crate) max_children: Option<u64>,
     /// The names of the user-defined placement strategies in the member's `Config::strategies`.
     #[serde(deserialize_with = "truncated::<_, _, STRATEGIES_MAX>")]
     pub(crate) strategies: Vec<String>,

@@ -49,13 +49,19 @@ impl HandoverPayload {
         message.len() + OVERHEAD_BYTES
     }
 
-    /// Drops the newest messages until the payload fits the size limit for states, so that the
-    /// state is not lost because of them. Returns how many were dropped.
+    /// Returns how many bytes of messages may travel with a state of `state_bytes`. They never make
+    /// a state too large for rebalancing that is not so by itself.
+    pub fn room_beside(state_bytes: usize) -> usize {
+        STATE_BYTES_MAX.checked_sub(state_bytes).unwrap_or(STATE_BYTES_MAX)
+    }
+
+    /// Drops the newest messages until the rest fit beside the state. Returns their number.
     pub fn drop_excess(&mut self) -> usize {
-        let mut bytes = self.state.as_ref().map_or(0, |state| state.len());
+        let room = Self::room_beside(self.state.as_ref().map_or(0, |state| state.len()));
+        let mut bytes = 0;
         let fitting = self.messages.iter().take_while(|message| {
             bytes += Self::bytes_of(&message.bytes);
-            bytes <= STATE_BYTES_MAX
+            bytes <= room
         });
         self.messages.drain(fitting.count()..).count()
     }

@@ -342,6 +342,8 @@ pub struct LoserState {
     /// The length of the loser's other names and its groups, which precede the state in the
     /// transfer.
     pub names_bytes: u64,
+    /// Whether the loser has changed data that it only caches, so that the winner is outdated.
+    pub has_written_through: bool,
 }
 
 /// Identifies a state on the node that offers it.
@@ -392,8 +394,8 @@ pub struct Forward {
 /// A field `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Mutation {
-    /// Registers a name for a process of the receiver.
-    Register { scope: Scope, name: Name, number: u64, value: Blob },
+    /// Registers a name for a process of the receiver, and also for its child if `is_given`.
+    Register { scope: Scope, name: Name, number: u64, value: Blob, is_given: bool },
     /// Unregisters a name that a process on the receiving node holds.
     Unregister { scope: Scope, name: Name, number: u64 },
     /// Replaces the value stored with a name. A process on the receiver must hold the name.
@@ -406,8 +408,8 @@ pub enum Mutation {
         expected: Blob,
         value: Blob,
     },
-    /// Adds a process on the receiver to a group.
-    JoinGroup { scope: Scope, group: Name, number: u64, metadata: Blob },
+    /// Adds a process on the receiver to a group, and also its child if `is_given`.
+    JoinGroup { scope: Scope, group: Name, number: u64, metadata: Blob, is_given: bool },
     /// Removes a process of the receiver from a group.
     LeaveGroup { scope: Scope, group: Name, number: u64 },
     /// Restarts the process of a child on the receiver. The answer does not wait for the new

@@ -105,8 +105,9 @@ fn messages(protocol: u16) -> Vec<Message> {
             round: 3,
             bytes: Some(4),
             names_bytes: 5,
+            has_written_through: true,
         }),
-        forward(Mutation::Register { scope, name: name(), number, value: blob() }),
+        forward(Mutation::Register { scope, name: name(), number, value: blob(), is_given: true }),
         forward(Mutation::Unregister { scope, name: name(), number }),
         forwarded(Ok(7)),
         forwarded(Err(Refusal::NotHolder)),
@@ -115,7 +116,13 @@ fn messages(protocol: u16) -> Vec<Message> {
         Message::Probe(Probe { id: 1 }),
         Message::Condition(Condition { id: 1, view: 2, pending: 3 }),
         forward(Mutation::Update { scope, name: name(), number, expected: blob(), value: empty }),
-        forward(Mutation::JoinGroup { scope, group: name(), number, metadata: blob() }),
+        forward(Mutation::JoinGroup {
+            scope,
+            group: name(),
+            number,
+            metadata: blob(),
+            is_given: false,
+        }),
         forward(Mutation::LeaveGroup { scope, group: name(), number }),
         forward(Mutation::RestartChild { scope, child }),
         forwarded(Err(Refusal::Changed { value: blob() })),
@@ -241,7 +248,7 @@ fn each_variant_has_a_golden_frame() {
     samples.add_variants("end", encode::<EndReason>);
     samples.add_variants("answer", encode::<AnswerWhen>);
     samples.add_variants("token", encode::<CausalToken>);
-    samples.assert_golden("protocol-1/frame-variants.txt");
+    samples.assert_golden("protocol-2/frame-variants.txt");
 }
 
 #[test]
@@ -251,7 +258,7 @@ fn golden_names_keep_their_ids() {
     samples.add("scope shop", &Scope::named("shop").to_bytes());
     samples.add("rule oldest", Rule::oldest().name().as_bytes());
     samples.add("rule newest", Rule::newest().name().as_bytes());
-    samples.assert_golden("protocol-1/names.txt");
+    samples.assert_golden("protocol-2/names.txt");
 }
 
 /// Stored handles contain these ids, and clients keep tokens, so both outlive a protocol version.
@@ -333,7 +340,7 @@ fn frames_of_wrong_length_are_rejected() {
 #[test]
 fn greeting_encoding_is_stable() {
     let greeting = Greeting::new("shop", NodeId::new("a").unwrap());
-    assert_eq!(hex(&encode(&greeting)), "0473686f7001610101");
+    assert_eq!(hex(&encode(&greeting)), "0473686f7001610202");
     assert_eq!(decode::<Greeting>(&encode(&greeting)), Ok(greeting));
 }
 
@@ -353,7 +360,7 @@ fn golden_greetings_of_the_first_protocol_reveal_their_version() {
 fn greetings_agree_on_the_newest_common_version() {
     let ours = Greeting::new("shop", NodeId::new("b").unwrap());
     for (protocol_min, protocol_max, version) in
-        [(1, 1, Some(1)), (1, 2, Some(1)), (2, 3, None), (0, 0, None), (1, 0, None)]
+        [(2, 2, Some(2)), (1, 3, Some(2)), (1, 1, None), (3, 4, None), (0, 0, None), (2, 1, None)]
     {
         let theirs = Greeting::new("shop", NodeId::new("a").unwrap());
         let theirs = Greeting { protocol_min, protocol_max, ..theirs };

@@ -1,6 +1,6 @@
 //! The health report of a node.
 
-use ordu_core::internal::hash64;
+use ordu_core::internal::{NodeInternals as _, hash64};
 use ordu_core::{
     ChildId, ExitReason, Failing, MemberStatus, MemberView, NodeId, QuorumView, RequestError,
     Scope, Time,
@@ -223,6 +223,11 @@ fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
         !matches!(problem, Problem::Stranded { kind, .. } if is_removed_entity_kind(node, kind))
     });
     problems.extend(other_arguments(node, machine));
+    problems.extend(machine.broken_kinds().map(|(kind, reason)| Problem::StartsFail {
+        node: node.id().clone(),
+        kind: kind.into(),
+        reason: reason.into(),
+    }));
     if let Err(RequestError::JournalFull { max, .. }) = machine.check_own_capacity() {
         problems.push(Problem::JournalFull { max });
     }
@@ -277,9 +282,12 @@ fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> 
         let (supervisor, count, children, name) = summary(children);
         problems.push(Problem::Failing { supervisor, kind, count, children, name, reason });
     }
-    if let Some((_, bytes)) = machine.oversized(scope).next() {
+    // A state that is only too large for rebalancing is in no danger.
+    let max = machine.config().tuning.handover_bytes_max;
+    let too_large = || machine.oversized(scope).filter(|(_, bytes)| max < *bytes);
+    if let Some((_, bytes)) = too_large().next() {
         let (supervisor, count, children, name) =
-            summary(machine.oversized(scope).map(|(child, _)| child).collect());
+            summary(too_large().map(|(child, _)| child).collect());
         problems.push(Problem::StateTooLarge { supervisor, count, children, name, bytes });
     }
     let quarantined = machine.quarantined(scope);

@@ -10,8 +10,8 @@ use ordu_core::{
 };
 use serde::{Deserialize, Serialize, Serializer, ser};
 
-use crate::instance::current::current_process;
 use crate::instance::gate::Receiver;
+use crate::instance::usage::polled_process;
 use crate::node::Node;
 
 /// The address of a process, without its type.
@@ -66,6 +66,13 @@ impl Recipient {
         own.map(|(_, process)| process).or(self.0.process(node)?).ok_or(WriteError::NotFound)
     }
 
+    /// Returns whether a name or a group for this recipient is given to a child, and so outlasts
+    /// its process. One that a process takes for itself ends with it, or a lock could stay stuck.
+    pub(crate) fn is_other_child(&self, node: &Node) -> bool {
+        let own = calling_child(node).map(|(_, process)| process);
+        !matches!(self.0, To::Process(_)) && (own.is_none() || own != self.process(node).ok())
+    }
+
     /// Changes a name or a membership of the current process. Like a call, this waits while the
     /// child moves or restarts.
     pub(crate) async fn write(
@@ -118,7 +125,7 @@ impl Recipient {
 
 /// Returns the child of `node` whose code is running on this task, and its process.
 pub(super) fn calling_child(node: &Node) -> Option<((Scope, ChildId), ProcessId)> {
-    let (_, number) = current_process().filter(|(key, _)| *key == node.identity().key())?;
+    let (_, number) = polled_process().filter(|(key, _)| *key == node.identity().key())?;
     let instance = node.processes().get(number)?;
     Some((instance.child()?, instance.id().clone()))
 }

@@ -85,6 +85,7 @@ impl Machine {
         self.pass_to_core(input);
         loop {
             self.carry_out();
+            self.effects.handle_split(self.core.apart_since());
             let inputs = std::mem::take(&mut self.effects.inputs);
             if inputs.is_empty() {
                 return;

@@ -156,7 +156,8 @@ pub(crate) fn entity_entry(kind: &str, key: &Name) -> PathEntry {
     (MemberKey(hash64(kind.as_bytes())), hash64(key.as_bytes()))
 }
 
-fn entry(process: &ProcessId) -> PathEntry {
+#[inline]
+pub(super) fn entry(process: &ProcessId) -> PathEntry {
     (process.member_id.key(), process.number)
 }
 

@@ -18,6 +18,8 @@ pub(crate) struct Delivery {
     pub(crate) reply: Option<ReplyCell>,
     /// When the message began to wait. If this is `None`, the mailbox reads the clock.
     pub(crate) since: Option<Time>,
+    /// Whether the process has sent the message itself, as by a timer. The mailbox sets it.
+    pub(crate) is_own: bool,
 }
 
 impl Delivery {
@@ -33,7 +35,7 @@ impl Delivery {
     }
 
     pub(crate) fn new(message: Message, reply: Option<ReplyCell>) -> Self {
-        Self { message, method: (0, 0), reply, since: None }
+        Self { message, method: (0, 0), reply, since: None, is_own: false }
     }
 
     /// Sets when the message began to wait, which saves a reading of the clock.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ordu_core::internal::HandoverPayload;
-use ordu_core::limits::STATE_BYTES_MAX;
+use ordu_core::limits::HANDOVER_BYTES_MAX;
 use ordu_core::{CallFailure, ProcessEvent, Restart};
 
 use crate::instance::delivery::Delivery;
@@ -62,7 +62,7 @@ impl Instance {
             }
             *state = handover.encode();
             // The messages are a part of the state. The node itself reports an oversized state.
-            let fits = state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX);
+            let fits = state.as_ref().is_none_or(|state| state.len() <= HANDOVER_BYTES_MAX);
             *is_state_lost |= (0 < dropped || is_method_cut_off) && fits;
         }
         Ending { event, dropped, interrupted, watchers }
@@ -115,11 +115,15 @@ impl Instance {
         let event = match outcome {
             Some(Ok(event)) => event,
             Some(Err(text)) => failed(format!("it panicked: {text}")),
-            // Hand over no state, because another process of the child may already have newer
-            // state.
             None if last.lease == Expiry::PASSED => {
                 counted!(limiter, warn, "the lease of a process has expired", %process);
-                return ProcessEvent::Exited { failure: Some("its lease ended".into()) };
+                // The node offers the state only if the child has run nowhere else since.
+                return match last.saved_state.filter(|_| has_started) {
+                    Some(state) => {
+                        ProcessEvent::Stopped { state: Some(state), is_state_lost: false }
+                    }
+                    None => ProcessEvent::Exited { failure: Some("its lease ended".into()) },
+                };
             }
             None if has_started => failed("it did not stop within its grace period".into()),
             None => {
@@ -133,8 +137,8 @@ impl Instance {
         let must_stop = last.must_stop;
         assert!(must_stop || !is_stop, "a process only stops when told to");
         // The event stands if it already is a stop, if nobody has asked for one, or if the child
-        // has completed during its move. A process that was cut off has completed nothing.
-        if is_stop || !must_stop || !is_cut_off && self.has_finished_during_move(&last, &event) {
+        // has completed meanwhile. A process that was cut off has completed nothing.
+        if is_stop || !must_stop || !is_cut_off && self.has_finished_during_stop(&last, &event) {
             return event;
         }
         // A process that was told to stop has stopped as requested, even if it failed.
@@ -149,9 +153,9 @@ impl Instance {
         ProcessEvent::Stopped { state, is_state_lost }
     }
 
-    /// Returns whether `event` ends the child for good, although its process was told to move. The
-    /// next node would otherwise repeat the work.
-    fn has_finished_during_move(&self, last: &InstanceState, event: &ProcessEvent) -> bool {
+    /// Returns whether `event` ends the child for good, although its process was told to move, or
+    /// to give way to another one. The next process would otherwise repeat the work.
+    fn has_finished_during_stop(&self, last: &InstanceState, event: &ProcessEvent) -> bool {
         let ProcessEvent::Exited { failure } = event else { return false };
         // A function that returns because it was told to stop expects to continue elsewhere.
         let is_own_decision = !last.has_seen_stop || last.end.is_some();
@@ -160,7 +164,8 @@ impl Instance {
             Restart::Transient => failure.is_none() && is_own_decision,
             Restart::Temporary => is_own_decision || !last.has_state,
         };
-        is_final && last.departure.is_some()
+        let gives_way = last.rejects_messages && self.start.is_some();
+        is_final && (last.departure.is_some() || gives_way && is_own_decision && failure.is_none())
     }
 
     /// Marks the process as ended, and returns its last state. The inbox of an ended process

@@ -1,19 +1,24 @@
 //! The lease guard: polls a process only while its lease is valid and its deadline has not passed.
 
 use std::future::poll_fn;
-use std::pin::pin;
-use std::sync::RwLockReadGuard;
+use std::ops::ControlFlow;
+use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, RwLockReadGuard};
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{StopReason, Time};
 use tokio::select;
 
-use crate::instance::{Instance, InstanceState, ProcessPhase};
+use crate::instance::{Instance, InstanceState, ProcessPhase, UserCode};
 use crate::util::locks::{lock, read};
 use crate::util::panics::{Contained, catch};
+
+/// How long a process may take to stop after its reading method was cut off.
+const OVERTIME: Duration = Duration::from_secs(1);
 
 /// When a lease expires; `None` if there is no lease.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -69,8 +74,16 @@ impl InstanceState {
             // A process that is told to stop during its start is dropped at once, because it has no
             // state to save.
             ProcessPhase::Starting | ProcessPhase::Ended => Some(Time::ZERO),
+            ProcessPhase::Running if self.has_overtime && self.passes_state_on() => {
+                self.stop_by.map(|at| at + OVERTIME)
+            }
             ProcessPhase::Running => self.stop_by,
         }
+    }
+
+    /// Returns whether the process was told to stop, and another one is to get its state.
+    fn passes_state_on(&self) -> bool {
+        self.departure.is_some() || self.rejects_messages
     }
 }
 
@@ -99,6 +112,40 @@ impl Instance {
         self.deadline_changed.notify_waiters();
     }
 
+    /// Awaits `method`. If it `only_reads`, and outlasts the time that the process has for passing
+    /// on its state, drops only the method, and returns `None`.
+    pub(crate) fn unless_overdue<F: Future + Unpin>(
+        self: &Arc<Self>,
+        only_reads: bool,
+        mut method: F,
+    ) -> impl Future<Output = Option<F::Output>> {
+        let mut overdue: Option<BoxFuture<()>> = None;
+        poll_fn(move |context| {
+            if let Poll::Ready(output) = Pin::new(&mut method).poll(context) {
+                return Poll::Ready(Some(output));
+            }
+            // The guard polls the process again when it is told to stop.
+            if only_reads && overdue.is_none() && self.is_stopping() {
+                lock(&self.state).has_overtime = true;
+                let instance = Arc::clone(self);
+                overdue = Some(Box::pin(async move { instance.overtime_begins().await }));
+            }
+            overdue.as_mut().map_or(Poll::Pending, |it| it.as_mut().poll(context).map(|()| None))
+        })
+    }
+
+    /// Returns whether the lease has expired between two methods, or during one that `only_reads`.
+    /// The state is then whole.
+    pub(crate) fn has_lapsed_at_rest(&self, only_reads: impl FnOnce(usize) -> bool) -> bool {
+        let state = lock(&self.state);
+        let is_at_rest = match state.code {
+            UserCode::Idle => true,
+            UserCode::Method(index) => only_reads(index),
+            UserCode::Absent | UserCode::Function | UserCode::Start | UserCode::Stop => false,
+        };
+        state.lease == Expiry::PASSED && state.end.is_none() && is_at_rest
+    }
+
     pub(crate) fn is_polled(&self) -> bool {
         self.polls.try_write().is_err()
     }
@@ -116,18 +163,28 @@ impl Instance {
         Some(read(&self.polls))
     }
 
-    async fn closed(&self) {
+    fn closed(&self) -> impl Future<Output = ()> {
+        self.reaches(|state| match state.is_closed(self.runtime()) {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(state.deadline().into_iter().chain(state.lease.0).min()),
+        })
+    }
+
+    fn overtime_begins(&self) -> impl Future<Output = ()> {
+        self.reaches(|state| match state.stop_by.filter(|_| state.passes_state_on()) {
+            Some(at) if at <= self.runtime().now() => ControlFlow::Break(()),
+            later => ControlFlow::Continue(later),
+        })
+    }
+
+    /// Waits until `check` breaks. Repeats it at the time that it returns, and whenever a deadline
+    /// changes.
+    async fn reaches(&self, check: impl Fn(&mut InstanceState) -> ControlFlow<(), Option<Time>>) {
         loop {
             // Subscribe before the check, so that no change between the check and the wait is
             // missed.
             let changed = self.deadline_changed.notified();
-            let closes_at = {
-                let mut state = lock(&self.state);
-                if state.is_closed(self.runtime()) {
-                    return;
-                }
-                state.deadline().into_iter().chain(state.lease.0).min()
-            };
+            let ControlFlow::Continue(closes_at) = check(&mut lock(&self.state)) else { return };
             let expiry = OptionFuture::from(closes_at.map(|at| self.runtime().sleep_until(at)));
             select! {
                 biased;
@@ -156,7 +213,7 @@ impl Instance {
             } else {
                 None
             };
-            let polled = catch(|| future.as_mut().poll(context));
+            let polled = self.as_polled(|| catch(|| future.as_mut().poll(context)));
             drop(active_poll);
             match polled {
                 Ok(Poll::Pending) => {
@@ -180,7 +237,6 @@ impl Instance {
 #[cfg(test)]
 mod tests {
     use std::future::pending;
-    use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 
     use futures_util::FutureExt as _;

@@ -53,6 +53,7 @@ impl Instance {
             Err(failure) => failure,
             Ok(method) => {
                 delivery.method = method;
+                delivery.is_own = self.is_current();
                 delivery.since.get_or_insert_with(|| self.runtime().now());
                 let mut state = lock(&self.state);
                 let is_rejected = state.rejects_calls && delivery.reply.is_some();

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `mailbox`, `shedding` | queues messages and hands them out; rejects the calls that are late |
 //! | `inspection`, `watchers` | questions about the process; its monitors |
+//! | `usage` | whether other callers have written to the process |
 //! | `lease_guard` | polls the process only within its lease and its deadlines |
 //! | `stopping`, `ending` | requests to stop or move; what the node learns after the end |
 
@@ -21,6 +22,7 @@ mod mailbox;
 pub(crate) mod processes;
 mod shedding;
 mod stopping;
+pub(crate) mod usage;
 pub(crate) mod watchers;
 
 use std::collections::VecDeque;
@@ -41,6 +43,7 @@ use crate::instance::inspection::WaitingSenders;
 use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
 use crate::instance::shedding::Load;
+use crate::instance::usage::Usage;
 use crate::instance::watchers::Watchers;
 use crate::telemetry::counters::Counters;
 use crate::telemetry::drops::ProcessLabel;
@@ -72,6 +75,7 @@ pub(crate) struct Instance {
     /// Whether the process was told to stop, or has ended. Handles then look for its successor.
     is_stopping: AtomicBool,
     name: Option<Name>,
+    usage: Usage,
     /// Read-locked during each poll while `is_limited` is set, so that another thread can detect a
     /// poll in progress.
     polls: RwLock<()>,
@@ -109,6 +113,9 @@ struct InstanceState {
     has_seen_stop: bool,
     /// The end of the grace period. A planned move has none while the process works.
     stop_by: Option<Time>,
+    /// Whether a reading method is cut off at `stop_by`, and the process then still has a moment to
+    /// pass on its state.
+    has_overtime: bool,
     /// When the process has lost a conflict, if it has not been polled since.
     told_at: Option<Time>,
     /// The final event that the process has requested, or that a panic of one of its tasks has
@@ -203,6 +210,7 @@ impl Instance {
 
         Arc::new(Self {
             name,
+            usage: Usage::default(),
             is_stopping: AtomicBool::new(false),
             runtime,
             counters,

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ordu_core::internal::HandoverPayload;
-use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::{StopReason, Time};
 use tokio::select;
 
@@ -46,6 +45,23 @@ impl Instance {
         }
         state.stop_by = state.stop_by.into_iter().chain(stop_by).min();
         self.notify_of_stop(state);
+    }
+
+    /// Takes back the request to stop, if that is only for a voluntary move. Returns whether it is.
+    pub(crate) fn stay(&self) -> bool {
+        let mut state = lock(&self.state);
+        let may_stay =
+            state.departure.is_some_and(|departure| !departure.is_final) && state.stop_by.is_none();
+        if may_stay {
+            state.departure = None;
+            state.stop = None;
+            state.must_stop = false;
+            state.has_seen_stop = false;
+            state.rejects_calls = false;
+            state.rejects_messages = false;
+            self.is_stopping.store(false, Ordering::Release);
+        }
+        may_stay
     }
 
     pub(super) fn notify_of_stop(&self, state: MutexGuard<'_, InstanceState>) {
@@ -100,7 +116,7 @@ impl Instance {
         let saved = state.saved_state.as_ref().map_or(0, |saved| saved.len());
         let unread = state.messages.iter().filter(|unread| unread.outlives_process());
         let bytes = unread.map(|unread| HandoverPayload::bytes_of(unread.message.bytes())).sum();
-        departure.room = STATE_BYTES_MAX.checked_sub(saved)?.checked_sub(bytes);
+        departure.room = HandoverPayload::room_beside(saved).checked_sub(bytes);
         if departure.room.is_some() || is_closed {
             return None;
         }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use ordu_core::transport::BoxFuture;
-use ordu_core::{CallFailure, Command, Input, Name, ProcessEvent, ProcessId, Start};
+use ordu_core::{CallFailure, Command, Input, Name, ProcessEvent, ProcessId, ProcessNote, Start};
 use tokio::sync::oneshot;
 
 use crate::engine::mail::{Mail, QueuedAnswer};
@@ -77,6 +77,9 @@ impl LocalProcess {
         }
         self.report_unread(dropped as u64);
         let reason = event.end_reason().expect("the last event of a process is its end");
+        if self.instance.has_written_through() {
+            self.note(ProcessNote::WroteThrough);
+        }
         self.report(event).await;
         if !watchers.is_empty() {
             // Wait until the node has handled the end, and released the names of the process.
@@ -144,6 +147,13 @@ impl LocalProcess {
     /// Tells the node whether the process has merged the state that it was given.
     pub(crate) fn report_merge(&self, is_merged: bool) {
         self.node.engine().post(Mail::Input(Input::Merged { number: self.number(), is_merged }));
+    }
+
+    /// Tells the node what it cannot see of the process of a child by itself.
+    pub(crate) fn note(&self, note: ProcessNote) {
+        if self.instance.start().is_some() {
+            self.node.engine().post(Mail::Input(Input::Note { number: self.number(), note }));
+        }
     }
 
     /// Asks the node to terminate the child of this process, if it has one. The request precedes

@@ -83,8 +83,8 @@ pub trait Actor: Sized + Send + 'static {
 /// state is lost if the process or its node fails, or if the current message outlasts the timeout
 /// of a leave.
 ///
-/// The encoded state can have 16 MiB. A child with a larger state stays on its node, and health
-/// names it. A leave or a conflict loses such a state, and reports
+/// The encoded state can have 1 GiB, and 16 MiB for rebalancing. A child with a larger state stays
+/// on its node. A leave or a conflict loses a state above 1 GiB, and reports
 /// [`Event::StateLost`](crate::Event::StateLost).
 ///
 /// An error, a panic or an endless wait in one process affects neither other processes nor the

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::Either;
 use ordu_core::internal::Map;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, ProcessEvent, Restart, StopReason, Time};
+use ordu_core::{Blob, CallFailure, ProcessEvent, ProcessNote, Restart, StopReason, Time};
 use tokio::select;
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
@@ -29,7 +29,7 @@ use crate::process::{Actor, Child, StartError, Termination};
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, TurnSeed, Watch, Work};
 use crate::telemetry::spans;
-use crate::util::panics::Contained;
+use crate::util::panics::{Contained, catch};
 
 /// Creates the future of a process, which returns how the process ended. User code only runs once
 /// the future is polled.
@@ -105,7 +105,7 @@ async fn run_process<P: Child>(local: LocalProcess, args: Blob) -> ProcessEvent 
 }
 
 /// A process of type `P` that has started.
-struct Runner<'a, P> {
+struct Runner<'a, P: Child> {
     local: &'a LocalProcess,
     /// A panic in a method drops the process while the panic unwinds.
     process: Contained<P>,
@@ -114,6 +114,17 @@ struct Runner<'a, P> {
     /// Has one receiver for each [`Later`](crate::Later) reply that is still awaited. It is created
     /// with the first one.
     open_replies: Option<watch::Sender<()>>,
+}
+
+impl<P: Child> Drop for Runner<'_, P> {
+    /// Saves the state when the process is dropped at the end of its lease. Encoding has no effect
+    /// that the lease would have to guard, and nobody else may have used the lease.
+    fn drop(&mut self) {
+        let only_reads = |index: usize| P::METHODS[index].only_reads;
+        if !std::thread::panicking() && self.local.instance().has_lapsed_at_rest(only_reads) {
+            drop(catch(|| self.save_state()));
+        }
+    }
 }
 
 impl<'a, P: Child> Runner<'a, P> {
@@ -155,7 +166,12 @@ impl<'a, P: Child> Runner<'a, P> {
                     Some(open) if reason.is_planned_move() && postponed.is_none() => {
                         postponed = Some(postpone_move(instance, open.clone(), reason));
                     }
-                    Some(_) | None => return Box::pin(self.stop(reason)).await,
+                    Some(_) | None => {
+                        postponed = None;
+                        if let Some(event) = Box::pin(self.stop(reason)).await? {
+                            return Ok(event);
+                        }
+                    }
                 },
                 Err(end) => {
                     if instance.is_moving() {
@@ -186,7 +202,7 @@ impl<'a, P: Child> Runner<'a, P> {
         answer.is_merged = self.cx.merge(&mut self.process, loser);
     }
 
-    async fn handle(&mut self, Delivery { message, method, mut reply, .. }: Delivery) {
+    async fn handle(&mut self, Delivery { message, method, mut reply, since, is_own }: Delivery) {
         let instance = self.local.instance();
         let handler = &P::METHODS[method.0];
         let watch = self.local.node().watch(|| {
@@ -207,31 +223,33 @@ impl<'a, P: Child> Runner<'a, P> {
         let waiting = reply.as_mut().and_then(ReplyCell::begin);
         let span = turn_span(instance, handler.name, waiting.as_ref());
         let caller = Caller::new(instance.id(), waiting);
+        if P::STATE.is_none() && !handler.only_reads {
+            instance.record_write_through();
+        }
         let result =
             match (handler.begin)(arguments, Source::Caller, &mut self.process, &mut self.cx) {
                 Ok(turn) => {
                     let mut turn = spans::around(span.as_deref(), watch.around(turn));
-                    Ok(Contained::new(run_as(caller, turn.as_mut()).await))
+                    let is_harmless = handler.only_reads && P::STATE.is_some();
+                    let turn = run_as(caller, turn.as_mut());
+                    Ok(instance.unless_overdue(is_harmless, turn).await.map(Contained::new))
                 }
                 Err(error) => Err(error),
             };
         let result = match result {
-            Ok(result) => result,
-            Err(error) => {
-                let what = format!("the arguments for the method {:?}", handler.name);
-                let reason = self.cx.report_undecodable(&what, &error);
-                let failure = CallFailure::Malformed { reason };
-                return match reply {
-                    Some(cell) => cell.fail(failure),
-                    None => {
-                        if handler.name.is_empty() {
-                            instance.report_gap();
-                        }
-                        self.local.report_refused(failure)
-                    }
-                };
+            Ok(Some(result)) => result,
+            Ok(None) => {
+                let cause = format!("the method {:?} was cut off to save the state", handler.name);
+                return self.local.report_drop(Dropped::Turn, &cause, 1);
             }
+            Err(error) => return self.refuse(handler.name, &error, reply),
         };
+        let is_for_caller = !is_own && !handler.name.is_empty() && handler.name != GAP_METHOD;
+        // A process that can merge loses nothing, whichever copy wins.
+        let has_served = is_for_caller && !handler.only_reads && !can_merge::<P>();
+        if has_served && instance.record_served(since.unwrap_or_default()) {
+            self.local.note(ProcessNote::Served);
+        }
         let answer = move |value| {
             if let Some(cell) = reply {
                 cell.reply(value);
@@ -247,15 +265,36 @@ impl<'a, P: Child> Runner<'a, P> {
         }
     }
 
-    async fn stop(&mut self, reason: StopReason) -> Result<ProcessEvent, EncodingError> {
+    /// Rejects a message whose arguments for `method` do not decode.
+    fn refuse(&self, method: &str, error: &EncodingError, reply: Option<ReplyCell>) {
+        let what = format!("the arguments for the method {method:?}");
+        let failure = CallFailure::Malformed { reason: self.cx.report_undecodable(&what, error) };
+        if let Some(cell) = reply {
+            return cell.fail(failure);
+        }
+        if method.is_empty() {
+            self.local.instance().report_gap();
+        }
+        self.local.report_refused(failure);
+    }
+
+    /// Returns `None` if the process goes on, because a voluntary move would destroy its state.
+    async fn stop(&mut self, reason: StopReason) -> Result<Option<ProcessEvent>, EncodingError> {
         if matches!(reason, StopReason::Leaving | StopReason::Moving | StopReason::Conflict(_)) {
             // The process reads no more messages, so callers must wait for its successor.
             self.local.instance().reject_calls();
-            self.save_state()?;
-            while let Some(delivery) = self.local.take_excess_message() {
+            let mut saved = self.save_state();
+            while saved.is_ok()
+                && let Some(delivery) = self.local.take_excess_message()
+            {
                 self.handle(delivery).await;
-                self.save_state()?;
+                saved = self.save_state();
             }
+            if saved.is_err() && self.local.instance().stay() {
+                self.local.note(ProcessNote::Stays);
+                return Ok(None);
+            }
+            saved?;
         }
         self.local.instance().begin_cleanup();
         self.local.instance().set_code(UserCode::Stop);
@@ -265,7 +304,7 @@ impl<'a, P: Child> Runner<'a, P> {
         run_as(caller, spans::around(span.as_deref(), hook).as_mut()).await;
         let state = self.cx.pack(&self.process, false)?;
         self.watch.note(|| Fact::State(state.clone()));
-        Ok(ProcessEvent::Stopped { state, is_state_lost: false })
+        Ok(Some(ProcessEvent::Stopped { state, is_state_lost: false }))
     }
 
     /// Saves the state that the node passes on if the process does not return from its stop.
@@ -275,6 +314,10 @@ impl<'a, P: Child> Runner<'a, P> {
         self.local.instance().save_state(state.clone().unwrap_or_default());
         state.map(drop)
     }
+}
+
+fn can_merge<P: Child>() -> bool {
+    P::STATE.is_some_and(|state| state.merge.is_some())
 }
 
 /// The box keeps the future of an idle process small.

@@ -257,12 +257,12 @@ pub enum Problem {
         /// The last failure of the first child.
         reason: String,
     },
-    /// Some children should move off this node, but stay because their states exceed 16 MiB. A
+    /// Some children should move off this node, but stay because their states exceed 1 GiB. A
     /// drain of the node does not complete, and a leave loses these states. Each child tries to
     /// move again when a cordon or a rollout changes. `bytes` is the size at its last attempt.
     #[error(
         "supervisor {supervisor:?} cannot move {count} of its children off this node, such as {} \
-         with a state of {bytes} bytes; shrink the states to 16 MiB before the node leaves",
+         with a state of {bytes} bytes; shrink the states to 1 GiB before the node leaves",
         first_text(.name, .children)
     )]
     StateTooLarge {
@@ -276,6 +276,20 @@ pub enum Problem {
         name: Option<String>,
         /// The size of the first child's encoded state.
         bytes: usize,
+    },
+    /// Children of one kind fail to start on this node, although they start on others. The node
+    /// passes them on. The problem ends when one starts here, or none has failed for five minutes.
+    #[error(
+        "children of kind {kind:?} fail to start on node {node} ({reason}), but start on other \
+         nodes; repair or drain that node"
+    )]
+    StartsFail {
+        /// This node.
+        node: NodeId,
+        /// The kind of the children.
+        kind: String,
+        /// The last failure.
+        reason: String,
     },
     /// A state, arguments, a message or a reply did not fit its type within the last minute.
     #[error(
@@ -506,6 +520,7 @@ impl Problem {
             Self::OtherArguments { .. } => "other-arguments",
             Self::Quarantined { .. } => "quarantined",
             Self::StateTooLarge { .. } => "state-too-large",
+            Self::StartsFail { .. } => "starts-fail",
             Self::Undecodable { .. } => "undecodable",
             Self::MisreadData { .. } => "misread-data",
             Self::Panicked { .. } => "panicked",

@@ -1,6 +1,9 @@
 //! Children: their starts, restarts, placement and moves.
 
+mod failing_starts;
+mod kept_states;
 mod lifecycle;
 mod placements;
 mod planned_moves;
 mod starts_and_ends;
+mod succession;

@@ -66,6 +66,9 @@ async fn placement_respects_labels_and_max_children() {
     let StartChildError::NoEligibleMember { child, members } = error else { panic!("{error}") };
     assert!(members.contains(&(node_id("c"), Exclusion::Full)), "{members:?}");
     assert!(c.members().iter().any(|member| member.node == *c.id() && member.full));
+    assert!(a.supervisor().explain(child).await.is_err(), "a child without room is not kept");
+    let error = start().needs_label("zone", "east").timeout(Duration::from_millis(300)).await;
+    let Err(StartChildError::NoEligibleMember { child, .. }) = error else { panic!("it runs") };
     let explained = b.supervisor().explain(child).await.unwrap();
     assert_eq!((explained.owner, explained.candidates.len()), (None, 3));
     assert_eq!(start().needs_node(node_id("b")).await.unwrap().host().await.unwrap(), "b");

@@ -31,7 +31,7 @@ impl Note {
         self.text = vec![1; bytes].into();
     }
 
-    async fn work(&self, seconds: u64, panics: bool) {
+    async fn work(&mut self, seconds: u64, panics: bool) {
         pass(seconds).await;
         assert!(!panics, "the work fails on purpose");
     }
@@ -153,8 +153,9 @@ async fn slow_stop_hook_in_a_move_loses_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn leave_with_an_oversized_state() {
-    let mut scene = Scene::new(Mode::Eventual).await;
-    scene.note.grow(17 << 20).await.unwrap();
+    let limited = |node: NodeBuilder| node.configure(|it| it.tuning.handover_bytes_max = 1 << 20);
+    let mut scene = Scene::with(Mode::Eventual, limited).await;
+    scene.note.grow(1 << 20).await.unwrap();
     scene.nodes[0].leave().await.unwrap_err();
     assert_matches!(scene.losses()[..], [StateLoss::TooLarge { .. }]);
 }
@@ -198,8 +199,9 @@ async fn other_kind_under_the_same_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expired_lease() {
+async fn lease_that_expires_during_a_writing_method() {
     let mut scene = Scene::new(Mode::Exclusive).await;
+    scene.note.work(3_600, false).send_at_most_once().await.unwrap();
     scene.isolate().await;
     assert_eq!(scene.losses(), [StateLoss::Interrupted]);
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ordu::config::{Budget, Quorum, Rule, SeedFile};
-use ordu::error::{LeaveError, WaitError};
+use ordu::error::WaitError;
 use ordu::inspect::{ExitReason, StartDelay};
 use ordu::internal::inspect::{Problem, SeedFailure};
 use ordu::{Node, NodeBuilder, Secret, SupervisorConfig};
@@ -278,13 +278,13 @@ async fn children_are_reported_while_they_cannot_run() {
     pass(2).await;
     assert_eq!(codes(&a).await, HEALTHY);
 
-    assert_eq!(b.leave().await, Err(LeaveError::StateLost { children: 1 }));
+    assert_eq!(b.leave().await, Ok(()));
     pass(1).await;
     let name = None;
     let kind = "puppet".to_owned();
     let stranded = Problem::Stranded { supervisor, count: 1, children, name, kind };
     assert_eq!(problems(&a).await, [stranded]);
-    assert_eq!((a.fresh_stats().await.machine.stranded, b.stats().totals.lost_states), (1, 1));
+    assert_eq!((a.fresh_stats().await.machine.stranded, b.stats().totals.lost_states), (1, 0));
     assert_eq!(problems(&b).await, [Problem::Stopped { reason: Some(ExitReason::Left) }]);
     assert!(!b.health().await.is_alive);
 

@@ -1,5 +1,6 @@
 //! Names, groups and metadata in registries.
 
+mod given;
 mod groups;
 mod metadata;
 mod presence;

@@ -3,6 +3,7 @@
 //! These tests need root. Unless `tests/check-networks` runs them, they only print `SKIPPED`.
 
 mod cluster;
+mod handovers;
 mod mixed;
 mod node;
 mod sessions;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use ordu::admin::{DrainError, EvictError};
 use ordu::error::LeaveError;
 use ordu::placement::Rebalance;
-use ordu::{Context, Node, StopReason};
+use ordu::{Context, Node, NodeBuilder, StopReason};
+use ordu_core::internal::Tuning;
 use ordu_sim::internal::spawn;
 use ordu_sim::{Cluster, N1, N2, Simulation};
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,10 @@ impl Table {
 }
 
 fn two_nodes() -> Simulation {
+    two_nodes_that_carry(Tuning::default().handover_bytes_max)
+}
+
+fn two_nodes_that_carry(state_bytes: usize) -> Simulation {
     struct Threads(Arc<Semaphore>);
 
     impl Default for Threads {
@@ -62,8 +67,11 @@ fn two_nodes() -> Simulation {
         }
     }
 
-    nodes(2, |node| node.child::<Document>(()).rebalance(Rebalance::ACTIVE))
-        .child::<Table>(|testbed| Arc::clone(&testbed.shared::<Threads>().0))
+    let configure = move |node: NodeBuilder| {
+        let node = node.configure(|config| config.tuning.handover_bytes_max = state_bytes);
+        node.child::<Document>(()).rebalance(Rebalance::ACTIVE)
+    };
+    nodes(2, configure).child::<Table>(|testbed| Arc::clone(&testbed.shared::<Threads>().0))
 }
 
 /// Cordons `n2`, so that children start on `n1`.
@@ -165,18 +173,45 @@ fn eviction_reports_a_lost_state() {
     }
 }
 
+/// Starts four children with 17 MiB each on `n1`, and gives rebalancing the time to move them.
+async fn start_large_children(cluster: &Cluster) -> Vec<String> {
+    cordon(cluster).await;
+    let a = cluster.node(N1);
+    let names: Vec<String> = (0..4).map(|number| format!("n/{number}")).collect();
+    for name in &names {
+        grow(&a, name, 17 * MEBIBYTE).await;
+    }
+    // The ring prefers `n2` for some of the children, and a drain moves the others.
+    uncordon(cluster).await;
+    cluster.sleep(Duration::from_secs(20)).await;
+    names
+}
+
+#[test]
+fn large_state_moves_in_a_drain_but_not_in_rebalancing() {
+    script(two_nodes(), 1, async |cluster| {
+        let names = start_large_children(&cluster).await;
+        let a = cluster.node(N1);
+        let hosts = || {
+            let children = a.supervisor().children();
+            Vec::from_iter(children.iter().map(|it| it.process.as_ref().unwrap().node().clone()))
+        };
+        assert_eq!(hosts(), [(); 4].map(|()| N1.id()));
+        assert_eq!(a.health().await.problems, []);
+
+        assert_eq!(a.admin().drain(a.id()).await, Ok(()));
+        for name in &names {
+            assert_eq!(grow(&a, name, 0).await, 17 * MEBIBYTE);
+        }
+        assert_eq!(hosts(), [(); 4].map(|()| N2.id()));
+    });
+}
+
 #[test]
 fn oversized_state_rebalanced() {
-    script(two_nodes(), 1, async |cluster| {
-        cordon(&cluster).await;
+    script(two_nodes_that_carry(16 * MEBIBYTE), 1, async |cluster| {
+        let names = start_large_children(&cluster).await;
         let a = cluster.node(N1);
-        let names: Vec<String> = (0..4).map(|number| format!("n/{number}")).collect();
-        for name in &names {
-            grow(&a, name, 17 * MEBIBYTE).await;
-        }
-        // The ring prefers `n2` for some of the children, and a drain moves the others.
-        uncordon(&cluster).await;
-        cluster.sleep(Duration::from_secs(20)).await;
         let drained = a.admin().drain(a.id()).timeout(Duration::from_secs(5)).await;
         for name in &names {
             assert_eq!(grow(&a, name, 0).await, 17 * MEBIBYTE);

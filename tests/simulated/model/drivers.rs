@@ -1,6 +1,6 @@
 //! Drivers, each in the smallest shell that runs counters.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::mpsc::Sender;
@@ -12,7 +12,7 @@ use ordu_core::driver::{self, Access, Driver, Input, Now, Output, Response};
 use ordu_core::messages::ReadView;
 use ordu_core::{
     Address, Blob, CallId, Config, Event, ExitReason, Node, ProcessEvent, ProcessId, Reply, Start,
-    StopReason, Target, Voters,
+    Target, Voters,
 };
 use ordu_sim::Host;
 use ordu_sim::Medium;
@@ -35,8 +35,14 @@ thread_local! {
     /// Each simulation has its own thread, so these belong to one simulation.
     static SHELLS: RefCell<BTreeMap<Host, Rc<RefCell<Shell>>>> = RefCell::default();
     static EVENTS: RefCell<Vec<(Host, Event)>> = RefCell::default();
+    static BROKEN_HOST: Cell<Option<Host>> = Cell::default();
     /// Wakes the callers after each response.
     static RESPONDED: Rc<Notify> = Rc::default();
+}
+
+/// Lets all further starts on `host` fail.
+pub(super) fn break_starts_on(host: Host) {
+    BROKEN_HOST.set(Some(host));
 }
 
 pub(super) struct Drivers(BTreeMap<Host, EmbeddedNode>);
@@ -47,7 +53,13 @@ impl Drivers {
         let nodes = HOSTS.map(|host| {
             let log = log.clone();
             let main = move |config, access, machine| {
-                run(host, describe(host, config, settings), access, machine, log.clone())
+                run(
+                    (host, settings),
+                    describe(host, config, settings),
+                    access,
+                    machine,
+                    log.clone(),
+                )
             };
             (host, EmbeddedNode::boot_bare(&mut cluster, host, main))
         });
@@ -63,6 +75,9 @@ fn describe(host: Host, mut config: Config, settings: Settings) -> Config {
         config.versions = vec![(COUNTER.into(), 2)];
     }
     config.rebalance = settings.rebalance;
+    if settings.forgets {
+        config.forget_after = Duration::from_secs(60);
+    }
     config.modes.insert(scope(), settings.mode);
     config.voters = settings.mode.is_exclusive().then(|| Voters::new(HOSTS.map(Host::id)));
     config
@@ -154,10 +169,25 @@ fn clocks() -> Now {
     Now::new(now(), UNIX_EPOCH.elapsed().unwrap())
 }
 
-async fn run(host: Host, config: Config, access: Access, mut machine: Machine, log: Log) {
-    let driver = Driver::new(config, access, machine.seed(), clocks()).unwrap();
+async fn run(
+    (host, settings): (Host, Settings),
+    config: Config,
+    access: Access,
+    mut machine: Machine,
+    log: Log,
+) {
+    let mut driver = Driver::new(config, access, machine.seed(), clocks()).unwrap();
+    driver.set_reads(|message| message == b"0");
     let view = ReadView::default();
-    let shell = Shell { host, driver, view, counters: BTreeMap::new(), exit_reason: None, log };
+    let shell = Shell {
+        host,
+        merges: settings.merges,
+        driver,
+        view,
+        counters: BTreeMap::new(),
+        exit_reason: None,
+        log,
+    };
     let shell = Rc::new(RefCell::new(shell));
     SHELLS.with_borrow_mut(|shells| shells.insert(host, Rc::clone(&shell)));
     machine.listen();
@@ -170,6 +200,7 @@ async fn run(host: Host, config: Config, access: Access, mut machine: Machine, l
 
 struct Shell {
     host: Host,
+    merges: bool,
     driver: Driver<Sender<Response>>,
     view: ReadView,
     counters: BTreeMap<u64, Counter>,
@@ -221,14 +252,14 @@ impl Shell {
                 }
                 Output::Merge { number, state } => {
                     let Some(counter) = self.counters.get_mut(&number) else { continue };
-                    counter.raise(Counter::unpack(&state).0);
-                    self.handle(Input::Merged { number, is_merged: true });
+                    if self.merges {
+                        counter.raise(Counter::unpack(&state).0);
+                    }
+                    self.handle(Input::Merged { number, is_merged: self.merges });
                 }
-                Output::Stop { number, reason, .. } => {
-                    let is_state_lost = reason == StopReason::LeaseExpired;
-                    let counter = self.counters.remove(&number).filter(|_| !is_state_lost);
-                    let state = counter.map(|counter| counter.pack());
-                    self.report(number, ProcessEvent::Stopped { state, is_state_lost });
+                Output::Stop { number, .. } => {
+                    let state = self.counters.remove(&number).map(|counter| counter.pack());
+                    self.report(number, ProcessEvent::Stopped { state, is_state_lost: false });
                 }
                 Output::Response { tag, response } => {
                     if let Response::Command(Reply::Spawn(Ok(process))) = &response {
@@ -263,6 +294,9 @@ impl Shell {
         let event = match start.kind.as_str() {
             IGNORES => ProcessEvent::Ignored,
             NEVER_STARTS => ProcessEvent::StartFailed { reason: "this kind never starts".into() },
+            _ if BROKEN_HOST.get() == Some(self.host) => {
+                ProcessEvent::StartFailed { reason: "the disk is full".into() }
+            }
             _ => {
                 let member_id = self.driver.node().member_id().unwrap().clone();
                 let process = ProcessId { member_id, number: start.number };

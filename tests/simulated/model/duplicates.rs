@@ -1,103 +1,14 @@
 //! Duplicates on embedded nodes. `tests/in_memory/conflicts/duplicates.rs` has the same stories for
 //! ordinary nodes.
 
-use std::assert_matches;
 use std::time::Duration;
 
-use ordu_core::placement::Rebalance;
-use ordu_core::{
-    Blob, ChildId, ChildSpec, Command, Mode, Node, ProcessId, Replicas, Reply, Restart, Target,
-};
-use ordu_sim::internal::simulate;
+use ordu_core::{Command, Node};
 use ordu_sim::plan::Fault;
-use ordu_sim::{Host, N1, N2, N3, Topology, seeds};
-use ordu_world::model::{Answer, COUNTER, Request, Subject as _, host_of};
-use ordu_world::{name, named, scope};
+use ordu_sim::{N1, N2, N3};
+use ordu_world::model::{Request, Subject as _, host_of};
 
-use super::drivers::Drivers;
-use super::subject::Simulated;
-use super::{HOSTS, Settings};
-
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-struct Scene(Simulated<Drivers>);
-
-fn on_drivers(story: impl AsyncFn(&mut Scene) + Copy + Send + 'static) {
-    for seed in seeds(16) {
-        simulate(seed, move |log| async move {
-            let settings = Settings { mode: Mode::Eventual, rebalance: Rebalance::Passive };
-            let mut cluster = Drivers::boot(&log, settings);
-            cluster.wait_until_repaired().await.unwrap();
-            story(&mut Scene(cluster)).await;
-        });
-    }
-}
-
-fn others(host: Host) -> Vec<Host> {
-    HOSTS.into_iter().filter(|other| *other != host).collect()
-}
-
-fn isolation(host: Host) -> Topology {
-    Topology::Split { left: vec![host], right: others(host) }
-}
-
-fn cart() -> Target {
-    Target::Child(scope(), ChildId::of_name(&name("cart")))
-}
-
-fn user() -> Target {
-    Target::Name(scope(), name("user/ann"))
-}
-
-impl Scene {
-    async fn ask(&mut self, host: Host, request: Request) -> Answer {
-        let ticket = self.0.begin(host, request);
-        self.0.wait(ticket, 2 * TIMEOUT).await.expect("the node answers")
-    }
-
-    async fn pass(&mut self, seconds: u64) {
-        self.0.pass(Duration::from_secs(seconds)).await;
-    }
-
-    /// Starts a transient cart through `host`, and returns where it runs.
-    async fn start(&mut self, host: Host) -> Host {
-        let spec =
-            ChildSpec { restart: Restart::Transient, args: "0".into(), ..named(COUNTER, "cart") };
-        self.ask(host, Request::Command(Command::Start { scope: scope(), spec }, TIMEOUT)).await;
-        self.pass(1).await;
-        host_of(&self.process(host))
-    }
-
-    fn process(&self, host: Host) -> ProcessId {
-        self.0.view(host).process(&cart()).expect("the cart runs")
-    }
-
-    async fn register(&mut self, host: Host) {
-        let command = Command::Register {
-            scope: scope(),
-            name: name("user/ann"),
-            process: self.process(host),
-            value: Blob::default(),
-            replicas: Replicas::One,
-        };
-        let answer = self.ask(host, Request::Command(command, TIMEOUT)).await;
-        assert_matches!(answer, Answer::Reply(Reply::Write(Ok(_))));
-    }
-
-    async fn assert_sum(&mut self, host: Host, (to, more): (Target, u64), sum: u64) {
-        assert_eq!(self.ask(host, Request::Call(to, more)).await, Answer::Sum(Ok(sum)));
-    }
-
-    async fn isolate(&mut self, host: Host) {
-        self.0.inject(&Fault::Cut(isolation(host)));
-        self.pass(15).await;
-    }
-
-    async fn heal(&mut self, host: Host) {
-        self.0.inject(&Fault::Restore(isolation(host)));
-        self.0.wait_until_repaired().await.unwrap();
-    }
-}
+use super::scene::{TIMEOUT, cart, isolation, on_drivers, others, user};
 
 #[test]
 fn copy_in_use_outlives_the_idle_one() {

@@ -7,7 +7,9 @@
 mod drivers;
 mod duplicates;
 mod faults;
+mod handovers;
 mod record;
+mod scene;
 mod subject;
 mod whole_nodes;
 
@@ -35,9 +37,16 @@ const SEEDS: u64 = 64;
 struct Settings {
     mode: Mode,
     rebalance: Rebalance,
+    /// Whether the counters of drivers merge states.
+    merges: bool,
+    /// Whether drivers forget a member after a minute.
+    forgets: bool,
 }
 
 impl Settings {
+    const EVENTUAL: Self =
+        Self { mode: Mode::Eventual, rebalance: Rebalance::Passive, merges: true, forgets: false };
+
     fn of(seed: u64) -> Self {
         let mode = match seed % 4 {
             0 | 1 => Mode::Eventual,
@@ -45,7 +54,7 @@ impl Settings {
             _ => Mode::Exclusive,
         };
         let rebalance = if seed.is_multiple_of(3) { Rebalance::Passive } else { Rebalance::ACTIVE };
-        Self { mode, rebalance }
+        Self { mode, rebalance, ..Self::EVENTUAL }
     }
 }
 

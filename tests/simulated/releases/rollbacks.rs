@@ -109,7 +109,9 @@ fn children_without_a_budget_are_a_problem_while_they_keep_failing() {
         let mut deployment = Deployment::boot(&log, None).await;
         deployment.roll_out(true).await;
         for _ in 0..20 {
+            // A node saw children start on the old release, which it has passed on.
             let all = deployment.problems().await.into_iter();
+            let all = all.filter(|problem| problem["code"] != "starts-fail");
             let (undecodable, problems): (Vec<_>, Vec<_>) =
                 all.partition(|problem| problem["code"] == "undecodable");
             assert!(!undecodable.is_empty());
@@ -141,14 +143,13 @@ fn children_return_from_a_bad_node_instead_of_going_into_quarantine() {
         deployment.cluster.pass(Duration::from_secs(25)).await;
         deployment.assert_totals_are_kept().await;
 
-        // The children have not run for long since their last failure.
+        // The children are well, and the report names the node instead.
         let problems = deployment.problems().await;
-        assert!(problems.iter().any(|problem| problem["code"] == "failing"), "{problems:?}");
-        deployment.cluster.pass(Duration::from_secs(30)).await;
-        // The bad node reports the unreadable states for a minute.
-        let problems = deployment.problems().await;
-        assert!(problems.iter().all(|of| of["code"] == "undecodable"), "{problems:?}");
-        deployment.cluster.pass(Duration::from_secs(30)).await;
+        let mut others = problems.iter().filter(|problem| problem["code"] != "undecodable");
+        let problem = others.next().expect("the bad node is a problem");
+        assert!(problem["code"] == "starts-fail" && problem["node"] == "n3", "{problem}");
+        assert_eq!(others.next(), None);
+        deployment.cluster.pass(Duration::from_secs(300)).await;
         assert_eq!(deployment.problems().await, [Value::Null; 0]);
     });
 }

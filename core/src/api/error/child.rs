@@ -57,9 +57,10 @@ pub enum StartChildError {
         outcome: ChildOutcome,
     },
     /// The deadline passed. The child stays pending, and starts once a member can run it. Wait for
-    /// the child, or terminate it by its id.
+    /// the child, or terminate it by its id. If its first start is under way and fails, it ends.
     #[error(
-        "child {child} did not start in time; it is kept and will start when a member can run it"
+        "child {child} did not start in time; it is kept, unless its first start is under way and \
+         fails"
     )]
     TimedOut {
         /// The id by which to wait for the child, or to terminate it.
@@ -90,7 +91,9 @@ pub enum StartChildError {
     ///
     /// The node normally waits until the request times out, and then returns this error. The error
     /// comes at once only if the child existed before the request and no member supports its kind.
-    #[error("child {child} is kept, but no member can run it: {}", listed(members))]
+    ///
+    /// A new child is not kept if it [lacks only room](Self::is_lack_of_room).
+    #[error("{}: {}", without_member(*child, members), listed(members))]
     NoEligibleMember {
         /// The id by which to wait for the child, or to terminate it.
         child: ChildId,
@@ -190,6 +193,26 @@ pub enum ChildError {
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
+}
+
+impl StartChildError {
+    /// Returns whether a member could run the child if it were not full. A child that has never run
+    /// then ends with the request that has created it, so repeat the request later.
+    pub fn is_lack_of_room(&self) -> bool {
+        matches!(self, Self::NoEligibleMember { members, .. } if has_full_member(members))
+    }
+}
+
+fn has_full_member(members: &[(NodeId, Exclusion)]) -> bool {
+    members.iter().any(|(_, exclusion)| *exclusion == Exclusion::Full)
+}
+
+fn without_member(child: ChildId, members: &[(NodeId, Exclusion)]) -> String {
+    if has_full_member(members) {
+        format!("no member has room for child {child}")
+    } else {
+        format!("child {child} is kept, but no member can run it")
+    }
 }
 
 fn kept(child: Option<ChildId>) -> String {

@@ -141,7 +141,7 @@ fn heartbeat(of: &MemberId, counter: u64, silent_ms: u64, link: LinkStatus) -> M
 fn name_entry(number: u64, stamp: u64, value: Blob) -> NameEntry {
     let stamp = Stamp::from_u64(stamp);
     let rank_inputs = RankInputs::unsupervised(number, stamp, Precedence::default());
-    NameEntry { rank_inputs, value, is_kept: false }
+    NameEntry { rank_inputs, value, is_kept: false, is_inherited: false }
 }
 
 fn child(key: &str) -> ChildId {
@@ -164,7 +164,7 @@ impl Cluster {
     fn forward_name(&mut self, id: u64, value: Blob) {
         let name = name(&format!("forwarded/{id}"));
         let number = self.cart.number;
-        let mutation = Mutation::Register { scope: scope(), name, number, value };
+        let mutation = Mutation::Register { scope: scope(), name, number, value, is_given: false };
         self.send(Message::Forward(Forward { id, mutation }));
     }
 

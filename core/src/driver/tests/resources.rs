@@ -27,7 +27,8 @@ const FLOODS: &[Row] = &[
             let group = name("room");
             let number = c.cart.number;
             let metadata = bytes(0);
-            let mutation = Mutation::JoinGroup { scope: scope(), group, number, metadata };
+            let mutation =
+                Mutation::JoinGroup { scope: scope(), group, number, metadata, is_given: false };
             c.send(Message::Forward(Forward { id, mutation }));
         }
         assert_eq!((c.node("a").groups().count(), c.copy(&c.a).head()), (1, head + 1));

@@ -28,9 +28,7 @@ fn shared(key: SharedKey, writer: u64, value: Blob) -> (Key, Blob) {
 
 fn handover(includes: u64) -> HandoverEntry {
     let includes = Vec::from_iter((0..includes).map(|number| (MemberKey(1), number))).into();
-    let generation = Generation::default();
-    let stamp = Stamp::default();
-    HandoverEntry { generation, stamp, fencing_token: None, bytes: 1, includes, taken_over: None }
+    HandoverEntry { includes, ..HandoverEntry::of_move() }
 }
 
 fn invented(count: u64) -> impl Iterator<Item = NodeId> {

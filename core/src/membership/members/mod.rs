@@ -20,6 +20,7 @@ use crate::crdt::Version;
 use crate::membership::members::links::LinkReports;
 use crate::membership::timeouts::Timeouts;
 use crate::membership::{JUMP_MAX, MembershipOutput, MembershipSettings, Outputs, SenderStatus};
+use crate::resolution::Side;
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Address, Incarnation, Map, MemberId, MemberKey, NodeId, Role, Time};
 use crate::wire::entry::{MemberEntry, MemberPhase};
@@ -37,6 +38,9 @@ pub(crate) struct Members {
     /// its membership table, usually because they were down. A forgotten node must use a higher
     /// counter to connect as a member again.
     forgotten: Map<NodeId, u64>,
+    /// The members that this node has forgotten while it had no majority. They may be the real
+    /// cluster, so each counts for the [`Side`] of this node while its flag is set.
+    missed: Map<NodeId, (MemberKey, bool)>,
 }
 
 /// What this node knows about one incarnation of a node.
@@ -153,6 +157,9 @@ impl Members {
         let node = member_id.node();
         let key = member_id.key();
         self.forgotten.remove(node);
+        if self.missed.remove(node).is_some_and(|(missed, _)| missed == key) {
+            outputs.push_back(MembershipOutput::Readmitted { member_id: member_id.clone() });
+        }
         let is_down = silence >= settings.failure_timeout;
         let state = if is_down { Liveness::Down } else { Liveness::Alive };
         let mut record = IncarnationRecord::new(member_id.clone(), now, silence, state);
@@ -196,18 +203,32 @@ impl Members {
     }
 
     pub(super) fn forget(&mut self, node: &NodeId, outputs: &mut Outputs) {
+        let side = self.side();
         let record = self.current.remove(node).and_then(|key| self.incarnations.remove(&key));
-        let Some(IncarnationRecord { member_id, state, .. }) = record else { return };
+        let Some(IncarnationRecord { member_id, state, role, .. }) = record else { return };
+        let counts = role.counts() && self.own().is_some_and(|own| self.counts(own));
+        let has_room = self.missed.len() < MEMBERS_MAX;
+        let is_missed = state == Liveness::Down && counts && side != Side::Majority && has_room;
+        if is_missed {
+            self.missed.insert(node.clone(), (member_id.key(), true));
+        }
         // A down member may return after this removal. Record its incarnation counter, so that it
         // can rejoin only with a higher counter. A `Retired` incarnation never returns, so it needs
-        // no entry.
-        if state != Liveness::Retired {
+        // no entry. A minority demands nothing, or it would restart all processes of the majority.
+        if state != Liveness::Retired && !(is_missed && side == Side::Minority) {
             self.forgotten.insert(node.clone(), member_id.incarnation().counter);
             if self.forgotten.len() > MEMBERS_MAX {
                 self.forgotten.pop_first();
             }
         }
         outputs.push_back(MembershipOutput::Retired { member_id });
+    }
+
+    /// Stops counting the missed members once this node has a majority in spite of them.
+    pub(super) fn outvote_missed(&mut self) {
+        if !self.missed.is_empty() && self.side() == Side::Majority {
+            self.missed.values_mut().for_each(|(_, counts)| *counts = false);
+        }
     }
 
     /// Removes all other nodes, and returns them. Unlike forgotten members, they are admitted again

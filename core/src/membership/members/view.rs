@@ -10,6 +10,7 @@ use crate::membership::Familiarity;
 use crate::membership::members::{IncarnationRecord, Liveness, Members};
 use crate::membership::timeouts::Timeouts;
 use crate::quorum::Observation;
+use crate::resolution::Side;
 use crate::ring::Weight;
 use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::entry::{MemberEntry, MemberPhase};
@@ -93,6 +94,10 @@ impl Members {
         self.present(node).map(|record| &record.member_id)
     }
 
+    pub(crate) fn by_key(&self, key: MemberKey) -> Option<&MemberId> {
+        self.incarnations.get(&key).map(|record| &record.member_id)
+    }
+
     /// Returns the current incarnation of `node`, or [`Incarnation::NONE`] if there is none.
     pub(in crate::membership) fn latest(&self, node: &NodeId) -> Incarnation {
         self.current(node).map_or(Incarnation::NONE, MemberId::incarnation)
@@ -137,6 +142,12 @@ impl Members {
         self.incarnations.values().filter(stays).map(|record| &record.member_id)
     }
 
+    /// Iterates over the members that are up and leaving.
+    pub(crate) fn leaving(&self) -> impl Iterator<Item = &MemberId> {
+        let leaves = |record: &&IncarnationRecord| record.state.is_up() && record.is_leaving();
+        self.incarnations.values().filter(leaves).map(|record| &record.member_id)
+    }
+
     /// Iterates over the incarnations that are up, or that are down but may come back. Includes
     /// this node.
     pub(crate) fn not_forgotten(&self) -> impl Iterator<Item = &MemberId> {
@@ -177,8 +188,36 @@ impl Members {
         is_lost.then(|| now.since(record.silent_since))
     }
 
+    /// Returns the part of the cluster that this node hears now. Suspects are not on its side,
+    /// because an isolated node marks its peers as down one by one.
+    pub(crate) fn side(&self) -> Side {
+        self.side_by(|state| state == Liveness::Alive)
+    }
+
+    fn side_by(&self, is_present: impl Fn(Liveness) -> bool) -> Side {
+        let counting = self.incarnations.values().filter(|record| record.role.counts());
+        let present = counting.filter(|record| is_present(record.state)).count();
+        let missed = self.missed.values().filter(|(_, counts)| *counts).count();
+        Side::of(present, self.counting().count().saturating_add(missed))
+    }
+
+    /// If so many members are down that this node has no majority, returns when it last heard one.
+    pub(crate) fn apart_since(&self) -> Option<Time> {
+        let is_down = |record: &&IncarnationRecord| record.state == Liveness::Down;
+        let down = self.incarnations.values().filter(is_down).filter(|record| record.role.counts());
+        let heard = down.map(|record| record.heard).max();
+        heard.filter(|_| self.side_by(Liveness::is_up) != Side::Majority)
+    }
+
+    /// Returns whether this node has forgotten `member_id`, but would admit it again.
+    pub(crate) fn misses(&self, member_id: &MemberId) -> bool {
+        let node = member_id.node();
+        self.missed.get(node).is_some_and(|(key, _)| *key == member_id.key())
+            && !self.forgotten.contains_key(node)
+    }
+
     /// Returns whether more than half of the members that count have been up for `period`.
-    pub(in crate::membership) fn has_had_majority(&self, now: Time, period: Duration) -> bool {
+    pub(crate) fn has_had_majority(&self, now: Time, period: Duration) -> bool {
         let is_steady = |member: &&MemberId| {
             self.up_since(member.node()).is_some_and(|since| period <= now.since(since))
         };

@@ -120,6 +120,8 @@ fn claim(fencing_token: u64) -> Blob {
         epoch: 0,
         running: false,
         has_exited: false,
+        has_started: false,
+        predecessor: None,
         crashes: 0,
         creator: member(0, 1).key(),
         failure: None,

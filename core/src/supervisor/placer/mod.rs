@@ -25,21 +25,19 @@
 mod contention;
 
 use alloc::string::String;
-use alloc::vec::Vec;
 use core::mem;
 use core::ops::Bound;
 
-use crate::api::{Config, Event, shorten_failure};
+use crate::api::{Config, Event, StartReason, shorten_failure};
 use crate::effect::Effect;
-use crate::placement::candidates::CandidateSet;
-use crate::spec::{Candidate, ChildOutcome, Choice, Exclusion, Restart};
+use crate::spec::{ChildOutcome, Choice, Exclusion, Restart};
 use crate::supervisor::Context;
 use crate::supervisor::child::Child;
 use crate::supervisor::failover_pace::FailoverPace;
 use crate::supervisor::generations::Creation;
 use crate::supervisor::instances::Instances;
-use crate::supervisor::loads::Loads;
 use crate::supervisor::placer::contention::{ClaimTurn, Contention, can_claim};
+use crate::supervisor::planner::describe_candidates;
 use crate::supervisor::runs::Runs;
 use crate::types::{ChildKey, NodeId, Set};
 use crate::wire::entry::{AssignedEntry, DeletionReason, Key, StrategyFailure};
@@ -62,8 +60,9 @@ pub(super) struct Placer {
     /// Unclaimed children that cannot start yet, because this node has too many pending lease
     /// requests.
     postponed: Set<ChildKey>,
-    /// Whether a new child waits until all members know of a change of a cordon.
-    awaits_cordon: bool,
+    /// Whether a child waits for a moment: until all members know of a change of a cordon, or until
+    /// its last node has had time to return.
+    is_waiting: bool,
     failover_pace: FailoverPace,
     contention: Contention,
 }
@@ -111,11 +110,11 @@ impl Placer {
     }
 
     /// Schedules a retry for the children for which the placement strategy chose no member, and for
-    /// those deferred by the failover rate limit or by a cordon.
+    /// those deferred by the failover rate limit, or for a moment.
     pub(super) fn handle_heartbeat(&mut self, context: &Context<'_>) {
         self.due.append(&mut self.declined);
         let has_deferred = self.failover_pace.handle_heartbeat(context.membership.is_starved());
-        if mem::take(&mut self.awaits_cordon) || has_deferred {
+        if mem::take(&mut self.is_waiting) || has_deferred {
             self.check_all(context);
         }
     }
@@ -208,7 +207,8 @@ impl Placer {
         if tally.is_some_and(|tally| !tally.is_met_without_suspects) {
             return None;
         }
-        let lost = child.is_lost();
+        let succession = child.succession();
+        let lost = succession.reason == StartReason::FailedOver;
         // Skip the expensive search for the child's next node while this node delays failovers. It
         // delays them, for example, when it may be cut off from the cluster. The delay does not
         // apply to a child that needs a lease.
@@ -218,15 +218,17 @@ impl Placer {
         {
             return None;
         }
+        if lost && context.config.is_exclusive(key.0) && may_holder_return(context, child) {
+            self.is_waiting = true;
+            return None;
+        }
         let turn = self.contention.turn(context, key);
         let spec = creation.settings();
         match turn {
             // The members learn of a cordon at different times, so two of them could start a new
             // child. A child that moves is safe, because its last node has acted on the change.
-            ClaimTurn::Owns
-                if child.last_claim().is_none() && is_unsettled(context, key, child) =>
-            {
-                self.awaits_cordon = true;
+            ClaimTurn::Owns if succession.last.is_none() && is_unsettled(context, key, child) => {
+                self.is_waiting = true;
                 return None;
             }
             ClaimTurn::Owns => (),
@@ -353,31 +355,17 @@ impl Placer {
     }
 }
 
+/// Returns whether the silent node of an exclusive child may be about to return with its state.
+///
+/// After an outage of the whole network, nobody has had the lease. The links then come back one by
+/// one, and the first majority must not start the child without its state.
+fn may_holder_return(context: &Context<'_>, child: &Child) -> bool {
+    let since = context.candidate_set.majority_since();
+    context.now.since(since) < context.config.failure_timeout
+        && child.claims.iter().any(|claim| context.membership.table().is_silent(&claim.member_id))
+}
+
 fn is_unsettled(context: &Context<'_>, key: ChildKey, child: &Child) -> bool {
     let place = child.placement_key(key.1);
     context.candidate_set.is_owner_unsettled(context.now, &place, context.me.node())
-}
-
-/// Returns a `Candidate` for each member, as input to the placement strategy of `child`. The
-/// candidates are in the hash ring's order of preference for the child. The callback `is_able`
-/// decides whether a member can run the child. Its second argument is the reason to exclude the
-/// member, if there is one.
-pub(super) fn describe_candidates<'a>(
-    key: ChildKey,
-    child: &'a Child,
-    candidate_set: &'a CandidateSet,
-    loads: &Loads,
-    is_able: impl Fn(&NodeId, Option<Exclusion>) -> bool,
-) -> Vec<Candidate<'a>> {
-    let group = child.group(key.0);
-    let location = child.location(key.0);
-    let candidates = child.checked_candidates(key.1, candidate_set).map(|(node, exclusion)| {
-        let (labels, weight) = candidate_set.labels_and_weight(node);
-        let itself = usize::from(location.as_ref().is_some_and(|place| place.node == *node));
-        let others = |group| loads.on(node, group).saturating_sub(itself);
-        let with_same_key = group.as_ref().map_or(0, |group| others(Some(group)));
-        let able = is_able(node, exclusion);
-        Candidate { node, labels, weight, children: others(None), with_same_key, able }
-    });
-    candidates.collect()
 }

@@ -90,7 +90,7 @@ fn response(context: &Context<'_>, child: &Child, instance: &Instance) -> Respon
         }
         RunPhase::Stopping {
             then: AfterStop::Removed(DeletionReason::Moved | DeletionReason::Left),
-        } => instance.has_started || has_state,
+        } => instance.claim.has_started || has_state,
         // A process that has lost its quorum or its lease keeps no child alive.
         RunPhase::Stopping { then: AfterStop::Removed(_) } => return Response::Wait,
         RunPhase::Stopping { then: AfterStop::Restarted | AfterStop::Failed } => false,

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The child moves from the *source* node to the *target* node. The source does not choose the
-//! target. The source announces the state in a journal entry, the *handover*. The next member to
+//! target. The source announces the state in its handover (`succession.rs`). The next member to
 //! claim the child fetches the state. The old process has ended before the new one starts, so the
 //! two never run at the same time.
 //!
@@ -20,50 +20,53 @@
 //!
 //! * If the target fails, the next member that claims the child fetches the state.
 //! * If the child cannot start, and the source leaves or is drained, another member takes the state
-//!   over unread (`fetches.rs`).
+//!   over unread (`holders.rs`).
 //! * If the source fails, the child fails over without the state. A temporary child ends instead.
 //! * If the target has no session with the source, or no chunk arrives within the failure timeout,
 //!   the target assigns the child back to the source. If the source cannot run the child, a target
 //!   without a session picks a member that is connected to the source. Otherwise the target waits
 //!   for as long as the source is up and offers the state.
 //! * If the source only seemed down, and a new process has started without the state, that process
-//!   later fetches and merges the state. But if it holds a newer lease than the old process did,
-//!   the source discards the state as outdated.
+//!   later fetches and merges the state. If it cannot merge, the child continues from the better of
+//!   the two states. But if it holds a newer lease, the source discards the state as outdated.
 
 use alloc::vec::Vec;
 
 use crate::api::{Event, Output, StateLoss};
-use crate::effect::Effect;
+use crate::effect::{Effect, Keep};
 use crate::spec::Restart;
 use crate::supervisor::child::Child;
-use crate::supervisor::fetches::{Abort, abort, must_take_over};
+use crate::supervisor::fetches::{Abort, abort};
+use crate::supervisor::handover::Handover;
 use crate::supervisor::instances::RunPhase;
 use crate::supervisor::runs::Runs;
+use crate::supervisor::runs::usage::displaces;
 use crate::supervisor::{Children, Context};
-use crate::types::{Blob, ChildKey, MemberId, Stamp, ThinList, Time};
-use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, Key};
+use crate::types::{ChildKey, MemberId, Stamp, ThinList, Time};
+use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, Key, RankInputs};
 use crate::wire::message::{ChunkRequest, StateChunk, StateId};
 
 impl Runs {
-    /// Offers `state`, the final state of the process `number`, to the next process of its child.
-    pub(super) fn keep_state(&mut self, context: &mut Context<'_>, number: u64, state: Blob) {
-        self.instances.edit(number).include_initial_state(context.children);
-        self.kept.keep(context, number, &self.instances[number], state);
-    }
-
-    /// Like `keep_state`, for the state that the stopped process `number` would have resumed from.
-    pub(super) fn keep_own_state(&mut self, context: &mut Context<'_>, number: u64) {
-        if let Some(state) = self.instances.edit(number).own_state.take() {
-            self.keep_state(context, number, state);
+    /// Copies the record of the last run of the child `key` from the journal of `writer`, which has
+    /// stopped.
+    pub(crate) fn adopt(&mut self, context: &mut Context<'_>, key: ChildKey, writer: &MemberId) {
+        if let Some(last) = context.children.child(&key).and_then(|it| it.last_run_in(writer)) {
+            let number = context.next_number();
+            self.kept.offer(context, (key, number), &last.without_writer(), None);
         }
     }
 
     /// Offers the names and groups of the ended process `number` to the next process of its child.
     /// Call this before deleting the claim, so that the next node sees the offer when it starts.
-    pub(super) fn keep_names(&self, context: &mut Context<'_>, number: u64) {
+    pub(super) fn keep_names(&self, context: &mut Context<'_>, number: u64, keep: Keep) {
         let instance = &self.instances[number];
         let generation = instance.claim.generation();
-        context.effects.push_back(Effect::KeepNames { key: instance.key, number, generation });
+        context.effects.push_back(Effect::KeepNames {
+            key: instance.key,
+            number,
+            generation,
+            keep,
+        });
     }
 
     /// Records in the claim of the process `number` which offers of names it has dealt with.
@@ -135,7 +138,7 @@ impl Runs {
         let instance = self.instances.edit(number);
         instance.state.clone_from(&instance.own_state);
         instance.initial_state = None;
-        if instance.state.is_none() && self.fetches.fetch_latest(context, instance) {
+        if instance.state.is_none() && self.fetches.fetch_best(context, instance) {
             self.instances.set_phase(number, RunPhase::Fetching);
         } else if instance.spec.restart == Restart::Temporary
             && 0 < instance.failures
@@ -171,25 +174,61 @@ impl Runs {
             return waiting.into_iter().for_each(|number| self.withdraw_request(context, number));
         };
         let id = handover.id();
-        if must_take_over(context, &self.instances, key, &handover) {
-            let taken_over = Some((id, handover.succession().0.saturating_add(1)));
+        let standing = handover.entry.rank_inputs.standing;
+        if self.holds.must_take_over(context, &self.instances, key, &handover) {
+            let taken_over = Some((id, handover.custody().0.saturating_add(1)));
             let entry = HandoverEntry { taken_over, ..handover.entry };
             let keep = Output::Keep { child: key.1, state: state.clone() };
             context.effects.push_back(Effect::Emit(keep));
             let number = context.next_number();
-            self.kept.offer(context, (key, number), &entry, state.clone());
+            // A child that fails here has its names already.
+            if self.instances.process_of(&key).is_none() {
+                let rank_inputs = RankInputs { number, ..entry.rank_inputs.clone() };
+                let generation = entry.generation;
+                context.effects.push_back(Effect::HoldNames { key, rank_inputs, generation });
+            }
+            self.kept.offer(context, (key, number), &entry, Some(state.clone()));
         }
         let Some(number) = self.instances.process_of(&key) else { return };
         let instance = self.instances.edit(number);
         if instance.phase == RunPhase::Fetching {
             instance.state = Some(state);
             instance.initial_state = Some(id);
+            instance.standing = standing;
+            instance.claim.rank_inputs.standing = standing;
             self.end_fetch(context, key, number);
         } else if instance.phase == RunPhase::Running {
+            instance.merging = Some(id);
             context.effects.push_back(Effect::MergeLateState { number, state });
-            instance.include(context.children, id);
-            self.write_claim(context, number);
         }
+    }
+
+    /// Handles the answer of the process `number` to a state that has arrived after its start. The
+    /// source keeps the state until then, so that it survives an end of the process.
+    pub(crate) fn handle_late_merge(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        is_merged: bool,
+    ) {
+        let Some(key) = self.instances.child_of(number) else { return };
+        let instance = self.instances.edit(number);
+        let Some(id) = instance.merging.take() else { return };
+        let mut open = context.children.child(&key).into_iter().flat_map(Child::open_states);
+        if !is_merged && open.any(|it| it.id() == id && displaces(context, it, instance)) {
+            // The process hands its state over too, and the next one starts from the better state.
+            if instance.phase == RunPhase::Running {
+                self.move_away(context, number, None);
+            }
+            return;
+        }
+        instance.include(context.children, id);
+        if !is_merged {
+            let reason = StateLoss::NotMerged;
+            let event = Event::StateLost { child: Some(key.1), number, reason };
+            context.effects.push_back(Effect::event(event));
+        }
+        self.write_claim(context, number);
     }
 
     fn end_fetch(&mut self, context: &mut Context<'_>, key: ChildKey, number: u64) {
@@ -231,14 +270,30 @@ impl Runs {
         if child.handovers.is_empty() && self.fetches.get(&key).is_none() {
             return;
         }
-        let own = child.handovers.iter().filter(|handover| handover.member_id == *context.me);
-        for number in own.map(|handover| handover.number) {
-            self.kept.check(context, &mut self.leave_timer, key, number);
+        for own in child.handovers.iter().filter(|handover| handover.member_id == *context.me) {
+            self.kept.check(context, &mut self.leave_timer, (key, child), own);
         }
-        if let Some(number) = self.instances.process_of(&key)
-            && self.fetches.check(context, &self.instances[number])
-        {
+        let Some(number) = self.instances.process_of(&key) else { return };
+        if self.fetches.check(context, &self.instances[number]) {
             self.withdraw_request(context, number);
+        } else if self.instances[number].phase == RunPhase::Running {
+            self.include_late_handovers(context, number, child);
+        }
+    }
+
+    /// Lets the running process `number` receive the open handovers that have no state.
+    fn include_late_handovers(&mut self, context: &mut Context<'_>, number: u64, child: &Child) {
+        let instance = self.instances.edit(number);
+        let is_new = |it: &&Handover| {
+            it.visible && it.entry.bytes.is_none() && !instance.claim.includes.contains(&it.id())
+        };
+        let late = Vec::from_iter(child.handovers.iter().filter(is_new));
+        late.iter().for_each(|handover| instance.include(context.children, handover.id()));
+        if !late.is_empty() {
+            self.write_claim(context, number);
+        }
+        if late.iter().any(|handover| handover.entry.has_written_through) {
+            self.reload(context, number);
         }
     }
 
@@ -266,14 +321,18 @@ impl Runs {
                 }
             }
         }
-        self.fetches.fetch_unread_states(context, &self.instances);
+        self.holds.update(context, &self.instances, &mut self.fetches);
         self.fetches.retry(now, interval / 2, context.effects);
     }
 
     /// Drops each kept state that was delivered, or that this leaving node can no longer wait for.
     pub(in crate::supervisor) fn check_kept_states(&mut self, context: &mut Context<'_>) {
         for (key, number) in self.kept.iter().collect::<Vec<_>>() {
-            self.kept.check(context, &mut self.leave_timer, key, number);
+            if let Some(child) = context.children.child(&key)
+                && let Some(own) = child.handover_at((context.me.key(), number))
+            {
+                self.kept.check(context, &mut self.leave_timer, (key, child), own);
+            }
         }
     }
 }

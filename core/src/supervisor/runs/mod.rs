@@ -6,26 +6,28 @@
 mod duplicates;
 mod handover;
 mod stops;
+mod usage;
 
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use crate::api::{
     Event, Lease, Output, ProcessEvent, Start, StartReason, StateLoss, shorten_failure,
 };
-use crate::effect::Effect;
+use crate::effect::{Effect, Keep};
 use crate::quorum::Quorums;
 use crate::resolution::Origin;
-use crate::spec::{ChildOutcome, Exclusion, FencingToken};
+use crate::spec::{ChildOutcome, FencingToken};
+use crate::supervisor::Context;
 use crate::supervisor::fetches::Fetches;
-use crate::supervisor::instances::{
-    AfterStop, FAILING_MIN, Instance, Instances, RunPhase, StopLimit,
-};
+use crate::supervisor::handover::Handover;
+use crate::supervisor::holders::Holds;
+use crate::supervisor::instances::{AfterStop, FAILING_MIN, Instance, Instances, RunPhase};
 use crate::supervisor::kept_states::KeptStates;
 use crate::supervisor::leave_timer::LeaveTimer;
-use crate::supervisor::{Child, Context};
+use crate::supervisor::start_failures::StartFailures;
 use crate::types::{Backoff, ChildKey, Map, ThinList, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, Key, RankInputs};
 
@@ -35,12 +37,17 @@ pub(crate) struct Runs {
     instances: Instances,
     kept: KeptStates,
     fetches: Fetches,
+    holds: Holds,
     /// The children that stay because their states are too large, each with the size of its state.
+    /// That is `usize::MAX` for a state that cannot be encoded.
     oversized: Map<ChildKey, usize>,
     /// Processes left over from this node's earlier incarnations. They were told to stop, but may
     /// still run.
     previous_processes: Map<ChildKey, u64>,
     leave_timer: LeaveTimer,
+    start_failures: StartFailures,
+    /// See [`Node::apart_since`](crate::Node::apart_since).
+    apart_since: Option<Time>,
 }
 
 impl Runs {
@@ -65,12 +72,25 @@ impl Runs {
         &self.previous_processes
     }
 
+    pub(crate) fn start_failures(&self) -> &StartFailures {
+        &self.start_failures
+    }
+
+    pub(super) fn start_failures_mut(&mut self) -> &mut StartFailures {
+        &mut self.start_failures
+    }
+
     pub(crate) fn leave_timer(&self) -> &LeaveTimer {
         &self.leave_timer
     }
 
     pub(crate) fn leave_timer_mut(&mut self) -> &mut LeaveTimer {
         &mut self.leave_timer
+    }
+
+    /// Returns whether the child `key` is not known to have a state of more than `limit` bytes.
+    pub(super) fn fits(&self, key: &ChildKey, limit: usize) -> bool {
+        self.oversized.get(key).is_none_or(|bytes| *bytes <= limit)
     }
 
     /// Lets each child with an oversized state try one more move. Called when an operator has
@@ -85,17 +105,28 @@ impl Runs {
         let (child, creation) = context.children.unclaimed_child(&key);
         let generation = creation.generation();
         let spec = creation.spec();
-        let (reason, takeovers, moves) = child.succession();
+        let succession = child.succession();
+        let reason = succession.reason;
         let is_exclusive = context.config.is_exclusive(key.0);
-        let (takeovers, moves) = if is_exclusive { (0, 0) } else { (takeovers, moves) };
+        let (takeovers, moves) =
+            if is_exclusive { (0, 0) } else { succession.takeovers_and_moves() };
         let number = context.next_number();
         let origin = Some(Origin { stamp: generation.stamp(), id: key.1 });
         let stamp = context.clock.stamp();
         let precedence = spec.precedence.clone();
         // `begin_run` replaces this fencing token by a higher one.
         let fencing_token = is_exclusive.then_some(refused);
-        let rank_inputs =
-            RankInputs { number, stamp, origin, takeovers, fencing_token, moves, precedence };
+        let standing = succession.standing(context.membership.side());
+        let rank_inputs = RankInputs {
+            number,
+            stamp,
+            origin,
+            takeovers,
+            fencing_token,
+            moves,
+            precedence,
+            standing,
+        };
         let epoch = child.epoch().saturating_add(1);
         let running = false;
         let failure = None;
@@ -104,37 +135,21 @@ impl Runs {
         // Crashes count as consecutive within this window. It covers the longest failover delay,
         // plus a run long enough to count as a recovery.
         let window = config.max_backoff.saturating_mul(2).saturating_add(config.failure_timeout);
-        let crashes = child.crashes(stamp.wall(), window);
+        let crashes = succession.crashes(stamp.wall(), window);
         let claim = ClaimEntry {
             rank_inputs,
             epoch,
             running,
             has_exited: false,
+            has_started: false,
             crashes,
+            predecessor: succession.predecessor(),
             creator,
             failure,
             includes: ThinList::default(),
             inherited: ThinList::default(),
         };
-
-        let instance = Instance {
-            key,
-            spec,
-            claim,
-            phase: RunPhase::Starting,
-            reason,
-            state: None,
-            own_state: None,
-            initial_state: None,
-            failures: 0,
-            last_failure: None,
-            failed_at: VecDeque::new(),
-            has_run: reason != StartReason::Fresh,
-            has_started: false,
-            stop_limit: StopLimit::Grace,
-            since: context.now,
-            deferred_stop: None,
-        };
+        let instance = Instance::new(context.now, key, spec, claim, reason);
         self.begin_run(context, number, instance);
     }
 
@@ -177,6 +192,7 @@ impl Runs {
         let needs_lease = context.config.is_exclusive(key.0);
         instance.phase = RunPhase::Starting;
         instance.claim.has_exited = false;
+        instance.merging = None;
         if needs_lease {
             // Each lease request for a child needs a higher fencing token than all earlier
             // requests.
@@ -220,6 +236,9 @@ impl Runs {
         if let Some(creation) = child.and_then(|it| it.generations.revised(&instance.spec.kind)) {
             instance.spec.args = creation.args();
         }
+        if let Some(child) = child.filter(|child| !child.handovers.is_empty()) {
+            instance.predecessors = Vec::from_iter(child.open_handovers().map(Handover::id)).into();
+        }
         let token = rank_inputs.fencing_token.map(FencingToken::from_u64);
         let start = Start {
             number,
@@ -251,7 +270,7 @@ impl Runs {
         match (instance.phase, event) {
             // The process started just before it was told to stop.
             (RunPhase::Stopping { .. }, ProcessEvent::Started) => {
-                self.instances.edit(number).has_started = true;
+                self.instances.edit(number).set_started(context.children);
             }
             (RunPhase::Stopping { then: AfterStop::Removed(reason) }, event) => {
                 self.handle_stopped(context, number, reason, event);
@@ -264,19 +283,22 @@ impl Runs {
                 self.await_restart(context, number, Time::ZERO);
             }
             (RunPhase::Stopping { then: AfterStop::Frozen }, event) => {
-                let state = self.take_final_state(context, number, event);
-                // The process has lost a conflict. The winner will merge the loser's final state,
-                // which builds on any handed-over state that the loser started from. List the
-                // handed-over state in the loser's claim, so that the winner does not merge it
-                // twice.
-                if state.is_some()
-                    && self.instances.edit(number).include_initial_state(context.children)
-                {
-                    self.write_claim(context, number);
-                }
-                self.set_frozen(context, number, state);
+                self.handle_loser_stopped(context, number, event);
             }
             (RunPhase::Starting, ProcessEvent::Started) => self.handle_started(context, number),
+            // The shell has noticed the end of the lease before this node.
+            (RunPhase::Running, event @ ProcessEvent::Stopped { .. })
+                if instance.used_token.is_some() =>
+            {
+                context.effects.push_back(Effect::event(Event::LeaseExpired(instance.key.1)));
+                self.handle_stopped(context, number, DeletionReason::LeaseExpired, event);
+            }
+            // The process has obeyed a repeated request for a move that was cancelled meanwhile.
+            (RunPhase::Running, event @ ProcessEvent::Stopped { .. })
+                if self.oversized.contains_key(&instance.key) =>
+            {
+                self.handle_stopped(context, number, DeletionReason::Moved, event);
+            }
             (RunPhase::Starting | RunPhase::Running, event) => {
                 if let Some(end) = end_of_run(event, instance.has_run) {
                     self.handle_run_end(context, number, end);
@@ -313,12 +335,12 @@ impl Runs {
         self.instances.change(number, |instance| {
             instance.phase = RunPhase::Running;
             instance.has_run = true;
-            instance.has_started = true;
             instance.own_state = None;
             instance.claim.failure = None;
             instance.since = context.now;
-            instance.include_initial_state(context.children);
+            instance.set_started(context.children);
         });
+        self.start_failures.handle_started(&self.instances[number].spec.kind);
         self.write_claim(context, number);
         context.effects.push_back(Effect::Running { number });
     }
@@ -327,15 +349,22 @@ impl Runs {
         let instance = &self.instances[number];
         let key = instance.key;
         let is_stopping = instance.deferred_stop.is_some();
-        let is_last = instance.ends_with(&end);
+        let mut moves_on = false;
+        if let ChildOutcome::StartFailed { reason } | ChildOutcome::Failed { reason } = &end
+            && instance.phase == RunPhase::Starting
+            && !is_stopping
+        {
+            moves_on = self.start_failures.record(context, instance, reason);
+        }
+        // Even a temporary child gets its first start on a node that works.
+        let is_last = instance.ends_with(&end) && (instance.has_run || !moves_on);
         // Do not restart a process that this node had already decided to stop. That stop was
         // deferred until the nested children had stopped.
         if !is_last && !is_stopping {
-            return self.back_off(context, number, end);
+            return self.back_off(context, number, end, moves_on);
         }
-        if !is_last && instance.phase == RunPhase::Starting {
-            self.keep_own_state(context, number);
-        } else if !is_last && context.is_leaving && matches!(end, ChildOutcome::Failed { .. }) {
+        let has_failed = instance.phase != RunPhase::Starting && end.is_failure();
+        if !is_last && context.is_leaving && has_failed {
             self.kept.report_loss(context, key, number, StateLoss::Failed);
         }
         if is_last && self.instances[number].runs_active_generation(context.children) {
@@ -343,14 +372,31 @@ impl Runs {
             // start the child again.
             context.end(key, &end);
         }
-        self.drop_instance(context, number, DeletionReason::Ended);
+        let reason = if is_last {
+            DeletionReason::Ended
+        } else if context.is_leaving {
+            DeletionReason::Left
+        } else {
+            DeletionReason::Moved
+        };
+        self.drop_instance(context, number, reason);
     }
 
-    fn back_off(&mut self, context: &mut Context<'_>, number: u64, end: ChildOutcome) {
+    /// Restarts the child of the ended process `number` later, or on another node if it `moves_on`
+    /// or has spent its restart budget.
+    fn back_off(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        end: ChildOutcome,
+        moves_on: bool,
+    ) {
         let config = context.config;
         let instance = self.instances.edit(number);
         instance.claim.has_exited = instance.phase == RunPhase::Running;
-        if let ChildOutcome::StartFailed { reason } = &end {
+        if let ChildOutcome::StartFailed { reason } = &end
+            && !moves_on
+        {
             // Store the failure reason in the claim, which is replicated to the node that received
             // the user's start request. If the request is still pending, that node ends the child.
             instance.claim.failure = Some(reason.as_str().into());
@@ -371,15 +417,11 @@ impl Runs {
             };
         instance.last_failure = Some(Box::new((context.now, reason.clone())));
         let is_over_budget = instance.record_failure(context.now);
-        let gives_up = is_over_budget || has_move_failed(context, instance);
+        let gives_up = is_over_budget || moves_on;
         let failures = match instance.spec.budget {
             Some(_) => u32::try_from(instance.failed_at.len()).unwrap_or(u32::MAX),
             None => instance.failures,
         };
-        if instance.phase == RunPhase::Starting {
-            // The next attempt needs the names that this one has inherited.
-            self.keep_names(context, number);
-        }
         self.await_restart(context, number, context.now + backoff);
         let event = Event::ChildFailed { child, reason: reason.clone(), backoff };
         context.effects.push_back(Effect::event(event));
@@ -395,7 +437,7 @@ impl Runs {
             if self.instances[number].deferred_stop.is_some() {
                 self.check_deferred_stop(context, number);
             } else if context.is_leaving {
-                self.move_away(context, number);
+                self.move_away(context, number, None);
             } else {
                 self.restart(context, number);
             }
@@ -404,6 +446,11 @@ impl Runs {
 
     /// Keeps the claim of the process `number`, which has ended, and restarts its child at `until`.
     fn await_restart(&mut self, context: &mut Context<'_>, number: u64, until: Time) {
+        let instance = &self.instances[number];
+        // After a failed start, the next attempt needs the names that this one has inherited. A
+        // child that keeps failing gets its given names back only if they are still free.
+        let taken = instance.phase == RunPhase::Starting;
+        self.keep_names(context, number, Keep { taken, given: instance.failures < FAILING_MIN });
         self.instances.set_phase(number, RunPhase::Waiting { until });
         self.write_claim(context, number);
         context.effects.push_back(Effect::Removed { number });
@@ -430,7 +477,6 @@ impl Runs {
         let Some(instance) = self.instances.get(number) else { return };
         assert_eq!(instance.phase, RunPhase::Frozen, "only frozen processes can be resumed");
         if context.quorums.tally(instance.key.0).is_some_and(|tally| !tally.is_met) {
-            self.keep_own_state(context, number);
             return self.drop_instance(context, number, DeletionReason::NoQuorum);
         }
         let mut instance = self.take(context, number).expect("the process is on this node");
@@ -459,27 +505,6 @@ impl Runs {
         }
         self.instances.audit(quorums)
     }
-}
-
-/// Returns whether a planned move should be rolled back: the child has no restart budget, keeps
-/// failing to start here, and can return to its previous node.
-///
-/// Such a child is normally retried where it is. But if a node with a bad release joins, for
-/// example, rebalancing must not take healthy children out of service.
-fn has_move_failed(context: &Context<'_>, instance: &Instance) -> bool {
-    let can_return = |child: &Child| {
-        child.source_of_move().is_some_and(|source| {
-            source != context.me.node()
-                && !child.is_given_up_by(source)
-                // Ignore the rollout, which stops applying once no member with the new version can
-                // run the child.
-&& matches!(child.exclusion(source, context.candidate_set), None | Some(Exclusion::Version))
-        })
-    };
-    instance.spec.budget.is_none()
-        && !instance.has_started
-        && FAILING_MIN <= instance.failures
-        && context.children.child(&instance.key).is_some_and(can_return)
 }
 
 /// Returns the outcome of a run, if `event` reports that the process ended by itself. `has_run`

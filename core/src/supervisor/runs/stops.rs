@@ -11,12 +11,13 @@ use core::mem;
 use core::time::Duration;
 
 use crate::api::{Event, NameConflict, Output, ProcessEvent, StateLoss, StopReason};
-use crate::effect::Effect;
+use crate::effect::{Effect, Keep};
+use crate::spec::ChildOutcome;
 use crate::supervisor::Context;
 use crate::supervisor::fetches::Fetches;
+use crate::supervisor::holders::Holds;
 use crate::supervisor::instances::{AfterStop, Instance, RunPhase, StopLimit};
 use crate::supervisor::runs::{Runs, end_of_run};
-use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Scope, Time};
 use crate::wire::entry::{DeletionReason, Key};
 
@@ -46,14 +47,11 @@ impl Runs {
             (RunPhase::Stopping { .. }, AfterStop::Removed(_)) => {
                 self.instances.set_phase(number, RunPhase::Stopping { then });
             }
-            (RunPhase::Waiting { .. }, AfterStop::Removed(why)) => {
+            (RunPhase::Waiting { .. } | RunPhase::Frozen, AfterStop::Removed(why)) => {
                 self.drop_instance(context, number, why)
             }
             (RunPhase::AwaitingLease | RunPhase::Fetching, AfterStop::Removed(_)) => {
                 self.withdraw_request(context, number);
-            }
-            (RunPhase::Frozen, AfterStop::Removed(_)) => {
-                self.drop_instance(context, number, DeletionReason::LostConflict);
             }
             (RunPhase::Waiting { .. }, AfterStop::Restarted) => {
                 self.instances.set_phase(number, RunPhase::Waiting { until: Time::ZERO });
@@ -120,6 +118,27 @@ impl Runs {
         }
     }
 
+    /// Lets the process `number` go on, which has ignored its stop because its state cannot be
+    /// encoded. Stops it for good if the child cannot stay.
+    pub(super) fn cancel_move(&mut self, context: &mut Context<'_>, number: u64) {
+        let instance = self.instances.edit(number);
+        let RunPhase::Stopping { then } = instance.phase else { return };
+        let was_awaited =
+            mem::replace(&mut instance.stop_limit, StopLimit::Grace) == StopLimit::Unlimited;
+        let is_voluntary = then == AfterStop::Removed(DeletionReason::Moved)
+            && instance.move_limit.is_some()
+            && !context.is_leaving;
+        if was_awaited && is_voluntary {
+            self.oversized.insert(instance.key, usize::MAX);
+            self.instances.set_phase(number, RunPhase::Running);
+            self.write_claim(context, number);
+        } else {
+            let reason = if context.is_leaving { StopReason::Leaving } else { StopReason::Moving };
+            let grace = Some(instance.spec.grace);
+            context.effects.push_back(Effect::Emit(Output::Stop { number, reason, grace }));
+        }
+    }
+
     fn is_awaited(&self, number: u64) -> bool {
         self.instances.get(number).is_some_and(|own| own.stop_limit == StopLimit::Unlimited)
     }
@@ -129,11 +148,15 @@ impl Runs {
         self.stop(context, number, StopReason::Conflict(lost), AfterStop::Frozen);
     }
 
-    /// Stops the process `number`, so that its child starts on another node.
-    pub(in crate::supervisor) fn move_away(&mut self, context: &mut Context<'_>, number: u64) {
-        if !self.instances[number].phase.has_process() {
-            self.keep_own_state(context, number);
-        }
+    /// Stops the process `number`, so that its child starts on another node. If there is a `limit`,
+    /// and the state turns out to have more bytes, the child stays.
+    pub(in crate::supervisor) fn move_away(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        limit: Option<usize>,
+    ) {
+        self.instances.edit(number).move_limit = limit;
         if context.is_leaving {
             self.stop_nested_first(context, number, StopReason::Leaving);
         } else {
@@ -217,9 +240,6 @@ impl Runs {
         let stopped = self.instances.iter().filter(|(_, instance)| stops(instance));
         let numbers: Vec<u64> = stopped.map(|(number, _)| number).collect();
         for number in numbers {
-            if !self.instances[number].phase.has_process() {
-                self.keep_own_state(context, number);
-            }
             let then = AfterStop::Removed(DeletionReason::NoQuorum);
             self.stop(context, number, StopReason::NoQuorum, then);
         }
@@ -279,7 +299,6 @@ impl Runs {
 
     /// Releases the child of the local process `number`, which has exceeded its restart budget.
     pub(crate) fn give_up(&mut self, context: &mut Context<'_>, number: u64) {
-        self.keep_own_state(context, number);
         self.drop_instance(context, number, DeletionReason::GivenUp);
     }
 
@@ -288,11 +307,33 @@ impl Runs {
     pub(crate) fn release(&mut self, context: &mut Context<'_>, number: u64) {
         let Some(key) = self.instances.child_of(number) else { return };
         let bytes = self.instances.edit(number).own_state.take().map_or(0, |state| state.len());
-        if STATE_BYTES_MAX < bytes {
-            let loss = StateLoss::TooLarge { bytes, max: STATE_BYTES_MAX };
+        let max = context.config.tuning.handover_bytes_max;
+        if max < bytes {
+            let loss = StateLoss::TooLarge { bytes, max };
             self.kept.report_loss(context, key, number, loss);
         }
         self.drop_instance(context, number, DeletionReason::LostConflict);
+    }
+
+    /// Handles the end of the process `number`, which was told to stop because it lost a conflict.
+    pub(super) fn handle_loser_stopped(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        event: ProcessEvent,
+    ) {
+        // A task that has finished within its grace period must not resume if its winner ends too.
+        let has_finished = event == ProcessEvent::Exited { failure: None };
+        if has_finished && self.instances[number].ends_with(&ChildOutcome::Finished) {
+            return self.handle_run_end(context, number, ChildOutcome::Finished);
+        }
+        let state = self.take_final_state(context, number, event);
+        // The loser's final state builds on the state that it started from. List that one in its
+        // claim, so that the winner does not merge it twice.
+        if state.is_some() && self.instances.edit(number).include_predecessors(context.children) {
+            self.write_claim(context, number);
+        }
+        self.set_frozen(context, number, state);
     }
 
     /// Records that the process `number` has lost a conflict and has stopped. The supervisor keeps
@@ -352,7 +393,11 @@ impl Runs {
             return self.hand_over(context, number, reason, event);
         }
         if reason == DeletionReason::LeaseExpired {
-            if is_active {
+            // The state is still the latest, unless another node has used the lease since.
+            if let ProcessEvent::Stopped { state: Some(_), .. } = event {
+                return self.hand_over(context, number, reason, event);
+            }
+            if is_active && self.instances[number].own_state.is_none() {
                 self.kept.report_loss(context, key, number, StateLoss::Interrupted);
             }
         } else if loss != Some(StateLoss::ChildEnded)
@@ -375,7 +420,7 @@ impl Runs {
     ) {
         let instance = self.instances.edit(number);
         let key = instance.key;
-        let has_started = instance.has_started;
+        let has_started = instance.claim.has_started;
         let is_active = instance.runs_active_generation(context.children);
         let limit = mem::replace(&mut instance.stop_limit, StopLimit::Grace);
         let end = end_of_run(event.clone(), instance.has_run);
@@ -387,7 +432,7 @@ impl Runs {
         }
         // The names move even if the state is lost, and must be offered before the claim is
         // deleted. So this precedes all the paths below.
-        self.keep_names(context, number);
+        self.keep_names(context, number, Keep::ALL);
         let has_state = matches!(event, ProcessEvent::Stopped { state: Some(_), .. });
         if limit == StopLimit::CutOff && has_state {
             // The process saved a state before it got stuck. Extend the deadline to transfer it.
@@ -404,11 +449,16 @@ impl Runs {
         // Only a voluntary move can be undone. A node that leaves or has lost its quorum cannot run
         // the child, even if its state is too large to transfer.
         let may_stay = reason == DeletionReason::Moved && !context.is_leaving && is_active;
+        let move_limit = self.instances[number].move_limit.filter(|_| may_stay);
         match self.take_final_state(context, number, event) {
-            Some(state) if may_stay && STATE_BYTES_MAX < state.len() => {
+            Some(state) if move_limit.is_some_and(|max| max < state.len()) => {
                 return self.undo_move(context, number, state);
             }
-            Some(state) => self.keep_state(context, number, state),
+            Some(state) => {
+                let instance = self.instances.edit(number);
+                instance.include_predecessors(context.children);
+                instance.own_state = Some(state);
+            }
             None => {
                 let has_ended = has_started && is_active && context.end_if_temporary(key);
                 if has_ended && !is_reported {
@@ -429,22 +479,27 @@ impl Runs {
         self.await_restart(context, number, Time::ZERO);
     }
 
+    /// Releases the claim of the process `number`. If a process has run under it and the child goes
+    /// on, a handover takes its place.
     pub(super) fn drop_instance(
         &mut self,
         context: &mut Context<'_>,
         number: u64,
         reason: DeletionReason,
     ) {
-        let Some(Instance { key, own_state, claim, .. }) = self.take(context, number) else {
-            return;
-        };
+        let Some(instance) = self.take(context, number) else { return };
+        let key = instance.key;
         self.oversized.remove(&key);
-        if own_state.is_some() {
-            let loss = context
-                .children
-                .loss_by_end(&key, claim.generation())
-                .unwrap_or(StateLoss::Interrupted);
-            self.kept.report_loss(context, key, number, loss);
+        let end = context.children.loss_by_end(&key, instance.claim.generation());
+        let has_state = instance.own_state.is_some();
+        // A loser's child goes on in the winner, unless that has only taken a name from it.
+        let has_winner = reason == DeletionReason::LostConflict
+            && context.children.child(&key).is_some_and(|it| 1 < it.visible_claims().count());
+        let goes_on = reason != DeletionReason::Ended && !has_winner;
+        if goes_on && end.is_none() && (instance.claim.has_started || has_state) {
+            self.kept.hand_over(context, number, instance, reason);
+        } else if has_state {
+            self.kept.report_loss(context, key, number, end.unwrap_or(StateLoss::Interrupted));
         }
         context.effects.push_back(Effect::delete(&Key::Claim(key.0, key.1), reason));
         context.effects.push_back(Effect::Removed { number });
@@ -460,7 +515,11 @@ impl Runs {
         };
         let moving = staying.filter(|(_, instance)| !restarts(instance.phase));
         for number in moving.map(|(number, _)| number).collect::<Vec<_>>() {
-            self.move_away(context, number);
+            self.move_away(context, number, None);
+        }
+        // A move that is under way can no longer be undone.
+        for number in self.instances.not_running().clone().iter().copied() {
+            self.instances.edit(number).move_limit = None;
         }
         longest.unwrap_or_default()
     }
@@ -473,6 +532,7 @@ impl Runs {
         self.report_unmoved(context);
         self.oversized.clear();
         self.fetches = Fetches::default();
+        self.holds = Holds::default();
         let instances = mem::take(&mut self.instances);
         let living = instances.iter().filter(|(_, instance)| instance.phase.has_process());
         self.previous_processes.extend(living.map(|(number, instance)| (instance.key, number)));

@@ -8,6 +8,7 @@ use ordu_fixtures::golden::{Samples, hex};
 use super::*;
 use crate::crdt::Write;
 use crate::placement::Cordon;
+use crate::resolution::Side;
 use crate::spec::{Budget, Placement, Requirement};
 use crate::types::WallTime;
 use crate::wire::{PROTOCOL_MAX, PROTOCOL_MIN};
@@ -28,12 +29,32 @@ impl MemberEntry {
             role: Role::Worker,
             labels: Labels::new(),
             is_full: false,
+            max_children: None,
             strategies: vec![],
             weight: Weight::DEFAULT,
             can_lease: false,
             fitness: vec![],
             settings: SharedSettings::default(),
             namespaces: vec![],
+        }
+    }
+}
+
+impl HandoverEntry {
+    /// Returns the handover of a move, with a state of one byte.
+    pub(crate) fn of_move() -> Self {
+        Self {
+            generation: Generation::default(),
+            runner: MemberKey(8),
+            rank_inputs: RankInputs::unsupervised(1, Stamp::default(), Precedence::default()),
+            epoch: 1,
+            crashes: 0,
+            stamp: Stamp::default(),
+            reason: DeletionReason::Moved,
+            bytes: Some(1),
+            has_written_through: false,
+            includes: ThinList::default(),
+            taken_over: None,
         }
     }
 }
@@ -68,6 +89,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         role: Role::Client,
         labels,
         is_full: true,
+        max_children: Some(20),
         strategies: vec!["near".into()],
         fitness: vec![("cart/2".into(), Fitness::Unfit)],
         settings: SharedSettings {
@@ -83,6 +105,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         takeovers: 2,
         fencing_token: Some(3),
         moves: 4,
+        standing: Standing::created(Side::Half).defended(),
         ..RankInputs::unsupervised(1, STAMP, Precedence::new("p").unwrap())
     };
     let value = Blob::from("xyz");
@@ -92,6 +115,8 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         epoch: 5,
         running: true,
         has_exited: false,
+        has_started: false,
+        predecessor: Some((MemberKey(8), DeletionReason::Left)),
         crashes: 0,
         creator: GENERATION.creator(),
         failure: Some("x".into()),
@@ -99,21 +124,24 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         inherited: [STAMP].to_vec().into(),
     };
     let failure = StrategyFailure { generation: GENERATION, reason: "x".into() };
-    let fencing_token = Some(1);
     let taken_over = Some(((MemberKey(8), 5), 2));
     let handover = HandoverEntry {
         generation: GENERATION,
         stamp: STAMP,
-        fencing_token,
-        bytes: 6,
+        bytes: Some(6),
         includes,
         taken_over,
+        rank_inputs: rank_inputs.clone(),
+        ..HandoverEntry::of_move()
     };
-    let kept = KeptNameEntry { generation: GENERATION, stamp: STAMP, count: 3 };
+    let kept = KeptNameEntry { generation: GENERATION, stamp: STAMP, count: 3, is_given: true };
     vec![
         sample(Key::Member, member),
         sample(Key::Group(scope(), name(), 4), value.clone()),
-        sample(Key::Name(scope(), name()), NameEntry { rank_inputs, value, is_kept: true }),
+        sample(
+            Key::Name(scope(), name()),
+            NameEntry { rank_inputs, value, is_kept: true, is_inherited: true },
+        ),
         sample(Key::Claim(scope(), CHILD), claim),
         sample(
             Key::Merged(MemberKey(9), 4),
@@ -151,6 +179,7 @@ fn shared_entries() -> Vec<(Key, Blob)> {
     };
     let eviction =
         EvictionEntry { incarnation: Incarnation { counter: 2, nonce: 3 }, at_once: true };
+    let given = GivenEntry { generation: GENERATION, takeovers: 2, value: Blob::from("v") };
     let given_up = GivenUpEntry {
         generation: GENERATION,
         incarnation: eviction.incarnation,
@@ -179,6 +208,10 @@ fn shared_entries() -> Vec<(Key, Blob)> {
         write(SharedKey::MovesPaused(scope()), Blob::default()),
         write(SharedKey::Cordon(node()), Cordon::Drained.encode()),
         write(SharedKey::Rollout(name()), 5_u8.encode()),
+        write(
+            SharedKey::Given(scope(), CHILD, Key::Name(scope(), name()).listing()),
+            given.encode(),
+        ),
     ]
 }
 
@@ -214,10 +247,11 @@ fn each_variant_has_a_golden_entry() {
     samples.add_variants("assigned", bytes::<AssignedEntry>);
     samples.add_variants("write", bytes::<Write>);
     samples.add_variants("given up", bytes::<GivenUpEntry>);
+    samples.add_variants("given", bytes::<GivenEntry>);
     samples.add_variants("eviction", bytes::<EvictionEntry>);
     samples.add_variants("cordon", bytes::<Cordon>);
     samples.add_variants("deletion", |reason: &DeletionReason| vec![*reason as u8]);
-    samples.assert_golden("protocol-1/entry-variants.txt");
+    samples.assert_golden("protocol-2/entry-variants.txt");
 }
 
 #[test]
@@ -258,7 +292,8 @@ fn unknown_deletion_reason_counts_as_ended() {
 fn name_entry_is_small() {
     let stamp = Stamp::first_of(WallTime::from_millis(1_800_000_000_000));
     let rank_inputs = RankInputs::unsupervised(70_000, stamp, Precedence::default());
-    let entry = NameEntry { rank_inputs, value: Blob::default(), is_kept: false };
+    let entry =
+        NameEntry { rank_inputs, value: Blob::default(), is_kept: false, is_inherited: false };
     let key = Key::Name(scope(), name()).encode();
     assert!(entry.encode().len() + key.len() - "cart/7".len() <= 45 - 4, "{entry:?}");
 }

@@ -92,7 +92,7 @@ impl Groups {
     /// Default timeout: 5 s.
     ///
     /// Returns a causal token, with which another node can [wait](Node::wait_for) until it sees the
-    /// membership.
+    /// membership. That lasts as long as [a name](crate::Registry::register) would.
     pub fn join(
         &self,
         group: impl TryInto<Name, Error: Into<NameError>>,
@@ -101,15 +101,17 @@ impl Groups {
         let node = self.node.clone();
         let key = self.key(Name::new(group));
         let process = process.into();
-        JoinGroup::new(Blob::default(), TIMEOUT, |metadata, timeout| async move {
+        let is_given = process.is_other_child(&node);
+        JoinGroup::new(Blob::default(), TIMEOUT, move |metadata, timeout| async move {
             let (scope, group) = key?;
             let replicas = Replicas::One;
-            let command = |process| Command::JoinGroup {
-                scope,
-                group: group.clone(),
-                process,
-                metadata: metadata.clone(),
-                replicas,
+            let command = |process| {
+                let (group, metadata) = (group.clone(), metadata.clone());
+                if is_given {
+                    Command::GiveGroup { scope, group, process, metadata, replicas }
+                } else {
+                    Command::JoinGroup { scope, group, process, metadata, replicas }
+                }
             };
             process.write(&node, timeout, &command).await
         })

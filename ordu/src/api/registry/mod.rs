@@ -97,8 +97,9 @@ impl Registry {
     /// name.
     ///
     /// The name follows a child through a planned move, and no other process can take it meanwhile.
-    /// It becomes free when the process ends in any other way, such as a crash. A child that must
-    /// always have the name registers it in its start hook, which also succeeds after a move.
+    /// If you give it to the handle of a child, it lasts as long as that child, through restarts
+    /// and crashes. If a process takes it for itself, or you give it to a [`ProcessId`], it becomes
+    /// free when that process ends. A start hook can register a name again after a move.
     pub fn register(
         &self,
         name: impl TryInto<Name, Error: Into<NameError>>,
@@ -107,16 +108,18 @@ impl Registry {
         let node = self.node.clone();
         let key = self.key(Name::new(name));
         let process = process.into();
+        let is_given = process.is_other_child(&node);
         let settings = RegisterSettings::default();
-        Register::new(settings, TIMEOUT, |settings, timeout| async move {
+        Register::new(settings, TIMEOUT, move |settings, timeout| async move {
             let RegisterSettings { value, replicas } = settings;
             let (scope, name) = key?;
-            let command = |process| Command::Register {
-                scope,
-                name: name.clone(),
-                process,
-                value: value.clone(),
-                replicas,
+            let command = |process| {
+                let (name, value) = (name.clone(), value.clone());
+                if is_given {
+                    Command::GiveName { scope, name, process, value, replicas }
+                } else {
+                    Command::Register { scope, name, process, value, replicas }
+                }
             };
             process.write(&node, timeout, &command).await
         })

@@ -10,7 +10,7 @@ use ordu_core::transport::SendError;
 use ordu_core::wire::encode_frame;
 use ordu_core::{
     Blob, ChildId, Envelope, Event, ExitReason, Input, MemberId, NodeId, Output, ProcessEvent,
-    ProcessId, Reply, Start, StateLoss, StopReason, Time, ViewChange,
+    ProcessId, ProcessNote, Reply, Start, StateLoss, StopReason, Time, ViewChange,
 };
 use tokio::sync::oneshot;
 use tracing::Span;
@@ -55,6 +55,8 @@ pub(crate) struct Effects {
     /// machine.
     pub(crate) inputs: Vec<Input>,
     pub(crate) exit: Option<ExitReason>,
+    /// The last value of `apart_since` of the state machine.
+    apart_since: Option<Time>,
     /// The last sent envelope and its frame, so that a message to many peers is encoded only once.
     sent: Option<(Envelope, Blob)>,
 }
@@ -84,6 +86,7 @@ impl Effects {
             member_id: None,
             inputs: Vec::new(),
             exit: None,
+            apart_since: None,
             sent: None,
         }
     }
@@ -110,6 +113,17 @@ impl Effects {
             self.abandoned.remove(&number);
         }
         !is_abandoned
+    }
+
+    /// Handles the current value of `apart_since` of the state machine. When a split begins, tells
+    /// it which processes have served in that split.
+    pub(crate) fn handle_split(&mut self, apart_since: Option<Time>) {
+        let is_new = std::mem::replace(&mut self.apart_since, apart_since) != apart_since;
+        let Some(since) = apart_since.filter(|_| is_new) else { return };
+        for instance in self.node.processes().all() {
+            let note = Input::Note { number: instance.id().number, note: ProcessNote::Served };
+            self.inputs.extend(instance.has_served_since(since).then_some(note));
+        }
     }
 
     /// Lets the shards that were told to move do so, if their runtime has been blocked for longer

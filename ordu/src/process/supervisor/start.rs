@@ -18,9 +18,11 @@ use serde::Serialize;
 use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::encoding::encode;
-use crate::node::operation::CHILD_TIMEOUT;
 use crate::process::handle::Handle;
 use crate::process::supervisor::{Supervisor, arguments};
+
+/// This exceeds the default `start_timeout`, so that the caller learns why a hanging start failed.
+const START_TIMEOUT: Duration = Duration::from_secs(12);
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
@@ -53,7 +55,7 @@ impl<H> StartChild<H> {
         Self {
             supervisor,
             spec,
-            timeout: CHILD_TIMEOUT,
+            timeout: START_TIMEOUT,
             keeps_trying: false,
             replaces_args: false,
             handle,
@@ -67,7 +69,7 @@ impl<H> StartChild<H> {
         }
     }
 
-    /// Sets the maximum time to wait until the child runs.
+    /// Sets the maximum time to wait until the child runs. Default: 12 s.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
@@ -317,7 +319,7 @@ fn may_retry(error: &StartChildError, spec: &ChildSpec) -> bool {
             | StartChildError::NoEligibleMember { .. }
     );
     // Without a name, the next attempt would create a second child.
-    is_too_early || (is_pending && spec.name.is_some())
+    is_too_early || error.is_lack_of_room() || (is_pending && spec.name.is_some())
 }
 
 impl<H> fmt::Debug for StartChild<H> {

@@ -22,6 +22,8 @@ pub struct Behaviour {
     pub blocks: Duration,
     /// How processes handle messages.
     pub replies: Replies,
+    /// Whether processes can merge a state. Those that cannot tell their node when they serve.
+    pub merges: bool,
 }
 
 /// How the processes of a kind start.
@@ -68,6 +70,7 @@ impl Behaviour {
             stop: Duration::from_millis(1),
             blocks: Duration::ZERO,
             replies: Replies::None,
+            merges: true,
         }
     }
 
@@ -130,6 +133,8 @@ pub(crate) fn standard_kinds() -> BTreeMap<String, Behaviour> {
         ("ok", Behaviour::ok()),
         ("echo", Behaviour { replies: Replies::Echo, ..Behaviour::ok() }),
         ("counter", Behaviour::counter()),
+        ("register", Behaviour { merges: false, ..Behaviour::counter() }),
+        ("cache", Behaviour { replies: Replies::Echo, merges: false, ..Behaviour::ok() }),
         ("ends-after-50ms", Behaviour::ends_after(Duration::from_millis(50))),
         ("crash-after-50ms", Behaviour::crashes_after(Duration::from_millis(50))),
         ("fails-first-3", Behaviour::fails_on(&[1, 2, 3])),

@@ -180,5 +180,5 @@ const PROMISES: &[Promise] = &[
     promise("S62", Safety, "ordu_core::Output::Merge")
         .says("names and groups follow the state, and a name is never free on the way"),
     promise("S63", Safety, "ordu_core::Event::StateLost")
-        .says("neither a new incarnation nor a third rival for a name costs a state"),
+        .says("a node drops no state that it can hand over, even with a report"),
 ];

@@ -65,6 +65,8 @@ pub(super) enum Place {
     },
     /// The child exists, but no node may run it.
     Nowhere,
+    /// No node may run the child, and some member holds its state, names and groups.
+    Held,
 }
 
 impl Counter {
@@ -197,7 +199,8 @@ impl State {
         hosts: &BTreeSet<Host>,
         shown: &ReadView,
     ) -> CheckResult {
-        let expected = self.view(host);
+        let mut expected = self.view(host);
+        self.add_held(&mut expected, shown);
         let differs = |what, how| format!("in the model and on {host}, the {what} {how}");
         let statuses =
             hosts.iter().filter_map(|other| Some((other.id(), self.status(host, *other)?)));
@@ -207,6 +210,24 @@ impl State {
         compare(&expected.names, &shown.names).map_err(|how| differs("name", how))?;
         compare(&expected.groups, &shown.groups).map_err(|how| differs("group", how))?;
         compare(&expected.metadata, &shown.metadata).map_err(|how| differs("metadata", how))
+    }
+
+    /// Adds the names and groups of the children whose states are held. The model does not predict
+    /// the member that holds them, so it takes the ended processes from `shown`.
+    fn add_held(&self, expected: &mut ReadView, shown: &ReadView) {
+        let running = self.sums();
+        for held in self.counters.iter().filter(|counter| counter.place == Place::Held) {
+            for name in held.names.keys().map(|name| (scope(), name.clone())) {
+                expected.names.extend(shown.names.get(&name).map(|it| (name, it.clone())));
+            }
+            for group in held.groups.keys().map(|group| (scope(), group.clone())) {
+                let members = shown.groups.get(&group).into_iter().flatten();
+                for (process, metadata) in members.filter(|(it, _)| !running.contains_key(it)) {
+                    let members = expected.groups.entry(group.clone()).or_default();
+                    members.insert(process.clone(), metadata.clone());
+                }
+            }
+        }
     }
 
     fn status(&self, host: Host, other: Host) -> Option<MemberStatus> {

@@ -262,10 +262,9 @@ impl<S: Subject> Trial<'_, S> {
             return Ok(());
         }
         let host = host_of(&process);
-        let is_unaware = self.moves.newcomer == Some(host) && reason != StartReason::Restarted;
         let is_due = |counter: &&mut Counter| {
             let Place::Starts { reason: due, hosts } = &counter.place else { return false };
-            counter.id() == Some(child) && (*due == reason || is_unaware) && hosts.contains(&host)
+            counter.id() == Some(child) && *due == reason && hosts.contains(&host)
         };
         if let Some(counter) = self.state.counters.iter_mut().find(is_due) {
             counter.place = Place::Runs(process);
@@ -326,7 +325,7 @@ impl<S: Subject> Trial<'_, S> {
             Place::Runs(process) if must_move(process) => {
                 Err(format!("{} does not move away from {}", child.id, process.node()))
             }
-            Place::Runs(_) | Place::Nowhere => Ok(()),
+            Place::Runs(_) | Place::Nowhere | Place::Held => Ok(()),
         }
     }
 

@@ -20,8 +20,10 @@ const KEYS: u64 = 3;
 const VALUES: u64 = 1 << 40;
 
 /// The kinds of children, with the weight of each.
-const KINDS: [(&str, usize); 11] = [
+const KINDS: [(&str, usize); 13] = [
     ("counter", 6),
+    ("register", 5),
+    ("cache", 2),
     ("ok", 4),
     ("slow-start", 1),
     ("slow-stop", 2),

@@ -45,6 +45,16 @@ impl ClientRequest {
                 return Some((Command::Spawn { precedence: Precedence::default() }, *process));
             }
             Self::Terminate { child } => Command::Terminate { scope, child: known.child(*child)? },
+            Self::Register { name: text, holder, replicas } if is_given(*holder) => {
+                let (name, process) = (name(text), known.process(host, *holder)?);
+                Command::GiveName {
+                    scope,
+                    name,
+                    process,
+                    value: Blob::default(),
+                    replicas: *replicas,
+                }
+            }
             Self::Register { name, holder, replicas } => {
                 register(name, &known.process(host, *holder)?, *replicas)
             }
@@ -113,6 +123,11 @@ impl ChildAdmin {
     }
 }
 
+/// Returns whether `holder` is one of the children that get their names and groups from outside.
+fn is_given(holder: ProcessRef) -> bool {
+    matches!(holder, ProcessRef::Child(child) if child % 4 < 2)
+}
+
 /// Gives every second child a restart budget. The others are retried forever, as by default.
 fn budget_of(child: u32) -> Option<Budget> {
     child.is_multiple_of(2).then(Budget::default)
@@ -161,7 +176,12 @@ impl RegistryWrite {
                 let group = name(group);
                 let metadata = Blob::from(metadata.as_str());
                 let process = known.process(host, *holder)?;
-                Command::JoinGroup { scope, group, process, metadata, replicas: Replicas::One }
+                let replicas = Replicas::One;
+                if is_given(*holder) {
+                    Command::GiveGroup { scope, group, process, metadata, replicas }
+                } else {
+                    Command::JoinGroup { scope, group, process, metadata, replicas }
+                }
             }
             Self::LeaveGroup { group, holder } => {
                 let process = known.process(host, *holder)?;

@@ -13,6 +13,7 @@ use ordu_sim::Host;
 use ordu_sim::internal::CheckResult;
 
 use crate::base::coverage::Precondition;
+use crate::base::shorthands::scope;
 use crate::plan::Plan;
 use crate::run::tier::PlanRun;
 use crate::world::World;
@@ -20,7 +21,7 @@ use crate::world::World;
 /// How long a node may remember an ended child. The cleanup needs two surveys of all members.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Voters remember the token of an ended child for ten minutes, and all nodes keep the tombstone of
-/// an exceeded restart budget that long.
+/// an exceeded restart budget, or of a name that was taken from a child, that long.
 const RETENTION: Duration = Duration::from_secs(11 * 60);
 /// Ten idle minutes cost more than the rest of a run, so only one run in this many waits for them.
 const PATIENT_ONE_IN: u64 = 16;
@@ -29,8 +30,8 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const WARM_UP: Duration = Duration::from_secs(3);
 
 /// The fields that may have more items than in a new cluster, as parts of their paths.
-const MAY_GROW: [&str; 16] = [
-    // Caches of a fixed size, or with one item for each member.
+const MAY_GROW: [&str; 17] = [
+    // Caches of a fixed size, or with one item for each member or kind.
     "children.recent_settings",
     "convergence.before",
     "forwards_seen",
@@ -41,6 +42,7 @@ const MAY_GROW: [&str; 16] = [
     "replication.peers.streams",
     "leasing.holder.attempts",
     "conflicts.won",
+    "runs.start_failures",
     // The decisions of operators, and the records of their deletion, which last ten minutes.
     "voter",
     "policy.evicted",
@@ -56,7 +58,8 @@ pub(super) fn check_memory(plan: &Plan, world: &mut World) {
     let is_patient = plan.seed.is_multiple_of(PATIENT_ONE_IN);
     let mut children = ended_children(world);
     if !is_patient {
-        children.retain(|child| plan.setup.leases.is_none() && !was_given_up(world, *child));
+        let has_tombstone = |child| was_given_up(world, child) || has_lost_name(world, child);
+        children.retain(|child| plan.setup.leases.is_none() && !has_tombstone(*child));
     }
     let new_sizes = sizes_of_new_cluster(plan);
     world.run_for(if is_patient { RETENTION } else { MEMORY_CHECK_INTERVAL });
@@ -89,6 +92,10 @@ fn ended_children(world: &World) -> BTreeSet<ChildId> {
 fn was_given_up(world: &World, id: ChildId) -> bool {
     let mut events = world.events().iter();
     events.any(|(.., event)| matches!(event, Event::ChildGivenUp { child, .. } if *child == id))
+}
+
+fn has_lost_name(world: &World, child: ChildId) -> bool {
+    world.nodes().any(|(.., node)| node.has_removed_gift(scope(), child))
 }
 
 fn sizes_of_new_cluster(plan: &Plan) -> BTreeMap<Host, Sizes> {

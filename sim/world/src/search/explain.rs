@@ -111,6 +111,7 @@ impl DiagramWriter {
                     | Command::Restart { child, .. }
                     | Command::Release { child, .. } => self.is_child(*child),
                     Command::Register { name, .. }
+                    | Command::GiveName { name, .. }
                     | Command::Unregister { name, .. }
                     | Command::Update { name, .. } => self.is_name(name),
                     _ => false,

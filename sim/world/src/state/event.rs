@@ -1,7 +1,7 @@
 //! The scheduled events of a world.
 
 use ordu_core::transport::Lane;
-use ordu_core::{Address, Blob, CallFailure, CallId, ProcessEvent, VoterRecord};
+use ordu_core::{Address, Blob, CallFailure, CallId, ProcessEvent, ProcessNote, VoterRecord};
 use ordu_sim::Host;
 
 #[derive(Clone, Debug)]
@@ -58,6 +58,11 @@ pub(crate) enum Event {
     /// A process merges the state that it was given.
     Merge {
         number: u64,
+    },
+    /// A process tells its node how it has been used.
+    Note {
+        number: u64,
+        note: ProcessNote,
     },
     /// A process has a reply ready.
     Answer {

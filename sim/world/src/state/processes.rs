@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ordu_core::{
-    Blob, CallFailure, CallId, ChildId, ProcessEvent, ProcessId, Start, StartReason, StopReason,
-    Time,
+    Blob, CallFailure, CallId, ChildId, ProcessEvent, ProcessId, ProcessNote, Start, StartReason,
+    StopReason, Time,
 };
 use ordu_sim::Host;
 
@@ -90,6 +90,8 @@ struct Process {
     /// The state of another process that this one is about to merge.
     unmerged: Option<Blob>,
     run: Option<usize>,
+    /// The value of `Node::apart_since` when the process last told its node that it has served.
+    noted: Option<Option<Time>>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -159,6 +161,7 @@ impl Processes {
             mailbox: VecDeque::new(),
             unmerged: None,
             run: None,
+            noted: None,
             start: Some(start),
         };
         self.live.insert((host, number), process);
@@ -177,6 +180,7 @@ impl Processes {
             mailbox: VecDeque::new(),
             unmerged: None,
             run: Some(self.runs.len()),
+            noted: None,
         };
         self.runs.push(Run::new(host, number, "counter", None, now));
         self.live.insert((host, number), process);
@@ -251,11 +255,24 @@ impl Processes {
         let process = self.live.get_mut(&key)?;
         let state = process.unmerged.take()?;
         match process.behaviour.replies {
+            _ if !process.behaviour.merges => return Some(false),
             Replies::Count => process.total += number_in(&state).unwrap_or(0),
             Replies::Ballast => process.ballast.extend_from_slice(&state),
             Replies::None | Replies::Echo => return Some(false),
         }
         Some(true)
+    }
+
+    /// Returns what a process that has just handled a message tells its node, which has lacked a
+    /// majority since `apart_since`.
+    pub(crate) fn notes(&mut self, key: ProcessKey, apart_since: Option<Time>) -> Vec<ProcessNote> {
+        let is_watched = |it: &&mut Process| !it.behaviour.merges && it.phase == Phase::Running;
+        let Some(process) = self.live.get_mut(&key).filter(is_watched) else { return Vec::new() };
+        let is_new = process.noted.replace(apart_since) != Some(apart_since);
+        let writes_through = process.behaviour.replies == Replies::Echo;
+        let notes =
+            [(is_new, ProcessNote::Served), (is_new && writes_through, ProcessNote::WroteThrough)];
+        notes.into_iter().filter_map(|(is_due, note)| is_due.then_some(note)).collect()
     }
 
     /// Records that the child of a process is given the number in `bytes`.
@@ -302,18 +319,20 @@ impl Processes {
         Some(event)
     }
 
-    /// Drops a process after its lease expired. The process is not polled again and leaves no
-    /// state. Returns the event for the node.
+    /// Drops a process after its lease expired. The process is not polled again, but leaves its
+    /// state unless its kind is slow to stop. Returns the event for the node.
     pub(crate) fn drop_expired(
         &mut self,
         key: ProcessKey,
         planned: &ProcessEvent,
         timeline: &mut Timeline,
     ) -> Option<ProcessEvent> {
-        self.live.get(&key)?;
+        let process = self.live.get(&key)?;
+        let is_at_rest = process.run.is_some() && process.behaviour.stop < Duration::from_secs(1);
+        let state = process.state().filter(|_| is_at_rest);
         self.remove(key, timeline);
-        Some(if matches!(planned, ProcessEvent::Stopped { .. }) {
-            ProcessEvent::Stopped { state: None, is_state_lost: false }
+        Some(if state.is_some() || matches!(planned, ProcessEvent::Stopped { .. }) {
+            ProcessEvent::Stopped { state, is_state_lost: false }
         } else {
             ProcessEvent::Exited { failure: Some("the lease expired".to_owned()) }
         })

@@ -180,6 +180,8 @@ pub(crate) fn is_answer(command: &Command, reply: &Reply) -> bool {
         | (Command::Spawn { .. }, Reply::Spawn(_))
         | (
             Command::Register { .. }
+            | Command::GiveName { .. }
+            | Command::GiveGroup { .. }
             | Command::Unregister { .. }
             | Command::Update { .. }
             | Command::JoinGroup { .. }

@@ -282,6 +282,7 @@ impl World {
             Event::Process { number, round, event } => {
                 self.step_process(host, number, round, event)
             }
+            Event::Note { number, note } => self.deliver_input(host, Input::Note { number, note }),
             Event::Merge { number } => self.merge(host, number),
             Event::Answer { call, result } => {
                 self.route(host, RouterInput::Answer { call, result })
@@ -443,7 +444,8 @@ impl World {
             Ok(answered) => {
                 self.timeline.count(Precondition::Reply);
                 self.timeline.count_if(answered.is_refusal(), Precondition::Refusal);
-                let runs = matches!(&answered.command, Command::Register { process, .. }
+                let runs = matches!(&answered.command,
+                    Command::Register { process, .. } | Command::GiveName { process, .. }
                     if self.runs_in_current_incarnation(process));
                 self.state.oracle.handle_answer(host, &answered, runs);
             }
@@ -492,6 +494,7 @@ impl World {
             RouterOutput::Deliver { number, payload, call, .. } => {
                 let WorldState { processes, timeline, .. } = &mut self.state;
                 processes.deliver((host, number), Blob::from(&*payload), call, timeline);
+                self.note_use(host, number);
             }
             RouterOutput::Reply { tag, result } => {
                 let result = result.map(|reply| Blob::from(&*reply));
@@ -508,6 +511,14 @@ impl World {
             RouterOutput::Dropped { number, failure } => {
                 self.state.record_event(host, NodeEvent::MessageDropped { number, failure });
             }
+        }
+    }
+
+    /// Lets a process that has got a message tell its node of that, in an event of its own.
+    fn note_use(&mut self, host: Host, number: u64) {
+        let apart_since = self.running(host).machine().node().and_then(Node::apart_since);
+        for note in self.state.processes.notes((host, number), apart_since) {
+            self.state.timeline.plan(Duration::ZERO, host, Event::Note { number, note });
         }
     }
 

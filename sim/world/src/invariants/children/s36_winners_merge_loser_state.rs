@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::StopReason::{Escalated, LeaseExpired, Restarting};
+use ordu_core::StopReason::{Escalated, Restarting};
 use ordu_core::{Blob, Event, Input, Output, ProcessEvent, ProcessId, StateLoss};
 
 use crate::base::coverage::Precondition;
@@ -34,10 +34,7 @@ impl Invariant for WinnersMergeLoserState {
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
         if let Output::Merge { number, state } = output {
             self.merged.extend(context.process(*number).map(|process| (process, state.clone())));
-        } else if let Output::Stop {
-            number, reason: Restarting | Escalated | LeaseExpired, ..
-        } = output
-        {
+        } else if let Output::Stop { number, reason: Restarting | Escalated, .. } = output {
             self.discarded.of(context).insert(*number);
         } else if let Output::Stop { number, .. } = output {
             self.discarded.of(context).remove(number);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ordu_core::internal::message::{ChunkId, Message, StateChunk, StateId};
 use ordu_core::internal::{NodeInternals, hash64};
-use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
+use ordu_core::limits::CHUNK_BYTES_MAX;
 use ordu_core::{
     ChildId, Command, Event, Generation, Input, MemberStatus, NodeId, Output, ProcessEvent, Reply,
     Scope, Start, StateLoss, StopReason, Time,
@@ -116,7 +116,8 @@ impl NodeRecord {
         let has_cause = if let StateLoss::TooLarge { .. } = reason {
             let own = context.node.members().find(|(node, _)| **node == context.config.id);
             let stays = own.is_some_and(|(_, own)| own.status == MemberStatus::Alive);
-            run.state.is_some_and(|(_, bytes)| STATE_BYTES_MAX < bytes) && !(run.is_moving && stays)
+            let max = context.config.tuning.handover_bytes_max;
+            run.state.is_some_and(|(_, bytes)| max < bytes) && !(run.is_moving && stays)
         } else if reason == StateLoss::Failed {
             run.has_failed
         } else {

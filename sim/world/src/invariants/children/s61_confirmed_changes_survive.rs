@@ -33,11 +33,9 @@ struct NodeRecord {
     live: BTreeMap<u64, ProcessRecord>,
     /// The processes that have ended, and whose states the node has yet to account for.
     owed: BTreeMap<u64, ProcessRecord>,
-    /// The process that has not merged a state in the current input, until the node reports that.
-    unreported: Option<u64>,
-    /// Whether the last output for the current input was a conflict. A merge that follows one is
-    /// that of a loser.
-    has_conflict: bool,
+    /// The process that has not merged a state in the current input, and the hash of that state.
+    /// Unless the node reports the loss, the source still owes the state.
+    refused: Option<(u64, u64)>,
 }
 
 #[derive(Default)]
@@ -52,9 +50,6 @@ struct ProcessRecord {
     state: Option<u64>,
     /// The hash of the state that the process has got to merge, until it answers.
     merging: Option<u64>,
-    /// Whether the process has got the state of an earlier one, and has not answered yet. Unlike a
-    /// loser, the source of such a state does not keep it meanwhile.
-    has_late_state: bool,
 }
 
 impl ProcessRecord {
@@ -100,7 +95,6 @@ impl ConfirmedChangesSurvive {
             return initial.into_iter().for_each(|hash| self.handle_arrival(hash));
         }
         let Some(process) = node.live.remove(&number) else { return };
-        node.unreported = process.has_late_state.then_some(number);
         if let ProcessEvent::Stopped { state, .. } = event
             && process.has_changes
             && process.is_due(&self.terminated)
@@ -129,18 +123,15 @@ impl Invariant for ConfirmedChangesSurvive {
             self.handle_process(context, *number, event);
         } else if let Input::Merged { number, is_merged } = *input {
             let node = self.nodes.of(context);
-            node.unreported = (!is_merged).then_some(number);
-            node.live.entry(number).and_modify(|process| process.has_late_state = false);
-            let merged = node.live.get_mut(&number).and_then(|process| process.merging.take());
-            merged.into_iter().for_each(|hash| self.handle_arrival(hash));
+            let state = node.live.get_mut(&number).and_then(|process| process.merging.take());
+            node.refused = state.filter(|_| !is_merged).map(|hash| (number, hash));
+            state.filter(|_| is_merged).into_iter().for_each(|hash| self.handle_arrival(hash));
         }
         Ok(())
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
         let node = self.nodes.of(context);
-        let is_conflict = matches!(output, Output::Event(Event::Conflict(_)));
-        let follows_conflict = std::mem::replace(&mut node.has_conflict, is_conflict);
         if let Output::View(ViewChange::Child { scope, child, .. }) = *output {
             let active = context.node.generations(scope, child).into_iter();
             self.generations.entry(child).or_default().extend(active.map(|(active, _)| active));
@@ -159,7 +150,8 @@ impl Invariant for ConfirmedChangesSurvive {
             process.is_excused |= matches!(reason, StopReason::Restarting | StopReason::Escalated)
                 || is_nested && *reason == StopReason::Terminated;
         } else if let Output::Event(Event::StateLost { child, number, .. }) = output {
-            if node.unreported.take_if(|winner| winner == number).is_some() {
+            if let Some((_, hash)) = node.refused.take_if(|(winner, _)| winner == number) {
+                self.handle_arrival(hash);
                 return Ok(());
             }
             node.live.entry(*number).and_modify(|process| process.is_excused = true);
@@ -170,12 +162,7 @@ impl Invariant for ConfirmedChangesSurvive {
         } else if let Output::Merge { number, state } = output
             && let Some(process) = node.live.get_mut(number)
         {
-            if follows_conflict {
-                process.merging = Some(hash64(state));
-            } else {
-                process.has_late_state = true;
-                self.handle_arrival(hash64(state));
-            }
+            process.merging = Some(hash64(state));
         } else if let Output::Keep { state, .. } = output {
             self.handle_arrival(hash64(state));
         } else if let Output::Exit(_) = output {
@@ -186,10 +173,7 @@ impl Invariant for ConfirmedChangesSurvive {
 
     fn handle_step(&mut self, context: &NodeContext<'_>, _: &Input) -> CheckResult {
         let node = self.nodes.of(context);
-        node.has_conflict = false;
-        if let Some(number) = node.unreported.take() {
-            return Err(format!("process {number} of {} drops a state in silence", context.host));
-        }
+        node.refused = None;
         let mut owed = node.owed.iter();
         let dropped = owed.find(|(number, process)| {
             process.is_due(&self.terminated)

@@ -84,7 +84,9 @@ impl Invariant for CallersReadTheirWrites {
         }
         let Input::Request { request_id, command, .. } = input else { return Ok(()) };
         let request = (context.host, *request_id);
-        if let Command::Register { scope, name, process, .. } = command {
+        if let Command::Register { scope, name, process, .. }
+        | Command::GiveName { scope, name, process, .. } = command
+        {
             let key = (*scope, name.clone());
             let process = process.clone();
             let removal = (key.clone(), process.clone());

@@ -37,7 +37,7 @@ fn took_effect(mutation: &Mutation, change: &ViewChange, context: &NodeContext<'
         Mutation::Update { scope, name, number, value, .. } => {
             value_of(scope, name, number) == Some(Some(value))
         }
-        Mutation::JoinGroup { scope, group, number, metadata } => {
+        Mutation::JoinGroup { scope, group, number, metadata, .. } => {
             metadata_of(scope, group, number) == Some(Some(metadata))
         }
         Mutation::LeaveGroup { scope, group, number } => {

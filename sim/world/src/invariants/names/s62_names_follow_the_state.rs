@@ -1,11 +1,11 @@
 //! S62. The names and groups of a process follow its state, and a name is never free on the way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::internal::NodeInternals;
 use ordu_core::{
-    ChildId, ConflictOutcome, DeletionReason, Event, Input, Name, Output, ProcessEvent, ProcessId,
-    Scope, ViewChange,
+    ChildId, Command, ConflictOutcome, DeletionReason, Event, Input, Name, Output, ProcessEvent,
+    ProcessId, Scope, ViewChange,
 };
 
 use crate::base::coverage::Precondition;
@@ -16,6 +16,8 @@ pub(crate) struct NamesFollowTheState {
     children: BTreeMap<ProcessId, ChildId>,
     /// What each process had when it stopped, if it had anything.
     stopped: BTreeMap<ProcessId, Holdings>,
+    /// The names and groups that were given to a child. Its other copy may have removed them.
+    given: BTreeSet<(Scope, Name)>,
     /// The winner and the loser of each conflict that the current input has resolved.
     resolved: Vec<(ProcessId, ProcessId)>,
 }
@@ -68,10 +70,17 @@ fn check_free_name(context: &NodeContext<'_>, name: &(Scope, Name)) -> CheckResu
 
 impl Invariant for NamesFollowTheState {
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
-        if let Input::Process { number, event: ProcessEvent::Stopped { .. } } = input
+        if let Input::Request { command, .. } = input
+            && let Command::GiveName { scope, name, .. }
+            | Command::GiveGroup { scope, group: name, .. } = command
+        {
+            self.given.insert((*scope, name.clone()));
+        } else if let Input::Process { number, event: ProcessEvent::Stopped { .. } } = input
             && let Some(process) = context.process(*number)
         {
-            let holdings = Holdings::of(context, &process);
+            let mut holdings = Holdings::of(context, &process);
+            holdings.names.retain(|name| !self.given.contains(name));
+            holdings.groups.retain(|group| !self.given.contains(group));
             if holdings.names.is_empty() && holdings.groups.is_empty() {
                 self.stopped.remove(&process);
             } else {

@@ -220,6 +220,8 @@ impl<S: Subject> Trial<'_, S> {
         let host = self.any_host();
         if self.one_in(2) {
             self.events.expect_anywhere(Report::ChildFailed(child));
+            // The cause may be the node, so the child gets its chance on another one.
+            self.events.ignore_failures_of(child);
             let result = self.start_through(host, ChildSpec { name, ..spec(NEVER_STARTS) }).await?;
             require!(result, Err(StartChildError::Failed { .. }));
         } else {

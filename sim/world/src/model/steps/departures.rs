@@ -6,8 +6,8 @@ use std::time::Duration;
 use ordu_core::messages::EndReason;
 use ordu_core::quorum::Quorum;
 use ordu_core::{
-    CallError, ChildId, Command, EvictError, ExitReason, LeaveError, MemberStatus, Mode, Node,
-    Replicas, Reply, Restart, StartReason, StateLoss, Target,
+    CallError, ChildId, Command, ExitReason, LeaveError, MemberStatus, Mode, Node, Replicas, Reply,
+    Restart, StartReason, Target,
 };
 use ordu_sim::Host;
 use ordu_sim::internal::CheckResult;
@@ -34,7 +34,7 @@ impl<S: Subject> Trial<'_, S> {
         let departure = self.pick([Departure::Leave, Departure::Eviction, Departure::Delisting]);
         let departure = departure.expect("there are three");
         let operator = if departure == Departure::Leave { node } else { self.other_host(node) };
-        let lost = self.expect_handovers(node);
+        self.expect_handovers(node);
         if departure != Departure::Leave {
             self.events.allow_gaps();
         }
@@ -47,14 +47,8 @@ impl<S: Subject> Trial<'_, S> {
         self.call_during_moves(node).await?;
         let answer = self.answer(ticket, EVENTUALLY).await?;
         let (reply, exit_reason) = match departure {
-            Departure::Leave if lost == 0 => (Reply::Leave(Ok(())), ExitReason::Left),
-            Departure::Leave => {
-                (Reply::Leave(Err(LeaveError::StateLost { children: lost })), ExitReason::Left)
-            }
-            Departure::Eviction if lost == 0 => (Reply::Evict(Ok(())), ExitReason::Evicted),
-            Departure::Eviction => {
-                (Reply::Evict(Err(EvictError::StateLost { children: lost })), ExitReason::Evicted)
-            }
+            Departure::Leave => (Reply::Leave(Ok(())), ExitReason::Left),
+            Departure::Eviction => (Reply::Evict(Ok(())), ExitReason::Evicted),
             Departure::Delisting => {
                 let reply = require!(&answer, Answer::Reply(reply @ Reply::Write(Ok(_))) => reply);
                 (reply.clone(), ExitReason::NotListed)
@@ -188,10 +182,9 @@ impl<S: Subject> Trial<'_, S> {
         (!voters.contains(&host.id()) || 3 <= voters.len()).then_some(host)
     }
 
-    /// Records that `node` leaves the cluster. Returns how many of its children lose their state,
-    /// because no other node may run them.
-    fn expect_handovers(&mut self, node: Host) -> usize {
-        let mut lost = 0;
+    /// Records that `node` leaves the cluster. Another member holds the states of the children that
+    /// no other node may run.
+    fn expect_handovers(&mut self, node: Host) {
         self.remove_member(node, None);
         self.moves.emptied.insert(node);
         self.moves.may_rebalance = true;
@@ -203,19 +196,14 @@ impl<S: Subject> Trial<'_, S> {
             else {
                 continue;
             };
-            lost += 1;
-            let reason = StateLoss::NoEligibleMember;
-            let report =
-                Report::StateLost { child: Some(child.id), number: process.number, reason };
-            self.events.expect(node, report);
+            self.events.ignore_handovers_of(child.id);
             self.events.expect_anywhere(Report::Stranded(child.id));
             self.expect_end(process, &[EndReason::Stopped]);
-            self.state.child_mut(child.id).reset(Place::Nowhere);
+            self.state.child_mut(child.id).place = Place::Held;
         }
         for host in self.present() {
             self.events.expect(host, Report::Retired(node.id()));
         }
-        lost
     }
 
     /// Records that the children of `node` start again elsewhere, as far as they may.
@@ -286,7 +274,9 @@ impl<S: Subject> Trial<'_, S> {
         if let Some(voters) = self.voters().await {
             self.events.allow(node, Report::VotersChanged(voters));
         }
-        for counter in self.state.counters.iter_mut().filter(|it| it.place == Place::Nowhere) {
+        let waits = |counter: &&mut Counter| matches!(counter.place, Place::Nowhere | Place::Held);
+        for counter in self.state.counters.iter_mut().filter(waits) {
+            counter.inherited = counter.names.keys().cloned().collect();
             counter.place = Place::Starts { reason, hosts: BTreeSet::from([node]) };
             // A node delays a child under which other nodes have died.
             if let Some(child) = counter.id().filter(|_| reason == StartReason::FailedOver) {

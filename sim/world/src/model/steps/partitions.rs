@@ -247,9 +247,7 @@ impl<S: Subject> Trial<'_, S> {
             } else if host_of(process) == node {
                 self.state.child_mut(child.id).reset(place);
                 self.expect_stop_in_minority(child.id, process);
-                if !mode.is_exclusive() {
-                    self.state.kept.push(counter.clone());
-                }
+                self.state.kept.push(counter.clone());
             }
         }
     }
@@ -264,10 +262,7 @@ impl<S: Subject> Trial<'_, S> {
             }
         }
         if self.layout.mode().is_exclusive() {
-            let number = process.number;
-            let reason = StateLoss::Interrupted;
             self.events.expect(node, Report::LeaseExpired(child));
-            self.events.expect(node, Report::StateLost { child: Some(child), number, reason });
         }
     }
 
@@ -296,6 +291,7 @@ impl<S: Subject> Trial<'_, S> {
     fn expect_heal(&mut self, node: Host, others: &BTreeSet<Host>, before: &[Counter]) {
         self.state.isolated = None;
         self.moves.reunited = std::mem::take(&mut self.state.kept);
+        self.moves.reunited.retain(|_| !self.layout.mode().is_exclusive());
         self.moves.is_healing = self.layout.mode() == Mode::Eventual;
         self.allow_suspicions();
         for other in others {
@@ -318,6 +314,11 @@ impl<S: Subject> Trial<'_, S> {
                 // The node has kept the state that it could not hand over.
                 self.state.counter_mut(replacement).merge(counter.clone());
                 self.events.ignore_handovers_of(child);
+            } else if host_of(&original) == node && mode.is_exclusive() {
+                // The state is outdated, but the names and groups still belong to the child.
+                self.state.counter_mut(replacement).merge(Counter { sum: 0, ..counter.clone() });
+                let (number, reason) = (original.number, StateLoss::LaterLease);
+                self.events.expect(node, Report::StateLost { child: Some(child), number, reason });
             }
         }
     }

@@ -94,6 +94,14 @@ impl ChildOracle {
             }
             // Only a client can know no member, and it drops the child if it has to join again.
             Err(StartChildError::NoEligibleMember { members, .. }) if members.is_empty() => (),
+            // A child that has never run ends with its last request, if that finds no room.
+            Err(error @ StartChildError::NoEligibleMember { child, .. })
+                if error.is_lack_of_room() =>
+            {
+                if !self.homes.contains_key(child) {
+                    self.accepted.remove(child);
+                }
+            }
             // A failed first start ends the child, unless a retry succeeds before its node hears of
             // that end. The request times out if it cannot find out which has happened.
             Err(StartChildError::TimedOut { child }) if self.failed_starts.contains(child) => (),

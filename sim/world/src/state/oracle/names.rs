@@ -71,6 +71,7 @@ impl NameOracle {
 
 fn registration_of(command: &Command) -> Option<Registration> {
     let (Command::Register { scope, name, process, .. }
+    | Command::GiveName { scope, name, process, .. }
     | Command::Unregister { scope, name, process }) = command
     else {
         return None;

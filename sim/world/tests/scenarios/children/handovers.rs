@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::Message;
-use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
+use ordu_core::limits::CHUNK_BYTES_MAX;
 use ordu_core::placement::Cordon;
 use ordu_core::quorum::Quorum;
 use ordu_core::{Budget, LeaveError, Mode, Restart, StartDelay, StateLoss, Voters};
@@ -343,14 +343,14 @@ fn child_waits_for_a_stalled_state_while_its_source_is_up() {
 }
 
 #[test]
-fn leave_waits_for_a_member_that_can_run_its_children() {
+fn another_member_holds_the_states_until_a_node_can_run_their_children() {
     for mut world in clusters_with(4, 3, |builder| builder.unsupported(N2, "counter").absent(N3)) {
         world.run_for(LONG);
         let children = start_counters(&mut world, "counter", 3);
-        let request = begin_leave(&mut world, N1);
-        world.run_for(secs(20));
+        assert_eq!(world.leave(N1), Ok(()));
+        world.run_for(secs(60));
         world.start(N3);
-        assert_eq!(world.answer(request), Reply::Leave(Ok(())));
+        settle(&mut world);
         assert_intact(&world, &children);
     }
 }
@@ -459,8 +459,12 @@ fn late_state_does_not_change_a_later_lease_holder() {
     }
 }
 
+/// The largest state that moves in these tests.
+const LIMIT: usize = 20 * CHUNK_BYTES_MAX;
+
 /// Adds the kind of [`ballast`]. S48 checks the content of its states.
 fn with_ballast(builder: WorldBuilder, behaviour: Behaviour) -> WorldBuilder {
+    let builder = builder.configure(|_, config| config.tuning.handover_bytes_max = LIMIT);
     builder.kind("sized", Behaviour { replies: Replies::Ballast, ..behaviour })
 }
 
@@ -471,8 +475,8 @@ fn ballast(bytes: usize) -> ChildSpec {
 /// S36 checks the content. The first chunks are lost.
 #[test]
 fn state_of_a_loser_reaches_the_winner_up_to_the_limit() {
-    let max = STATE_BYTES_MAX;
-    let above = STATE_BYTES_MAX + 1;
+    let max = LIMIT;
+    let above = LIMIT + 1;
     let too_large = vec![StateLoss::TooLarge { bytes: above, max }];
     for (bytes, merged, lost) in [(0, 0, vec![]), (max, 2 * max, vec![]), (above, above, too_large)]
     {
@@ -498,7 +502,7 @@ fn oversized_state_tries_to_move_once_for_each_drain() {
     for seed in seeds(1) {
         let builder = || with_ballast(World::builder(seed, 3), Behaviour::fails_on(&[2]));
         for mut world in [builder().joined(), run_until_voters_grant(builder().exclusive(3))] {
-            let child = world.start_child(N1, ballast(STATE_BYTES_MAX + 1)).unwrap().child;
+            let child = world.start_child(N1, ballast(LIMIT + 1)).unwrap().child;
             world.run_until_converged(LONG);
             let host = home(&world, child);
             for runs in [2, 3] {
@@ -519,8 +523,8 @@ fn oversized_state_tries_to_move_once_for_each_drain() {
 fn states_move_in_chunks_up_to_the_limit() {
     for seed in seeds(1) {
         let mut world = before_n2_starts(with_ballast(World::builder(seed, 2), Behaviour::ok()));
-        let max = STATE_BYTES_MAX;
-        let bytes = STATE_BYTES_MAX + 1;
+        let max = LIMIT;
+        let bytes = LIMIT + 1;
         let lengths = [0, 1, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX + 1, max, bytes];
         let children = lengths.map(|bytes| world.start_child(N1, ballast(bytes)).unwrap().child);
         world.start(N2);
@@ -564,10 +568,12 @@ fn move_is_no_failover_after_a_new_node_has_started_a_waiting_child() {
 
 /// Its next process would have no state, so it would be a restart.
 #[test]
-fn temporary_child_ends_if_its_state_finds_no_node() {
-    for mut world in clusters_with(5, 2, |builder| builder.unsupported(N2, "counter")) {
+fn temporary_child_ends_if_its_state_cannot_leave() {
+    let without_room = |_, config: &mut Config| config.tuning.handover_bytes_max = 1;
+    let build = |builder: WorldBuilder| builder.unsupported(N2, "counter").configure(without_room);
+    for mut world in clusters_with(5, 2, build) {
         let (child, _) = place(&mut world, ChildSpec { restart: Restart::Temporary, ..cart() });
-        assert_eq!(world.count(N1, "cart", 7), Ok(7));
+        assert_eq!(world.count(N1, "cart", 77), Ok(77));
         assert!(world.leave(N1).is_err());
 
         world.start(N1);

@@ -147,14 +147,18 @@ fn full_node_leaves_children_to_next_one() {
         assert_eq!(loads(&world), [20, 20, 20, 0]);
         assert_eq!(homes(&world, &children).len(), 3);
         let full = [N1, N2, N3].map(|host| (host.id(), Exclusion::Full));
-        let (extra, members) = start_unplaceable(&mut world, N1, spec("ok"));
+        let (refused, members) = start_unplaceable(&mut world, N1, spec("ok"));
         assert_eq!(members, full);
         assert!(world.members(N1)[&N2.id()].full);
 
         let at = home(&world, children[7]);
+        let request = world.request(N1, start_command(spec("ok")));
+        world.run_for(secs(2));
         world.terminate(N2, children[7]).unwrap();
+        let Reply::Start(Ok(extra)) = world.answer(request) else { panic!("it has no place") };
         world.run_until_converged(CONVERGENCE);
-        assert_eq!(home(&world, extra), at, "the child did not use the free place");
+        assert_eq!(home(&world, extra.child), at, "the child did not use the free place");
+        assert_eq!(world.runs_of(refused).len(), 0);
         assert_eq!(loads(&world), [20, 20, 20, 0]);
     }
 }
@@ -168,13 +172,13 @@ fn failing_child_keeps_its_slot_until_it_ends() {
         world.run_for(secs(7));
         world.start_child(N1, spec("crash-after-50ms")).unwrap();
         world.run_for(secs(60));
-        let (waiting, _) = start_unplaceable(&mut world, N1, spec("ok"));
-        world.run_until_converged(CONVERGENCE);
-        assert_eq!(world.node(N2).unwrap().stranded(scope()), [waiting]);
+        let request = world.request(N1, start_command(spec("ok")));
+        world.run_for(secs(2));
+        let stranded = world.node(N2).unwrap().stranded(scope());
 
         world.terminate(N2, first).unwrap();
-        world.run_until_converged(CONVERGENCE);
-        assert_eq!(world.running_child(waiting).len(), 1);
+        let Reply::Start(Ok(waiting)) = world.answer(request) else { panic!("it has no place") };
+        assert_eq!(stranded, [waiting.child]);
     }
 }
 

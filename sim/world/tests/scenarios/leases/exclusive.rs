@@ -115,7 +115,7 @@ fn rolling_restart_of_voters_expires_no_lease() {
 }
 
 #[test]
-fn second_of_two_leaving_voters_waits_for_the_first_or_reports_the_loss() {
+fn second_of_two_leaving_voters_waits_for_the_first_or_reports_the_expiry() {
     for (seed, returns) in seeds(10).flat_map(|seed| [(seed, true), (seed, false)]) {
         let (mut world, children) = leased(seed, 3, 3);
         let timeout = secs(30);
@@ -131,11 +131,11 @@ fn second_of_two_leaving_voters_waits_for_the_first_or_reports_the_loss() {
             world.restart(gone);
         }
         world.run_for(timeout);
-        let (result, lost) =
+        let (result, expired) =
             if returns { (Ok(()), 0) } else { (Err(LeaveError::LeasesExpire), children.len()) };
         assert_eq!(world.reply(second), Some(&Reply::Leave(result)));
         let losses = count_events(&world, |event| matches!(event, Event::StateLost { .. }));
-        assert_eq!((losses, count_expired_leases(&world)), (lost, lost));
+        assert_eq!((losses, count_expired_leases(&world)), (0, expired));
     }
 }
 
