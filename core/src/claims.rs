@@ -111,6 +111,8 @@ impl From<Claimants> for Vec<Claimant> {
 pub(crate) struct ClaimIndex {
     claim_keys: Table<ClaimKey, Claimants>,
     contested: Set<ClaimKey>,
+    /// The names that one process has inherited, and that another one claims too.
+    challenged: Set<ClaimKey>,
 }
 
 impl ClaimIndex {
@@ -119,7 +121,11 @@ impl ClaimIndex {
     }
 
     pub(crate) fn new(secret: TableSecret) -> Self {
-        Self { claim_keys: Table::new(secret), contested: Set::new() }
+        Self { claim_keys: Table::new(secret), contested: Set::new(), challenged: Set::new() }
+    }
+
+    pub(crate) fn is_challenged(&self, claim_key: &ClaimKey) -> bool {
+        self.challenged.contains(claim_key)
     }
 
     /// Replaces a claim on the name `claim_key`. `before` is the process that made the old claim.
@@ -149,6 +155,11 @@ impl ClaimIndex {
             self.contested.insert(claim_key.clone());
         } else {
             self.contested.remove(claim_key);
+        }
+        if 1 < claimants.len() && claimants.iter().any(|claimant| claimant.is_inherited) {
+            self.challenged.insert(claim_key.clone());
+        } else {
+            self.challenged.remove(claim_key);
         }
         let change = holder_change(was, &claimants, loss);
         if claimants.is_empty() {

@@ -155,7 +155,8 @@ pub struct Config {
     /// members.
     pub max_all_journals_bytes: usize,
     /// The rule that chooses the winner when two processes claim the same child or name. Default:
-    /// the oldest process wins. Nodes with different rules reject each other.
+    /// the oldest process wins, but among copies of a child that cannot merge, the one in use does.
+    /// Nodes with different rules reject each other.
     pub rule: Rule,
     /// The nodes that grant leases. Default: none. [`Mode::Exclusive`] and [`Quorum::Voters`]
     /// require voters. Nodes with different voters reject each other.

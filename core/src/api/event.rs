@@ -129,7 +129,7 @@ pub enum Event {
         outcome: ChildOutcome,
     },
     /// On this node, the process of a child ended or failed to start. The node restarts the child
-    /// after `backoff`.
+    /// after `backoff`, unless [`ChildGivenUp`](Self::ChildGivenUp) follows.
     ChildFailed {
         /// The id of the child, which is the same on all nodes.
         child: ChildId,
@@ -138,13 +138,14 @@ pub enum Event {
         /// The delay before the next start.
         backoff: Duration,
     },
-    /// This node no longer restarts a child, because the child exceeded its restart budget here.
+    /// This node no longer restarts a child, because the child exceeded its restart budget here, or
+    /// should try its start on another node.
     ChildGivenUp {
         /// The id of the child, which is the same on all nodes.
         child: ChildId,
         /// The last failure.
         reason: String,
-        /// Number of nodes on which the child exceeded its restart budget, including this node.
+        /// Number of nodes that have given the child up, including this node.
         given_up_by: usize,
         /// Whether the child is now in quarantine, so that no node starts it.
         quarantined: bool,

@@ -11,7 +11,7 @@ use crate::types::{Blob, ChildId, Name, NodeId, WallTime};
 use crate::wire::entry::DeletionReason;
 
 /// A node that no longer restarts a child, because the child failed there more often than the
-/// child's [`Budget`](crate::Budget) allows.
+/// child's [`Budget`](crate::Budget) allows, or could not start there.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GivenUp {
@@ -51,7 +51,7 @@ pub struct Quarantined {
     pub kind: String,
     /// The name in the child's specification.
     pub name: Option<Name>,
-    /// The nodes on which the child exceeded its restart budget, sorted by node id.
+    /// The nodes that have given the child up, sorted by node id.
     pub given_up: Vec<GivenUp>,
 }
 
@@ -109,7 +109,7 @@ pub struct Explanation {
     pub moves: Vec<ChildMove>,
     /// All live members, in their order on the consistent-hash ring.
     pub candidates: Vec<CandidateView>,
-    /// The nodes on which the child exceeded its restart budget, sorted by node id.
+    /// The nodes that have given the child up, sorted by node id.
     pub given_up: Vec<GivenUp>,
     /// Whether the child is in quarantine, so that no node starts it.
     pub quarantined: bool,

@@ -181,7 +181,7 @@ pub enum Command {
         /// The id that the start of the child returned.
         child: ChildId,
     },
-    /// Allow a child to start again on the nodes where the child exceeded its restart budget.
+    /// Allow a child to start again on the nodes that have given it up.
     Release {
         /// The supervisor of the child.
         scope: Scope,

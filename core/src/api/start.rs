@@ -64,10 +64,11 @@ pub enum StartReason {
     /// The child's previous process on this node ended, and the restart policy or a user requested
     /// a restart.
     Restarted,
-    /// The node that ran the child went down, or that node's lease on the child expired. This is
+    /// The node that ran the child went down, or its lease expired and no state is left. This is
     /// also the reason if the node went down during a move, before the child's state had arrived.
     FailedOver,
     /// The child's previous node stopped the child on purpose, for example to move the child here.
+    /// Or it lost its quorum or its lease, and has kept the state.
     Moved,
     /// The process was stopped because it lost a conflict with another process for the same child
     /// or name. The conflict has since ended, for example because the winning process has stopped.

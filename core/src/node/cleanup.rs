@@ -386,8 +386,9 @@ pub(super) fn is_merge_needed(
 ///
 /// An eviction is obsolete once it is `forget_after` old, and this node has forgotten the evicted
 /// incarnation. Its age comes from the wall clock, because all members may have restarted since.
-/// The record of an exceeded restart budget ([`SharedKey::GivenUp`]) is obsolete once its child has
-/// ended.
+/// The record that a node has given a child up ([`SharedKey::GivenUp`]) is obsolete once the child
+/// has ended. Without a restart budget, it also is if the child does not run after the longest
+/// backoff, so that the child tries this node again.
 pub(super) fn obsolete_decisions(
     cluster: &Cluster<'_>,
     me: &MemberId,
@@ -404,9 +405,15 @@ pub(super) fn obsolete_decisions(
         SharedKey::GivenUp(scope, child, _) => {
             let child = cluster.children.child(&(*scope, *child));
             let entry = GivenUpEntry::decode(value);
-            child
-                .zip(entry)
-                .is_some_and(|(child, entry)| !child.generations.is_active(entry.generation))
+            let written = cluster.shared_entries.last_written(key);
+            let may_retry = |child: &Child| {
+                child.settings().is_some_and(|spec| spec.budget.is_none())
+                    && !child.active_claims().any(|claim| claim.entry.running)
+                    && written.is_some_and(|stamp| cluster.config.max_backoff <= clock.age(stamp))
+            };
+            child.zip(entry).is_some_and(|(child, entry)| {
+                !child.generations.is_active(entry.generation) || may_retry(child)
+            })
         }
         SharedKey::Meta(..)
         | SharedKey::Members

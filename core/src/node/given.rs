@@ -22,7 +22,7 @@ use crate::wire::message::{ClaimKey, Mutation};
 /// When a process gets the names of its child.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Occasion {
-    /// A name that another process has taken since the child's last run is lost for good.
+    /// A name that another process holds at this moment is no longer the child's.
     Start,
     /// Another copy of the child may be about to contest such a name.
     Running,
@@ -49,21 +49,22 @@ impl Node {
         else {
             return None;
         };
+        let is_new = matches!(
+            mutation,
+            Mutation::Register { is_given: true, .. } | Mutation::JoinGroup { is_given: true, .. }
+        );
+        if !is_new && !self.shared_entries.has_given() {
+            return None;
+        }
         self.supervisor.runs().instances().get(number)?;
-        let (key, value, is_new) = match mutation.clone() {
-            Mutation::Register { scope, name, value, is_given, .. } => {
-                (Key::Name(scope, name), Some(value), is_given)
+        let (key, value) = match mutation.clone() {
+            Mutation::Register { scope, name, value, .. }
+            | Mutation::Update { scope, name, value, .. } => (Key::Name(scope, name), Some(value)),
+            Mutation::Unregister { scope, name, .. } => (Key::Name(scope, name), None),
+            Mutation::JoinGroup { scope, group, metadata, .. } => {
+                (Key::Group(scope, group, number), Some(metadata))
             }
-            Mutation::Update { scope, name, value, .. } => {
-                (Key::Name(scope, name), Some(value), false)
-            }
-            Mutation::Unregister { scope, name, .. } => (Key::Name(scope, name), None, false),
-            Mutation::JoinGroup { scope, group, metadata, is_given, .. } => {
-                (Key::Group(scope, group, number), Some(metadata), is_given)
-            }
-            Mutation::LeaveGroup { scope, group, .. } => {
-                (Key::Group(scope, group, number), None, false)
-            }
+            Mutation::LeaveGroup { scope, group, .. } => (Key::Group(scope, group, number), None),
             Mutation::RestartChild { .. } => return None,
         };
         let is_given = is_new || self.registry.given(number, &key).is_some();
@@ -100,7 +101,7 @@ impl Node {
     pub(super) fn apply_given(&mut self, child: ChildKey, listing: &Blob, occasion: Occasion) {
         let instances = self.supervisor.runs().instances();
         let Some(number) =
-            instances.process_of(&child).filter(|it| self.registry.is_reachable(*it))
+            instances.process_of(&child).filter(|it| self.registry.can_change_names(*it))
         else {
             return;
         };
@@ -120,6 +121,7 @@ impl Node {
             Vec::new().into()
         };
         let is_of_child = |claimant: &Claimant| claimant.rank.origin.id == child.1;
+        // Another copy of the child holds the name in its own right.
         let is_backed = claimants.iter().any(|it| is_of_child(it) && !it.is_inherited);
         let is_taken = claimants.iter().any(|it| !is_of_child(it) && !it.is_inherited);
         if held.is_none() && is_taken && !is_backed {
@@ -128,6 +130,7 @@ impl Node {
             }
             return;
         }
+        // A failover lies between the gift and this process, and nothing has confirmed it since.
         let is_inherited = entry.takeovers != instances[number].claim.rank_inputs.takeovers
             && held.is_none_or(|held| held.is_inherited)
             && !is_backed;
@@ -145,9 +148,6 @@ impl Node {
     /// Gives up a name that a local process has merely inherited, if something else claims it.
     pub(super) fn yield_inherited(&mut self, scope: Scope, name: &Name) {
         let claim_key = ClaimKey::Name(scope, name.clone());
-        if self.view.claims().processes(&claim_key).nth(1).is_none() {
-            return;
-        }
         let claimants = self.view.claims().claimants(&claim_key);
         let is_own = |it: &Claimant| self.me.as_ref() == Some(&it.rank.process.member_id);
         let Some(place) = claimants.iter().position(is_own) else { return };

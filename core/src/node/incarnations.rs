@@ -79,9 +79,9 @@ impl Node {
                 && let Some(entry) = HandoverEntry::decode(&value)
             {
                 // The state keeps its id, in case a process has received it already.
-                let (id, times) = entry.taken_over.unwrap_or(((before.key(), number), 0));
-                let taken_over = Some((id, times.saturating_add(1)));
-                value = HandoverEntry { taken_over, ..entry }.encode();
+                let (id, times) = entry.held.unwrap_or(((before.key(), number), 0));
+                let held = Some((id, times.saturating_add(1)));
+                value = HandoverEntry { held, ..entry }.encode();
             }
             self.replication.put(bytes, value);
         }

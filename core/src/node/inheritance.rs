@@ -26,9 +26,10 @@ impl Node {
         let Some(me) = &self.me else { return };
         // A claim names the offers that it has taken by their stamps. If this one had such a stamp
         // too, it would count as taken at once.
-        let claims = self.children.child(&key).into_iter().flat_map(|child| child.active_claims());
-        let taken = claims.flat_map(|claim| claim.entry.inherited.iter().copied());
-        let stamp = || self.clock.stamp().after(taken);
+        let stamp = || {
+            let claims = self.children.child(&key).into_iter().flat_map(|it| it.active_claims());
+            self.clock.stamp().after(claims.flat_map(|claim| claim.entry.inherited.iter().copied()))
+        };
         let writes =
             self.registry.keep((key, keep), (number, generation), stamp, (me, &self.replication));
         self.carry_out_all(writes);

@@ -380,7 +380,9 @@ impl Node {
         let claims = self.view.claims_mut();
         let claim_key = ClaimKey::Name(scope, name.clone());
         let change = claims.replace(&self.config, &claim_key, before.as_ref(), after, loss);
-        self.yield_inherited(scope, &name);
+        if claims.is_challenged(&claim_key) {
+            self.yield_inherited(scope, &name);
+        }
         if let Some((holder, loss)) = change {
             self.outputs.push_back(Output::View(ViewChange::Name { scope, name, holder, loss }));
         }
@@ -402,7 +404,7 @@ impl Node {
             self.view.visible().contains(&MemberId::new(node.clone(), entry.incarnation))
         });
         if entry.is_none() {
-            if !self.children.child(&key).is_some_and(|child| child.has_spent_budget_on(&node)) {
+            if !self.children.child(&key).is_some_and(|child| child.was_given_up_by(&node)) {
                 return;
             }
             self.supervisor.handle_release(self.now, &key);

@@ -49,7 +49,7 @@ impl Registry {
     }
 
     /// Returns whether the names and groups of the process `number` can still change.
-    pub(crate) fn is_reachable(&self, number: u64) -> bool {
+    pub(crate) fn can_change_names(&self, number: u64) -> bool {
         self.processes.get(&number).is_some_and(|local| !local.is_frozen && !local.is_kept)
     }
 

@@ -25,7 +25,7 @@ use alloc::vec::Vec;
 
 use crate::crdt::Version;
 use crate::effect::{Effect, Keep};
-use crate::registry::Registry;
+use crate::registry::{LocalProcess, Registry};
 use crate::replication::Replication;
 use crate::types::{Blob, ChildKey, Generation, Map, MemberId, Name, Scope, Set, Stamp};
 use crate::wire::entry::{DeletionReason, Entry as _, KeptNameEntry, Key, NameEntry};
@@ -51,7 +51,9 @@ impl Registry {
         (me, journals): (&MemberId, &Replication),
     ) -> Vec<Effect> {
         let mut writes = Vec::new();
-        let Some(local) = self.processes.get_mut(&number).filter(|local| !local.is_kept) else {
+        let has_any = |local: &LocalProcess| !local.names.is_empty() || !local.groups.is_empty();
+        let local = self.processes.get_mut(&number);
+        let Some(local) = local.filter(|local| !local.is_kept && has_any(local)) else {
             return writes;
         };
         // Do not keep names registered only by a failed start: no running child ever held them.

@@ -91,6 +91,11 @@ impl SharedEntries {
         self.entries.keys().take_while(|key| !matches!(key, SharedKey::Given(..)))
     }
 
+    /// Returns whether anything was given to any child. Such keys sort last.
+    pub(crate) fn has_given(&self) -> bool {
+        matches!(self.entries.last_key(), Some(SharedKey::Given(..)))
+    }
+
     /// Iterates over the listings of the names and groups that were ever given to a child.
     pub(crate) fn given_to(&self, child: ChildKey) -> impl Iterator<Item = &Blob> {
         let later = self.entries.range(SharedKey::Given(child.0, child.1, Blob::default())..);

@@ -33,11 +33,9 @@ pub struct Origin {
 ///
 /// After a planned move of a child, the new process wins against the old process under every rule.
 /// A takeover differs: a node restarts the child because the old process's node seems down. If the
-/// old process is in fact still running, it wins by default. For example, an isolated node may take
+/// old process is in fact still running, it wins unless the child cannot merge, and users have
+/// written to its replacement on the side of the majority. For example, an isolated node may take
 /// over all children, but its new processes lose when it reconnects.
-///
-/// Between two copies of a child that cannot merge, one thing precedes the default order: a copy
-/// that users have written to on the side of the majority wins, as it would after a crash.
 #[derive(Clone, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct Rank {
     /// The creation time and the id of the child that the process runs.

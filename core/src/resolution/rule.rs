@@ -169,7 +169,8 @@ impl Rule {
     const NEWEST: &'static str = "newest/1";
 
     /// Returns the rule `oldest/1`: the process with the earlier [`Origin`] wins a conflict. The
-    /// origin is the creation time of a child, or the spawn time of an unsupervised process.
+    /// origin is the creation time of a child, or the spawn time of an unsupervised process. Under
+    /// both built-in rules, the one in use wins among copies of a child that cannot merge.
     pub const fn oldest() -> Self {
         Self(Kind::Oldest)
     }
@@ -226,11 +227,12 @@ impl Rule {
         self.preference(a, b).then_with(|| a.cmp(b))
     }
 
-    /// Like [`compare`](Self::compare), for two copies of one child. If the rule prefers neither,
-    /// the copy in use wins.
+    /// Like [`compare`](Self::compare), for two copies of one child. The copy in use wins, unless a
+    /// custom rule prefers the other.
     pub(crate) fn compare_copies(&self, a: (&Rank, Standing), b: (&Rank, Standing)) -> Ordering {
         let by_use = b.1.weight().cmp(&a.1.weight());
-        self.preference(a.0, b.0).then(by_use).then_with(|| a.0.cmp(b.0))
+        let custom = if self.is_built_in() { Ordering::Equal } else { self.preference(a.0, b.0) };
+        custom.then(by_use).then_with(|| self.compare(a.0, b.0))
     }
 
     /// Returns how the rule departs from the default order.

@@ -76,7 +76,7 @@ pub(crate) struct Child {
     /// The child's most recent moves between nodes, as seen by this node, oldest first.
     pub(crate) moves: ThinList<ChildMove>,
     /// The members that are up, and on which a generation has exceeded its restart budget, by id.
-    pub(super) spent_budgets: ThinList<(Generation, GivenUp)>,
+    pub(super) given_up_by: ThinList<(Generation, GivenUp)>,
     /// The result of a lookup of the child. `None` means that a lookup does not find the child.
     /// `Some(None)` means that a lookup finds the child, but no process runs it.
     pub(crate) shown: Option<Option<ProcessId>>,
@@ -108,15 +108,15 @@ impl Child {
     /// Iterates over the members that are up and have given up an active generation, by id.
     pub(crate) fn given_up(&self) -> impl Iterator<Item = &GivenUp> {
         let active = self
-            .spent_budgets
+            .given_up_by
             .iter()
             .filter(|(generation, _)| self.generations.is_active(*generation));
         active.map(|(_, given_up)| given_up)
     }
 
     /// Returns whether `node` has given up any generation of the child, even an ended one.
-    pub(crate) fn has_spent_budget_on(&self, node: &NodeId) -> bool {
-        self.spent_budgets.iter().any(|(_, given_up)| given_up.node == *node)
+    pub(crate) fn was_given_up_by(&self, node: &NodeId) -> bool {
+        self.given_up_by.iter().any(|(_, given_up)| given_up.node == *node)
     }
 
     /// Iterates over the parents, each with the generation that the child belongs to.
@@ -406,7 +406,7 @@ impl Child {
             && self.claims.is_empty()
             && self.assigned.is_empty()
             && self.handovers.is_empty()
-            && self.spent_budgets.is_empty()
+            && self.given_up_by.is_empty()
     }
 }
 
@@ -419,16 +419,22 @@ impl Child {
         entry: Option<ClaimEntry>,
         visible: bool,
     ) {
-        let (place, old) = self.claims.take(|claim| claim.member_id == *member_id).unzip();
-        if let Some(entry) = entry {
-            self.fencing_token =
-                self.fencing_token.max(entry.rank_inputs.fencing_token.unwrap_or(0));
-            let claim = ChildClaim { member_id: member_id.clone(), entry, visible };
-            self.claims.insert(place.unwrap_or(self.claims.len()), claim);
+        let is_it = |claim: &ChildClaim| claim.member_id == *member_id;
+        let Some(entry) = entry else {
+            let old = self.claims.take(is_it).filter(|(_, old)| old.entry.has_started);
+            return self.bridge_records(old.map(|(_, old)| old.as_lost()));
+        };
+        self.fencing_token = self.fencing_token.max(entry.rank_inputs.fencing_token.unwrap_or(0));
+        if let Some(claim) = self.claims.iter_mut().find(|claim| is_it(claim)) {
+            // One delta can replace a claim by the next one of the same member.
+            let is_last = claim.entry.has_started && !entry.has_started;
+            let old = is_last.then(|| claim.as_lost());
+            (claim.entry, claim.visible) = (entry, visible);
+            return self.bridge_records(old);
         }
-        self.bridge_records(|| {
-            old.filter(|old| old.entry.has_started).as_ref().map(ChildClaim::as_lost)
-        });
+        let claim = ChildClaim { member_id: member_id.clone(), entry, visible };
+        self.claims.insert(self.claims.len(), claim);
+        self.bridge_records(None);
     }
 
     /// Records that the member `by` has assigned the child to the member named in `entry`. `entry`
@@ -456,7 +462,7 @@ impl Child {
             let member_id = member_id.clone();
             handovers.extend(entry.map(|entry| Handover { member_id, number, entry, visible }));
         });
-        self.bridge_records(|| old);
+        self.bridge_records(old);
     }
 
     pub(crate) fn has_handover(&self, member_id: &MemberId, number: u64) -> bool {
@@ -473,7 +479,7 @@ impl Child {
     /// Records that the child has exceeded its restart budget on `node`. If `entry` is `None`,
     /// removes that record instead, so that `node` may run the child again.
     pub(crate) fn set_given_up(&mut self, node: &NodeId, entry: Option<GivenUpEntry>) {
-        self.spent_budgets.edit(|spent| {
+        self.given_up_by.edit(|spent| {
             spent.retain(|(_, given_up)| given_up.node != *node);
             if let Some(GivenUpEntry { generation, failures, reason, .. }) = entry {
                 let place = spent.partition_point(|(_, given_up)| given_up.node < *node);

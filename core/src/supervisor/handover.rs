@@ -36,7 +36,7 @@ impl Handover {
             bytes: None,
             has_written_through: false,
             includes: ThinList::default(),
-            taken_over: None,
+            held: None,
         };
         Self { member_id: member_id.clone(), number, entry, visible: false }
     }
@@ -44,7 +44,7 @@ impl Handover {
     /// Returns the id of the handover. It stays the same when another member takes the state over,
     /// so a process receives the state only once.
     pub(super) fn id(&self) -> HandoverId {
-        self.entry.taken_over.map_or(self.location(), |(id, _)| id)
+        self.entry.held.map_or(self.location(), |(id, _)| id)
     }
 
     pub(super) fn location(&self) -> (MemberKey, u64) {
@@ -71,7 +71,7 @@ impl Handover {
 
     /// Returns a sort key for handovers with the same id. The highest one supersedes the others.
     pub(super) fn custody(&self) -> (u32, (MemberKey, u64)) {
-        (self.entry.taken_over.map_or(0, |(_, times)| times), self.location())
+        (self.entry.held.map_or(0, |(_, times)| times), self.location())
     }
 
     /// Returns `Less` if the child should rather continue from this state than from `other`.
@@ -96,7 +96,7 @@ impl Handover {
         HandoverEntry {
             reason: if has_state { DeletionReason::NodeLost } else { self.entry.reason },
             bytes: None,
-            taken_over: None,
+            held: None,
             ..self.entry.clone()
         }
     }

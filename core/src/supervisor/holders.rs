@@ -5,8 +5,9 @@
 //! start the child. If the source is leaving or being drained, another member therefore *takes
 //! over* the state: it fetches the bytes without decoding them, and offers them under the same id.
 //!
-//! That falls to the member on which the child keeps failing. If the child has no node, it falls to
-//! the first member on the hash ring that has room, and to a witness only if no worker has.
+//! That falls to the member on which the child keeps failing, which needs the state for each
+//! attempt anyway. If the child has no node, it falls to the first member on the hash ring that has
+//! room: a worker, or else a witness, or else a member that is being drained.
 
 use alloc::vec::Vec;
 
@@ -35,7 +36,7 @@ impl Holds {
         for instance in instances.timers().iter().map(|(_, number)| &instances[*number]) {
             let mut open =
                 context.children.child(&instance.key).into_iter().flat_map(Child::open_states);
-            let state = open.find(|state| is_failing(instance) && may_take_over(context, state));
+            let state = open.find(|state| has_failed(instance) && may_hold(context, state));
             wanted.set(instance.key, state);
         }
         let is_read = |key: &ChildKey| {
@@ -52,30 +53,32 @@ impl Holds {
     }
 
     /// Returns whether this node must take over the state of `handover`, which has arrived.
-    pub(super) fn must_take_over(
+    pub(super) fn must_hold(
         &self,
         context: &Context<'_>,
         instances: &Instances,
         key: ChildKey,
         handover: &Handover,
     ) -> bool {
-        instances.of_child(&key).map_or_else(|| self.0.contains(&key), is_failing)
-            && may_take_over(context, handover)
+        instances.of_child(&key).map_or_else(|| self.0.contains(&key), has_failed)
+            && may_hold(context, handover)
     }
 }
 
-fn is_failing(instance: &Instance) -> bool {
+fn has_failed(instance: &Instance) -> bool {
     0 < instance.failures && instance.phase != RunPhase::Running
 }
 
-/// Returns whether the writer of `handover` has to get rid of its state, and this node does not.
-fn may_take_over(context: &Context<'_>, handover: &Handover) -> bool {
-    let source = &handover.member_id;
-    let is_emptying = |member: &MemberId| {
-        context.candidate_set.is_drained(member.node())
-            || context.membership.table().leaving().any(|leaving| leaving == member)
-    };
-    source != context.me && !context.is_leaving && !is_emptying(context.me) && is_emptying(source)
+/// Returns whether the writer of `handover` has to get rid of its state sooner than this node.
+fn may_hold(context: &Context<'_>, handover: &Handover) -> bool {
+    !context.is_leaving
+        && urgency(context, context.me.node()) < urgency(context, handover.member_id.node())
+}
+
+/// Returns whether `node` is leaving, and whether it has to be emptied for any reason.
+fn urgency(context: &Context<'_>, node: &NodeId) -> (bool, bool) {
+    let is_leaving = context.membership.table().leaving().any(|leaving| leaving.node() == node);
+    (is_leaving, is_leaving || context.candidate_set.is_drained(node))
 }
 
 /// Returns the states of children without a node that this node must take over. All members compute
@@ -96,23 +99,28 @@ fn states_to_hold<'a>(context: &Context<'a>) -> Map<ChildKey, &'a Handover> {
         homeless.flat_map(|(key, child)| child.open_states().map(move |it| (key, child, it)));
     let states = Vec::from_iter(states);
     let mut held: Map<&NodeId, usize> = Map::new();
-    for (_, _, state) in states.iter().filter(|(.., state)| state.entry.taken_over.is_some()) {
+    for (_, _, state) in states.iter().filter(|(.., state)| state.entry.held.is_some()) {
         let bytes = held.get_or_default(state.member_id.node());
         *bytes = bytes.saturating_add(state.bytes());
     }
     let room = context.config.tuning.handover_bytes_max;
-    for (key, child, state) in states.into_iter().filter(|(.., it)| may_take_over(context, it)) {
+    for (key, child, state) in states {
+        let source = urgency(context, state.member_id.node());
         let is_able = |node: &&NodeId| {
             let total = held.get(node).copied().unwrap_or(0).saturating_add(state.bytes());
             total <= room
-                && !candidates.is_drained(node)
+                && urgency(context, node) < source
                 && reaches(context, node, &state.member_id)
         };
         let able = candidates.ring.candidates(&child.placement_key(key.1)).filter(is_able);
-        let Some(holder) = able.min_by_key(|node| candidates.is_witness(node)) else { continue };
+        let Some(holder) =
+            able.min_by_key(|node| (candidates.is_drained(node), candidates.is_witness(node)))
+        else {
+            continue;
+        };
         let bytes = held.get_or_default(holder);
         *bytes = bytes.saturating_add(state.bytes());
-        if holder == context.me.node() {
+        if holder == context.me.node() && !context.is_leaving {
             own.insert(key, state);
         }
     }

@@ -14,7 +14,7 @@ use crate::supervisor::Children;
 use crate::supervisor::child::Child;
 use crate::supervisor::handover::Handover;
 use crate::types::{Blob, ChildKey, Map, ProcessId, Set, Sort as _, ThinList, Time};
-use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId, RankInputs};
+use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverEntry, HandoverId, RankInputs};
 use crate::wire::message::ClaimKey;
 
 /// The number of consecutive failures after which a child is considered to be failing.
@@ -40,7 +40,8 @@ pub(crate) struct Instance {
     pub(crate) own_state: Option<Blob>,
     /// The handover whose state this process starts from, until the claim includes it.
     pub(crate) initial_state: Option<HandoverId>,
-    /// The handovers that were open when this process began to start.
+    /// The handovers that were open when this process began to start, except for states that were
+    /// out of reach.
     pub(crate) predecessors: ThinList<HandoverId>,
     /// The handover whose state this process has got to merge, until it answers.
     pub(crate) merging: Option<HandoverId>,
@@ -166,6 +167,15 @@ impl Instance {
     pub(super) fn rank_inputs(&self) -> RankInputs {
         let Self { standing, used_token: fencing_token, .. } = *self;
         RankInputs { standing, fencing_token, ..self.claim.rank_inputs.clone() }
+    }
+
+    /// Takes over what is known about the use of the copy that has moved here.
+    pub(super) fn continue_use(&mut self, last: &HandoverEntry) {
+        self.has_written_through = last.has_written_through;
+        if last.rank_inputs.standing.is_of_majority() {
+            // If this node has no majority now, the copy is older than that split.
+            self.round_began = Time::ZERO;
+        }
     }
 
     /// Records that the start of the process has succeeded.

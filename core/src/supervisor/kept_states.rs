@@ -13,12 +13,11 @@ use crate::types::{Blob, ChildKey, Map, MemberId, Time};
 use crate::wire::entry::{DeletionReason, HandoverEntry, Key};
 use crate::wire::message::{ChunkRequest, StateId};
 
-/// The final states of children that are moving away from this node. This node keeps each state so
-/// that the child's next node can fetch it.
+/// The states that this node offers in its handovers, until the next process of each child has
+/// fetched it. They come from its own processes, or it holds them for another member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeptStates {
-    /// Each map key has two parts: the child, and the local id of the stopped process that the
-    /// state comes from.
+    /// Each map key has two parts: the child, and the number of the handover.
     states: Map<(ChildKey, u64), KeptState>,
     /// How many process states this node has discarded while it was leaving the cluster.
     lost_on_leave: usize,
@@ -63,7 +62,7 @@ impl KeptStates {
             reason,
             bytes: state.as_ref().map(|state| state.len() as u64),
             includes: claim.includes,
-            taken_over: None,
+            held: None,
             has_written_through,
             rank_inputs,
         };

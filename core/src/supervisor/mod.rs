@@ -205,7 +205,9 @@ impl Supervisor {
                 self.runs.stop_nested_first(context, number, StopReason::Terminated);
                 return is_new.then_some(shown);
             }
-            self.runs.publish_standing_to_rivals(context, number);
+            if 1 < child.claims.len() {
+                self.runs.publish_standing_to_rivals(context, number);
+            }
             self.runs.check_suspended_end(context, (key, child), (number, generation));
         }
         if is_unclaimed {

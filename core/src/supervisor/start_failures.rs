@@ -12,7 +12,11 @@
 //! for its kind, and passes on each child at its first failure, until a start succeeds here again.
 //! Otherwise the next probe follows only after the longest backoff.
 //!
-//! A new child is always worth one more node, because its caller waits.
+//! A new child is always worth one more node, because its caller waits. A child with a restart
+//! budget moves on when that is spent, and not before.
+//!
+//! A node that has passed a child on is closed to it. But if the child fails elsewhere too, the
+//! node reopens after the longest backoff (`node/cleanup.rs`), because it may have been repaired.
 
 use alloc::string::String;
 
@@ -21,10 +25,10 @@ use crate::supervisor::Context;
 use crate::supervisor::child::Child;
 use crate::supervisor::instances::{FAILING_MIN, Instance};
 use crate::supervisor::planner::MovePlanner;
-use crate::types::{ChildKey, Map, Time};
+use crate::types::{ChildKey, Map, ProcessId, Time};
 
 /// How many times the longest backoff passes without a failure before a kind is forgotten.
-const BACKOFFS_MAX: u32 = 10;
+const FORGET_AFTER_BACKOFFS: u32 = 10;
 
 /// The kinds whose last start on this node has failed.
 #[derive(Clone, Debug, Default)]
@@ -34,10 +38,26 @@ pub(crate) struct StartFailures(Map<String, FailingKind>);
 struct FailingKind {
     failed_at: Time,
     reason: String,
-    /// The last child that this node has passed on, and when.
-    probe: Option<(ChildKey, Time)>,
-    /// Whether a probe has started on another node.
+    /// When this node has last passed a child on.
+    probed_at: Option<Time>,
+    /// That child, until it runs.
+    probe: Option<Probe>,
+    /// Whether the last probe has started on another node at once.
     is_broken: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Probe {
+    key: ChildKey,
+    /// Its first process on the node where it was last seen.
+    attempt: Option<ProcessId>,
+}
+
+impl FailingKind {
+    fn send_probe(&mut self, key: ChildKey, now: Time) {
+        self.probed_at = Some(now);
+        self.probe = Some(Probe { key, attempt: None });
+    }
 }
 
 impl StartFailures {
@@ -57,18 +77,18 @@ impl StartFailures {
             kind.is_broken || tried == 0
         } else if instance.spec.budget.is_some() {
             // The budget says when the child moves on, and it then serves as a probe.
-            kind.probe = Some((instance.key, context.now));
+            kind.send_probe(instance.key, context.now);
             false
         } else {
             let pause = context.config.max_backoff;
-            let may_probe = kind.probe.is_none_or(|(_, at)| pause <= context.now.since(at));
+            let may_probe = kind.probed_at.is_none_or(|at| pause <= context.now.since(at));
             let may_return = !instance.claim.has_started && can_return(context, child);
             let is_failing = FAILING_MIN <= instance.failures.saturating_add(1);
             kind.is_broken || is_failing && (may_probe || may_return)
         };
         let moves_on = is_due && has_untried_node(context, instance.key, child);
         if moves_on {
-            kind.probe = Some((instance.key, context.now));
+            kind.send_probe(instance.key, context.now);
         }
         moves_on
     }
@@ -77,17 +97,28 @@ impl StartFailures {
         self.0.remove(kind);
     }
 
-    /// Checks whether the child `key` is a probe that now runs on another node.
+    /// Draws the conclusion if the child `key` is a probe. A success after a retry on the same node
+    /// shows an outage that has ended, and not a fault of this node.
     pub(super) fn check_probe(&mut self, context: &Context<'_>, key: ChildKey, child: &Child) {
-        for kind in self.0.values_mut().filter(|it| it.probe.is_some_and(|(probe, _)| probe == key))
-        {
+        for kind in self.0.values_mut() {
+            let Some(probe) = kind.probe.as_mut().filter(|probe| probe.key == key) else {
+                continue;
+            };
             let mut others = child.active_claims().filter(|claim| claim.member_id != *context.me);
-            kind.is_broken |= others.any(|claim| claim.entry.running);
+            let Some(claim) = others.next() else { continue };
+            let process = claim.rank().process;
+            probe.attempt.take_if(|first| first.member_id != process.member_id);
+            if *probe.attempt.get_or_insert_with(|| process.clone()) != process {
+                kind.is_broken = false;
+            } else {
+                kind.is_broken |= claim.entry.running;
+            }
+            kind.probe.take_if(|_| claim.entry.running);
         }
     }
 
     pub(super) fn expire(&mut self, context: &Context<'_>) {
-        let period = context.config.max_backoff.saturating_mul(BACKOFFS_MAX);
+        let period = context.config.max_backoff.saturating_mul(FORGET_AFTER_BACKOFFS);
         self.0.retain(|_, kind| context.now.since(kind.failed_at) < period);
     }
 

@@ -94,14 +94,17 @@ impl Child {
 
     /// Keeps the record that was just `deleted` if no other one tells that the child has run. The
     /// run that has replaced it is out of reach, and so counts as lost.
-    pub(super) fn bridge_records(&mut self, deleted: impl FnOnce() -> Option<Handover>) {
+    pub(super) fn bridge_records(&mut self, deleted: Option<Handover>) {
+        if deleted.is_none() && self.overtaken.is_none() {
+            return;
+        }
         let is_active = |generation| self.generations.is_active(generation);
         let mut started = self.claims.iter().filter(|claim| claim.entry.has_started);
         if started.any(|claim| is_active(claim.entry.generation()))
             || self.handovers.iter().any(|handover| is_active(handover.entry.generation))
         {
             self.overtaken = None;
-        } else if let Some(mut last) = deleted().filter(|last| is_active(last.entry.generation)) {
+        } else if let Some(mut last) = deleted.filter(|last| is_active(last.entry.generation)) {
             last.entry.reason = DeletionReason::NodeLost;
             self.overtaken = Some(Box::new(last));
         }
@@ -162,11 +165,13 @@ impl Child {
     pub(super) fn open_handovers(&self) -> impl Iterator<Item = &Handover> {
         let claims = self.visible_claims().map(|claim| &claim.entry.includes);
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
+        // While a state passes from one holder to the next, both offer it. The later one counts.
         let mut latest = Map::new();
-        for handover in handovers.clone().filter(|handover| handover.entry.taken_over.is_some()) {
+        for handover in handovers.clone().filter(|handover| handover.entry.held.is_some()) {
             let known = latest.get_or_insert_with(handover.id(), || handover.custody());
             *known = handover.custody().max(*known);
         }
+        // The recipient of a handover lists it in its claim, and later in its own handover.
         let lists = claims.chain(handovers.map(|handover| &handover.entry.includes));
         let received: Set<HandoverId> = lists.flat_map(|ids| ids.iter()).copied().collect();
         let active = self

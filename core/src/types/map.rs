@@ -80,6 +80,10 @@ impl<K, V> Map<K, V> {
         self.chunks.last()?.last().map(|(_, value)| value)
     }
 
+    pub fn last_key(&self) -> Option<&K> {
+        Some(&self.chunks.last()?.last()?.0)
+    }
+
     pub fn pop_first(&mut self) -> Option<(K, V)> {
         (!self.is_empty()).then(|| self.remove_at((0, 0)))
     }

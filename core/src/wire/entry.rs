@@ -407,6 +407,7 @@ pub(crate) struct RankInputs {
     pub(crate) stamp: Stamp,
     /// The id and the creation time of the child that the process runs. If this field is `None`,
     /// the method `rank` uses the id and `stamp` of the process instead.
+    #[serde(with = "origin_as_numbers")]
     pub(crate) origin: Option<Origin>,
     pub(crate) takeovers: u32,
     pub(crate) fencing_token: Option<u64>,
@@ -414,6 +415,35 @@ pub(crate) struct RankInputs {
     pub(crate) precedence: Precedence,
     /// Decides between copies of one child. Unlike the rank, it can rise while the process runs.
     pub(crate) standing: Standing,
+}
+
+/// Serde visits each byte of an id by itself, which would be a third of the cost of a claim.
+mod origin_as_numbers {
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    use crate::resolution::Origin;
+    use crate::types::{ChildId, Stamp};
+
+    #[allow(clippy::ref_option, reason = "serde passes a reference to the field")]
+    pub(super) fn serialize<S: Serializer>(
+        origin: &Option<Origin>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        let numbers = origin.map(|Origin { stamp, id }| {
+            let id = u128::from_be_bytes(id.to_bytes());
+            (stamp, (id >> 64) as u64, id as u64)
+        });
+        numbers.serialize(to)
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        from: D,
+    ) -> Result<Option<Origin>, D::Error> {
+        Ok(Option::<(Stamp, u64, u64)>::deserialize(from)?.map(|(stamp, high, low)| {
+            let id = u128::from(high) << 64 | u128::from(low);
+            Origin { stamp, id: ChildId::from_bytes(id.to_be_bytes()) }
+        }))
+    }
 }
 
 impl RankInputs {
@@ -568,9 +598,9 @@ pub(crate) struct HandoverEntry {
     /// The earlier handovers that the claim included. This one supersedes them.
     #[serde(deserialize_with = "includes")]
     pub(crate) includes: ThinList<HandoverId>,
-    /// Set if the writer took the state over from another member before any process read it. Holds
-    /// the id of the handover, and the number of such takeovers.
-    pub(crate) taken_over: Option<(HandoverId, u32)>,
+    /// Set if the writer took the state over from another member before any process read it. Has
+    /// the id of the handover, and how often the state has changed hands.
+    pub(crate) held: Option<(HandoverId, u32)>,
 }
 
 /// The value under a [`Key::KeptName`].

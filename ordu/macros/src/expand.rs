@@ -517,12 +517,14 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     }
     let reply = reply_type(method);
     let only_reads = method.only_reads;
+    let keeps_state = method.keeps_state;
     let names = accepted_names(method);
     let context = context_type(actor);
     quote_spanned! {place(method)=>
         impl ::ordu::internal::manual::Method<#ty> for #message #bounds {
             const NAME: &'static str = #name;
             const ONLY_READS: bool = #only_reads;
+            const KEEPS_STATE: bool = #keeps_state;
             const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = #parameters;
             const IS_EXPOSED: bool = #is_exposed;
             #redacted

@@ -82,6 +82,8 @@ pub(crate) struct Function {
     pub(crate) takes_context: bool,
     /// Whether neither `self` nor the context is mutable.
     pub(crate) only_reads: bool,
+    /// Whether `self` is not mutable.
+    pub(crate) keeps_state: bool,
     pub(crate) output: Type,
     /// The type of the entries, if the function returns a log.
     pub(crate) log_entry: Option<GenericArgument>,
@@ -424,8 +426,10 @@ fn function(
         return refuse(sig.generics, advice);
     }
     ReplaceSelf(own).visit_signature_mut(&mut sig);
+    let is_shared = |it: &syn::Receiver| matches!(it.kind, ReceiverKind::Reference(_, _, None));
+    let keeps_state = sig.receiver().is_none_or(is_shared);
     let only_reads = sig.inputs.iter().all(|input| match input {
-        FnArg::Receiver(receiver) => matches!(receiver.kind, ReceiverKind::Reference(_, _, None)),
+        FnArg::Receiver(_) => keeps_state,
         FnArg::Typed(input) => {
             !matches!(&*input.ty, Type::Reference(borrow) if borrow.mutability.is_some())
         }
@@ -463,6 +467,7 @@ fn function(
         paths,
         takes_context,
         only_reads,
+        keeps_state,
         output,
         log_entry,
     };

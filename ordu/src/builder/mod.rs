@@ -336,9 +336,9 @@ impl NodeBuilder {
     /// child belongs is full, the child runs on the next node with spare capacity, and stays there.
     ///
     /// A child also counts while it starts, stops, or waits for a restart. If all nodes are full,
-    /// further children are [stranded](crate::Supervisor::stranded) until a slot is free. To keep
-    /// a child that always fails from holding its slot forever, give it a
-    /// [restart budget](crate::operations::StartChild::budget).
+    /// a new child is refused, and one that has run is [stranded](crate::Supervisor::stranded)
+    /// until a slot is free. To keep a child that always fails from holding its slot forever, give
+    /// it a [restart budget](crate::operations::StartChild::budget).
     pub fn max_children(self, children: usize) -> Self {
         self.configure(|config| config.max_children = Some(children))
     }

@@ -112,11 +112,11 @@ impl Instance {
         self.deadline_changed.notify_waiters();
     }
 
-    /// Awaits `method`. If it `only_reads`, and outlasts the time that the process has for passing
+    /// Awaits `method`. If it `keeps_state`, and outlasts the time that the process has for passing
     /// on its state, drops only the method, and returns `None`.
     pub(crate) fn unless_overdue<F: Future + Unpin>(
         self: &Arc<Self>,
-        only_reads: bool,
+        keeps_state: bool,
         mut method: F,
     ) -> impl Future<Output = Option<F::Output>> {
         let mut overdue: Option<BoxFuture<()>> = None;
@@ -125,7 +125,7 @@ impl Instance {
                 return Poll::Ready(Some(output));
             }
             // The guard polls the process again when it is told to stop.
-            if only_reads && overdue.is_none() && self.is_stopping() {
+            if keeps_state && overdue.is_none() && self.is_stopping() {
                 lock(&self.state).has_overtime = true;
                 let instance = Arc::clone(self);
                 overdue = Some(Box::pin(async move { instance.overtime_begins().await }));
@@ -134,13 +134,13 @@ impl Instance {
         })
     }
 
-    /// Returns whether the lease has expired between two methods, or during one that `only_reads`.
+    /// Returns whether the lease has expired between two methods, or during one that `keeps_state`.
     /// The state is then whole.
-    pub(crate) fn has_lapsed_at_rest(&self, only_reads: impl FnOnce(usize) -> bool) -> bool {
+    pub(crate) fn has_lapsed_at_rest(&self, keeps_state: impl FnOnce(usize) -> bool) -> bool {
         let state = lock(&self.state);
         let is_at_rest = match state.code {
             UserCode::Idle => true,
-            UserCode::Method(index) => only_reads(index),
+            UserCode::Method(index) => keeps_state(index),
             UserCode::Absent | UserCode::Function | UserCode::Start | UserCode::Stop => false,
         };
         state.lease == Expiry::PASSED && state.end.is_none() && is_at_rest

@@ -29,6 +29,9 @@ pub trait Method<P: Actor>: Data {
     /// nothing.
     const ONLY_READS: bool = false;
 
+    /// Whether the method cannot change the state, although it may use a mutable context.
+    const KEEPS_STATE: bool = Self::ONLY_READS;
+
     /// The name and the type of each parameter, if [operators](crate::admin::EntityAdmin::call) may
     /// call this method of an entity. The name `..` stands for any. Default: it is private.
     const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = None;
@@ -87,6 +90,7 @@ type Begin<P> = for<'a> fn(
 pub struct Handler<P: Actor> {
     pub(crate) name: &'static str,
     pub(crate) only_reads: bool,
+    pub(crate) keeps_state: bool,
     pub(crate) public_parameters: Option<&'static [(&'static str, &'static str)]>,
     pub(crate) is_exposed: bool,
     pub(crate) is_log: bool,
@@ -113,6 +117,7 @@ impl<P: Actor> Handler<P> {
         Self {
             name: M::NAME,
             only_reads: M::ONLY_READS,
+            keeps_state: M::KEEPS_STATE,
             public_parameters: M::PUBLIC_PARAMETERS,
             is_exposed: M::IS_EXPOSED,
             is_log: false,

@@ -126,7 +126,8 @@ pub trait Child: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
     /// # Errors
     ///
     /// Return an error if this node cannot run the child now. If the first start of a child fails,
-    /// the child ends with the error. Later starts of the child are retried after a delay.
+    /// the child tries one more node, and ends if it fails there too. Later starts are retried
+    /// after a delay, and on another node if this one is the cause.
     fn start(
         &mut self,
         cx: &mut Context<Self>,

@@ -120,8 +120,8 @@ impl<P: Child> Drop for Runner<'_, P> {
     /// Saves the state when the process is dropped at the end of its lease. Encoding has no effect
     /// that the lease would have to guard, and nobody else may have used the lease.
     fn drop(&mut self) {
-        let only_reads = |index: usize| P::METHODS[index].only_reads;
-        if !std::thread::panicking() && self.local.instance().has_lapsed_at_rest(only_reads) {
+        let keeps_state = |index: usize| P::METHODS[index].keeps_state;
+        if !std::thread::panicking() && self.local.instance().has_lapsed_at_rest(keeps_state) {
             drop(catch(|| self.save_state()));
         }
     }
@@ -230,7 +230,7 @@ impl<'a, P: Child> Runner<'a, P> {
             match (handler.begin)(arguments, Source::Caller, &mut self.process, &mut self.cx) {
                 Ok(turn) => {
                     let mut turn = spans::around(span.as_deref(), watch.around(turn));
-                    let is_harmless = handler.only_reads && P::STATE.is_some();
+                    let is_harmless = handler.keeps_state && P::STATE.is_some();
                     let turn = run_as(caller, turn.as_mut());
                     Ok(instance.unless_overdue(is_harmless, turn).await.map(Contained::new))
                 }
@@ -246,7 +246,7 @@ impl<'a, P: Child> Runner<'a, P> {
         };
         let is_for_caller = !is_own && !handler.name.is_empty() && handler.name != GAP_METHOD;
         // A process that can merge loses nothing, whichever copy wins.
-        let has_served = is_for_caller && !handler.only_reads && !can_merge::<P>();
+        let has_served = is_for_caller && !handler.keeps_state && !can_merge::<P>();
         if has_served && instance.record_served(since.unwrap_or_default()) {
             self.local.note(ProcessNote::Served);
         }

@@ -121,6 +121,37 @@ async fn wrong_argument_gets_its_error_at_once_and_blames_no_node() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn children_reach_whichever_node_is_repaired_after_an_outage() {
+    for repaired in 0..3 {
+        let (nodes, disks) = cluster().await;
+        let workers = workers(&nodes[0], Restart::Permanent).await;
+        disks.iter().for_each(|disk| disk.is_full.store(true, SeqCst));
+        for worker in &workers {
+            worker.fail().await.unwrap();
+        }
+        pass(600).await;
+        disks[repaired].is_full.store(false, SeqCst);
+        pass(300).await;
+        assert_eq!(running(&nodes[0]), 60, "with the node {repaired}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn probe_that_starts_after_an_outage_blames_no_node() {
+    let (nodes, disks) = cluster().await;
+    let worker = nodes[0].supervisor().ensure::<Worker>("only", 0).await.unwrap();
+    disks.iter().for_each(|disk| disk.is_full.store(true, SeqCst));
+    worker.fail().await.unwrap();
+    pass(20).await;
+    disks.iter().for_each(|disk| disk.is_full.store(false, SeqCst));
+    pass(90).await;
+    assert_eq!(running(&nodes[0]), 1);
+    for node in &nodes {
+        assert_eq!(problems(node).await, []);
+    }
+}
+
 /// Each node sends one probe away for each longest backoff, which is 30 s.
 #[tokio::test(start_paused = true)]
 async fn outage_of_all_nodes_starts_no_storm_of_moves() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu::config::Role;
 use ordu::error::LeaveError;
 use ordu::test::Network;
-use ordu::{Blob, Context, Node, NodeBuilder, StartReason, SupervisorConfig};
+use ordu::{Blob, Context, Node, NodeBuilder, NodeId, StartReason, SupervisorConfig};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::pass;
@@ -16,7 +16,7 @@ struct Cart {
     items: u64,
     ballast: Blob,
     /// The encoder refuses a state that is nested too deeply.
-    history: Option<Box<Cart>>,
+    history: Option<Box<Self>>,
     starts: u64,
 }
 
@@ -102,6 +102,41 @@ async fn state_and_names_wait_for_the_only_node_of_their_kind() {
     for name in ["own", "given"] {
         assert_eq!(a.registry().get::<Cart>(name).add(0).await, Ok(1), "{name}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_state_beats_a_copy_that_has_started_without_it() {
+    let network = Network::new();
+    let a = network.node("a").role(Role::Witness).start().await.unwrap();
+    let holder = network.node("holder").seeds(["a"]).start().await.unwrap();
+    let old = worker(&network, "old").start().await.unwrap();
+    pass(2).await;
+    carts(&a, 5).await;
+    assert_eq!(old.leave().await, Ok(()));
+
+    for other in ["a", "new"] {
+        network.hub().cut(holder.id(), &NodeId::new(other).unwrap());
+    }
+    pass(20).await;
+    let _new = worker(&network, "new").start().await.unwrap();
+    pass(20).await;
+    let cart = a.supervisor().get::<Cart>("cart/0");
+    assert_eq!(cart.starts().await, Ok((1, StartReason::FailedOver)));
+    network.heal();
+    pass(60).await;
+    assert_eq!(intact(&a, 5).await, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drained_member_holds_a_state_if_no_other_can() {
+    let network = Network::new();
+    let [a, b] = network.cluster(["a", "b"], |node| node.child::<Cart>(())).await;
+    carts(&a, 10).await;
+    a.admin().drain(a.id()).await.unwrap();
+    assert_eq!(b.leave().await, Ok(()));
+    a.admin().uncordon(a.id()).await.unwrap();
+    pass(10).await;
+    assert_eq!(intact(&a, 10).await, 10);
 }
 
 /// Each member has room for two of the states.

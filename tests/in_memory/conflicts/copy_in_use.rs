@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use ordu::config::Rule;
 use ordu::test::Network;
 use ordu::{Context, Node, NodeBuilder};
 use serde::{Deserialize, Serialize};
@@ -133,6 +134,76 @@ async fn write_at_the_beginning_of_an_even_split_counts_for_the_original() {
     pass(20).await;
     write(&nodes[1], "late").await;
     assert_eq!(heal(&network, &nodes).await, "early");
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_has_crashed_earlier_does_not_count() {
+    for (cut, writers, expected) in [(1, &[0, 1][..], "from 1"), (2, &[2], "old")] {
+        let (network, nodes) = cluster(["a", "b", "c", "d", "e"], |node| node).await;
+        for node in &nodes[3..] {
+            node.abort().await;
+        }
+        pass(60).await;
+        let all = Vec::from_iter(&nodes[..3]);
+        network.partition(&all[..cut], &all[cut..]);
+        pass(20).await;
+        for index in writers {
+            write(&nodes[*index], &format!("from {index}")).await;
+        }
+        assert_eq!(heal(&network, &nodes[..3]).await, expected);
+    }
+}
+
+/// Its peers go silent in two waves, but no majority has outlived the first.
+#[tokio::test(start_paused = true)]
+async fn half_of_a_minority_is_a_minority() {
+    let (network, nodes) = cluster(["a", "b", "c", "d", "e"], |node| node).await;
+    let all = Vec::from_iter(&nodes);
+    network.partition(&all[..3], &all[3..4]);
+    network.partition(&all[..3], &all[4..]);
+    pass(60).await;
+    let runner = profile(&nodes[3]).as_handle().process_id().unwrap();
+    let other = nodes[3..].iter().find(|node| node.id() != runner.node()).unwrap();
+    network.partition(&all[3..4], &all[4..]);
+    pass(20).await;
+    write(other, "stray").await;
+    assert_eq!(heal(&network, &nodes).await, "old");
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_on_the_side_of_the_majority_is_not_undone() {
+    let (network, nodes) = cluster(["a", "b", "c"], |node| node).await;
+    network.partition(&[&nodes[0]], &[&nodes[1], &nodes[2]]);
+    pass(20).await;
+    profile(&nodes[1]).as_handle().restart().await.unwrap();
+    assert_eq!(heal(&network, &nodes).await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn original_that_moves_within_its_half_is_still_the_original() {
+    let (network, nodes) = cluster(["a", "b", "c", "d"], |node| node).await;
+    let all = Vec::from_iter(&nodes);
+    network.partition(&all[..2], &all[2..]);
+    pass(20).await;
+    nodes[0].admin().drain(nodes[0].id()).await.unwrap();
+    write(&nodes[1], "original").await;
+    write(&nodes[2], "replacement").await;
+    assert_eq!(heal(&network, &nodes).await, "original");
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_later_creation_does_not_win_under_the_rule_newest() {
+    let network = Network::new();
+    let configure = |node: NodeBuilder| node.child::<Profile>(()).conflict_rule(Rule::newest());
+    let nodes = network.cluster(["a", "b", "c"], configure).await;
+    network.partition(&[&nodes[0]], &[&nodes[1], &nodes[2]]);
+    pass(20).await;
+    for node in [&nodes[1], &nodes[0]] {
+        node.supervisor().ensure::<Profile>("ann", ()).await.unwrap();
+        pass(1).await;
+    }
+    write(&nodes[1], "used").await;
+    assert_eq!(heal(&network, &nodes).await, "used");
 }
 
 #[tokio::test(start_paused = true)]

@@ -28,7 +28,7 @@ impl Document {
     }
 
     /// Outlasts a leave, and then panics.
-    async fn hang(&self, cx: &mut Context<Self>) {
+    async fn hang(&mut self, cx: &mut Context<Self>) {
         cx.sleep(Duration::from_secs(60)).await;
         std::panic::resume_unwind(Box::new("the method has failed"));
     }

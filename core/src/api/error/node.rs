@@ -60,12 +60,12 @@ pub enum LeaveError {
         messages: usize,
     },
     /// The node has left, and too few voters remain to renew the leases of the other members. Their
-    /// exclusive children stop, and lose their states. A leaving voter first waits for the others,
+    /// exclusive children stop until the voters return. A leaving voter first waits for the others,
     /// until nine tenths of its timeout have passed. Stop one voter at a time, and wait until it is
     /// ready again.
     #[error(
-        "the node has left, but too few voters remain, so exclusive children stop and lose their \
-         states; start the missing voters"
+        "the node has left, but too few voters remain, so exclusive children stop; start the \
+         missing voters"
     )]
     LeasesExpire,
     /// The node has stopped before it had left. The other members treat this as a crash.

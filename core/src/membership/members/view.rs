@@ -12,8 +12,11 @@ use crate::membership::timeouts::Timeouts;
 use crate::quorum::Observation;
 use crate::resolution::Side;
 use crate::ring::Weight;
-use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Set, Time};
+use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Set, Sort as _, Time};
 use crate::wire::entry::{MemberEntry, MemberPhase};
+
+/// Members that go silent within this time of each other count as lost in the same fault.
+const WAVE_GAP: Duration = Duration::from_secs(20);
 
 impl Members {
     /// Returns the current incarnation of this node, or `None` before it has joined.
@@ -194,11 +197,31 @@ impl Members {
         self.side_by(|state| state == Liveness::Alive)
     }
 
+    /// Members that went silent in an earlier wave don't count if a majority has outlived them.
+    /// Otherwise, pods that have died long ago would make every side a minority.
     fn side_by(&self, is_present: impl Fn(Liveness) -> bool) -> Side {
-        let counting = self.incarnations.values().filter(|record| record.role.counts());
-        let present = counting.filter(|record| is_present(record.state)).count();
+        let counts =
+            |record: &&IncarnationRecord| record.state != Liveness::Retired && record.role.counts();
+        let counting = self.incarnations.values().filter(counts);
+        let present = counting.clone().filter(|record| is_present(record.state)).count();
         let missed = self.missed.values().filter(|(_, counts)| *counts).count();
-        Side::of(present, self.counting().count().saturating_add(missed))
+        let mut all = counting.clone().count().saturating_add(missed);
+        if Side::of(present, all) == Side::Majority {
+            return Side::Majority;
+        }
+        let absent = counting.filter(|record| !is_present(record.state));
+        let mut heard = Vec::from_iter(absent.map(|record| record.heard));
+        heard.order();
+        let mut waves = heard.chunk_by(|earlier, later| later.since(*earlier) < WAVE_GAP);
+        waves.next_back();
+        for wave in waves {
+            let survivors = all.saturating_sub(wave.len());
+            if Side::of(survivors, all) != Side::Majority {
+                break;
+            }
+            all = survivors;
+        }
+        Side::of(present, all)
     }
 
     /// If so many members are down that this node has no majority, returns when it last heard one.

@@ -161,12 +161,12 @@ impl Runs {
         from: &MemberId,
         chunk: StateChunk,
     ) {
-        let StateId::Moved(scope, child, number) = chunk.id.state else { return };
+        let StateId::Moved(scope, child, source) = chunk.id.state else { return };
         let key = (scope, child);
         let state = self.fetches.handle_chunk(context.now, (from, key), chunk, context.effects);
         let Some(state) = state else { return };
         let Some(child) = context.children.child(&key) else { return };
-        let Some(handover) = child.handover_at((from.key(), number)).cloned() else {
+        let Some(handover) = child.handover_at((from.key(), source)).cloned() else {
             // The source has withdrawn the state, so the child must not wait for it.
             let number = self.instances.process_of(&key);
             let waiting =
@@ -175,19 +175,19 @@ impl Runs {
         };
         let id = handover.id();
         let standing = handover.entry.rank_inputs.standing;
-        if self.holds.must_take_over(context, &self.instances, key, &handover) {
-            let taken_over = Some((id, handover.custody().0.saturating_add(1)));
-            let entry = HandoverEntry { taken_over, ..handover.entry };
+        if self.holds.must_hold(context, &self.instances, key, &handover) {
+            let custody = Some((id, handover.custody().0.saturating_add(1)));
+            let entry = HandoverEntry { held: custody, ..handover.entry };
             let keep = Output::Keep { child: key.1, state: state.clone() };
             context.effects.push_back(Effect::Emit(keep));
-            let number = context.next_number();
+            let held = context.next_number();
             // A child that fails here has its names already.
             if self.instances.process_of(&key).is_none() {
-                let rank_inputs = RankInputs { number, ..entry.rank_inputs.clone() };
+                let rank_inputs = RankInputs { number: held, ..entry.rank_inputs.clone() };
                 let generation = entry.generation;
                 context.effects.push_back(Effect::HoldNames { key, rank_inputs, generation });
             }
-            self.kept.offer(context, (key, number), &entry, Some(state.clone()));
+            self.kept.offer(context, (key, held), &entry, Some(state.clone()));
         }
         let Some(number) = self.instances.process_of(&key) else { return };
         let instance = self.instances.edit(number);

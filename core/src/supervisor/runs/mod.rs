@@ -149,7 +149,10 @@ impl Runs {
             includes: ThinList::default(),
             inherited: ThinList::default(),
         };
-        let instance = Instance::new(context.now, key, spec, claim, reason);
+        let mut instance = Instance::new(context.now, key, spec, claim, reason);
+        if let Some(last) = succession.last.filter(|_| reason == StartReason::Moved) {
+            instance.continue_use(&last.entry);
+        }
         self.begin_run(context, number, instance);
     }
 
@@ -237,7 +240,9 @@ impl Runs {
             instance.spec.args = creation.args();
         }
         if let Some(child) = child.filter(|child| !child.handovers.is_empty()) {
-            instance.predecessors = Vec::from_iter(child.open_handovers().map(Handover::id)).into();
+            let within_reach =
+                child.open_handovers().filter(|it| it.visible || it.entry.bytes.is_none());
+            instance.predecessors = Vec::from_iter(within_reach.map(Handover::id)).into();
         }
         let token = rank_inputs.fencing_token.map(FencingToken::from_u64);
         let start = Start {
@@ -339,8 +344,8 @@ impl Runs {
             instance.claim.failure = None;
             instance.since = context.now;
             instance.set_started(context.children);
+            self.start_failures.handle_started(&instance.spec.kind);
         });
-        self.start_failures.handle_started(&self.instances[number].spec.kind);
         self.write_claim(context, number);
         context.effects.push_back(Effect::Running { number });
     }

@@ -254,6 +254,8 @@ impl Runs {
         let instance = self.instances.edit(number);
         instance.failures = 0;
         instance.failed_at = VecDeque::new();
+        // The user has discarded the state, so no other copy should bring it back.
+        self.handle_served(context, number);
         if self.is_awaited(number) {
             // Cancel the move in favor of the restart, because a move would preserve the state.
             self.instances.set_phase(number, RunPhase::Stopping { then: AfterStop::Restarted });

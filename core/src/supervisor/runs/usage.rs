@@ -47,7 +47,7 @@ impl Runs {
         }
     }
 
-    fn handle_served(&mut self, context: &mut Context<'_>, number: u64) {
+    pub(super) fn handle_served(&mut self, context: &mut Context<'_>, number: u64) {
         let instance = self.instances.edit(number);
         // A lease leaves only one copy, and a loser has already lost.
         if context.config.is_exclusive(instance.key.0) || instance.phase.is_frozen() {

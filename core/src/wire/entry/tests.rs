@@ -54,7 +54,7 @@ impl HandoverEntry {
             bytes: Some(1),
             has_written_through: false,
             includes: ThinList::default(),
-            taken_over: None,
+            held: None,
         }
     }
 }
@@ -124,13 +124,13 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         inherited: [STAMP].to_vec().into(),
     };
     let failure = StrategyFailure { generation: GENERATION, reason: "x".into() };
-    let taken_over = Some(((MemberKey(8), 5), 2));
+    let held = Some(((MemberKey(8), 5), 2));
     let handover = HandoverEntry {
         generation: GENERATION,
         stamp: STAMP,
         bytes: Some(6),
         includes,
-        taken_over,
+        held,
         rank_inputs: rank_inputs.clone(),
         ..HandoverEntry::of_move()
     };

@@ -47,8 +47,8 @@ use crate::util::locks::lock;
 ///
 /// A membership follows a child through a planned move. The old process stays listed until the new
 /// one runs, and the hook `#[ordu(gap)]` then tells the child that it may have missed values.
-/// Otherwise a membership ends with its process, and is hidden while that node is down. A child
-/// must join again after a crash, so the best place to join is its start hook.
+/// A membership that you give to the handle of a child lasts as long as that child. One that a
+/// process takes for itself ends with that process, so take it in the start hook.
 ///
 /// Reads use the node's local copy and do not wait for other nodes. A node always sees its own
 /// writes.

@@ -50,7 +50,7 @@ impl Supervisor {
     }
 
     /// Returns a handle to the child `name`, and creates that child from `args` unless it exists.
-    /// Waits until it runs, on some node of the cluster. Default timeout: 10 s. Starting a new
+    /// Waits until it runs, on some node of the cluster. Default timeout: 12 s. Starting a new
     /// child counts as a success even if its process finishes or fails right afterwards.
     ///
     /// The name identifies the child, so any number of nodes can call this concurrently, or retry

@@ -21,7 +21,8 @@ use crate::encoding::encode;
 use crate::process::handle::Handle;
 use crate::process::supervisor::{Supervisor, arguments};
 
-/// This exceeds the default `start_timeout`, so that the caller learns why a hanging start failed.
+/// This exceeds the default `start_timeout`, so that a start that hangs on one node can still
+/// succeed on the next.
 const START_TIMEOUT: Duration = Duration::from_secs(12);
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);

@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
+use ordu_core::Time;
 use ordu_sim::internal::{CheckResult, Tuning};
 
 use crate::model::{Model, Step};
 use crate::plan::Plan;
-use crate::run::memory::check_memory;
+use crate::run::memory::{check_memory, is_patient};
 use crate::run::subject::{WorldSubject, layout_of};
 use crate::run::tier::at_once;
 use crate::world::World;
 
 /// How long the traffic of an idle cluster is counted.
 const IDLE_FOR: Duration = Duration::from_secs(10);
+const TOMBSTONE_LIFETIME_MS: u64 = 600_000;
 
 /// The model of a run, if the run has one.
 pub(super) struct HealthyPhases(Option<Model>);
@@ -63,8 +65,10 @@ fn require(world: &World, result: CheckResult) {
 
 /// L12. An idle cluster sends only what its timers demand.
 fn check_idle(plan: &Plan, world: &mut World) {
-    // Otherwise, the record of an eviction can expire during the check.
-    if Tuning::usual().forget_after_ms <= plan.setup.tuning.forget_after_ms {
+    // Otherwise, the record of an eviction or a tombstone can expire during the check.
+    let keeps_evictions = Tuning::usual().forget_after_ms <= plan.setup.tuning.forget_after_ms;
+    let keeps_tombstones = world.now() + IDLE_FOR < Time::from_millis(TOMBSTONE_LIFETIME_MS);
+    if keeps_evictions && (keeps_tombstones || is_patient(plan)) {
         world.start_idle_check();
         world.run_for(IDLE_FOR);
         world.end_idle_check();

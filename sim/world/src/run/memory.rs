@@ -52,10 +52,15 @@ const MAY_GROW: [&str; 17] = [
     "cleanup.",
 ];
 
+/// Returns whether the run waits until all tombstones have expired.
+pub(super) fn is_patient(plan: &Plan) -> bool {
+    plan.seed.is_multiple_of(PATIENT_ONE_IN)
+}
+
 /// Waits until no node has a trace of an ended child, or a table that is larger than in a new
 /// cluster.
 pub(super) fn check_memory(plan: &Plan, world: &mut World) {
-    let is_patient = plan.seed.is_multiple_of(PATIENT_ONE_IN);
+    let is_patient = is_patient(plan);
     let mut children = ended_children(world);
     if !is_patient {
         let has_tombstone = |child| was_given_up(world, child) || has_lost_name(world, child);

@@ -32,6 +32,9 @@ struct Endings {
     failed: BTreeSet<Generation>,
     /// Children with a process that was stopped for a restart.
     restarting: BTreeSet<Generation>,
+    /// Children that this node has passed on after a failed start. They come back if no other node
+    /// takes them.
+    passed_on: BTreeSet<ChildId>,
 }
 
 impl RestartsFollowThePolicy {
@@ -79,7 +82,13 @@ impl Invariant for RestartsFollowThePolicy {
             node.restarting.extend(generation.filter(|_| *reason == StopReason::Restarting));
             node.failed.extend(generation.filter(|_| *reason == StopReason::Escalated));
         }
+        if let Output::Event(Event::ChildGivenUp { child, .. }) = output {
+            node.passed_on.insert(*child);
+        }
         let Output::Start(start) = output else { return Ok(()) };
+        if node.passed_on.remove(&start.child) && start.reason == StartReason::Fresh {
+            node.failed.remove(&start.generation);
+        }
         let host = context.host;
         let child = start.child;
         let generation = start.generation;

@@ -66,7 +66,6 @@ fn has_holder(context: &NodeContext<'_>) -> bool {
         *node != context.config.id && member.status == MemberStatus::Alive && member.role.counts()
     };
     context.world.is_undisturbed()
-        && context.node.cordons().is_empty()
         && context.config.tuning.handover_bytes_max == HANDOVER_BYTES_MAX
         && context.node.members().any(stays)
 }

@@ -31,6 +31,9 @@ pub(crate) struct ChildOracle {
     failed: BTreeSet<ChildId>,
     /// Children with a process that has failed to start.
     failed_starts: BTreeSet<ChildId>,
+    /// Children with a request that has timed out. They still end if their first start fails.
+    unattended: BTreeSet<ChildId>,
+    has_started: BTreeSet<ChildId>,
     named: BTreeMap<ChildId, NamedChild>,
     /// The nodes that another node has ever considered down.
     were_down: BTreeSet<NodeId>,
@@ -87,6 +90,9 @@ impl ChildOracle {
         let since = self.close(&answered.command);
         let Command::Start { spec, .. } = &answered.command else { return };
         let Reply::Start(result) = &answered.reply else { return };
+        if let Err(StartChildError::TimedOut { child }) = result {
+            self.unattended.insert(*child);
+        }
         match result {
             Ok(started) if !started.found => {
                 let origin = (!started.replicated).then_some(host);
@@ -98,7 +104,7 @@ impl ChildOracle {
             Err(error @ StartChildError::NoEligibleMember { child, .. })
                 if error.is_lack_of_room() =>
             {
-                if !self.homes.contains_key(child) {
+                if !self.has_started.contains(child) {
                     self.accepted.remove(child);
                 }
             }
@@ -144,8 +150,12 @@ impl ChildOracle {
             ProcessEvent::StartFailed { .. } => {
                 self.failed.insert(child);
                 self.failed_starts.insert(child);
+                if self.unattended.contains(&child) && !self.has_started.contains(&child) {
+                    self.accepted.remove(&child);
+                }
             }
-            ProcessEvent::Started | ProcessEvent::Stopped { .. } => {}
+            ProcessEvent::Started => _ = self.has_started.insert(child),
+            ProcessEvent::Stopped { .. } => {}
         }
     }
 
