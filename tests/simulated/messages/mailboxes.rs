@@ -24,7 +24,7 @@ impl Slow {
         self.0.push(number);
     }
 
-    async fn sleep(&self, seconds: u64, _padding: String, cx: &mut Context<Self>) {
+    async fn sleep(&mut self, seconds: u64, _padding: String, cx: &mut Context<Self>) {
         cx.sleep(MESSAGE_TIME + Duration::from_secs(seconds)).await;
     }
 

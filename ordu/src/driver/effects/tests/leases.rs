@@ -8,8 +8,9 @@ fn leased(number: u64, how: OnStart) -> Start {
     Start { number, lease: lease(at(5)), ..puppet(how, state(99)) }
 }
 
-fn expired() -> ProcessEvent {
-    exited("its lease ended")
+/// The process leaves its state, although its stop hook does not run to its end.
+fn lapsed() -> ProcessEvent {
+    stopped(state(99))
 }
 
 #[tokio::test(start_paused = true)]
@@ -20,10 +21,10 @@ async fn renewal_extends_all_leases_except_listed_ones() {
     }
     sleep(3 * SECOND).await;
     harness.output(Output::Renew { until: at(8), except: vec![2] });
-    assert_eq!(harness.next_event().await, (2, expired()));
+    assert_eq!(harness.next_event().await, (2, lapsed()));
     harness.assert_at(5);
     let others = BTreeMap::from([harness.next_event().await, harness.next_event().await]);
-    assert_eq!(others, BTreeMap::from([(3, expired()), (4, expired())]));
+    assert_eq!(others, BTreeMap::from([(3, lapsed()), (4, lapsed())]));
     harness.assert_at(8);
 
     // Process 1 has no lease, so it continues. A late renewal does not restore expired leases.
@@ -45,12 +46,12 @@ async fn process_with_expired_lease_is_dropped_at_once() {
         grace: Some(grace),
     });
     harness.output(Output::Renew { until: at(6), except: Vec::new() });
-    assert_eq!(harness.event().await, expired());
+    assert_eq!(harness.event().await, lapsed());
     harness.assert_at(0);
 
     harness.run(leased(2, OnStart::Succeed)).await;
     harness.output(Output::Stop { number: 2, reason: StopReason::Leaving, grace: Some(grace) });
-    assert_eq!(harness.next_event().await, (2, expired()));
+    assert_eq!(harness.next_event().await, (2, lapsed()));
     harness.assert_at(5);
     assert_eq!(*harness.stops.lock().unwrap(), [(2, "stops")]);
     harness.assert_silent().await;
@@ -62,7 +63,7 @@ async fn lease_expiry_during_or_before_the_start_is_an_exit() {
     for how in [OnStart::Hang, OnStart::Panic] {
         harness.output(Output::Start(leased(1, how)));
         assert_eq!(harness.call(Do::Add(1)).await, Err(CallFailure::NoProcess));
-        assert_eq!(harness.event().await, expired());
+        assert_eq!(harness.event().await, exited("its lease ended"));
         harness.assert_silent().await;
     }
 }
@@ -75,7 +76,7 @@ async fn no_message_is_received_after_lease_expiry() {
     let last = harness.call(Do::LoseLease);
     let late = harness.call(Do::Add(1));
     assert_eq!((last.await, late.await), (Ok(99), Err(CallFailure::NoProcess)));
-    assert_eq!(harness.event().await, expired());
+    assert_eq!(harness.event().await, lapsed());
 }
 
 #[tokio::test(start_paused = true)]
