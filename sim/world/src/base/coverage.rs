@@ -192,6 +192,8 @@ catalog! {
         BeatenWinner = "S63",
         /// a node takes a new incarnation, for which a child has given up its state
         CarriedState = "S63",
+        /// a replacement that has served on the side of the majority wins a conflict
+        ReplacementInUse = "S64",
     }
 }
 

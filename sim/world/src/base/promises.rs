@@ -181,4 +181,6 @@ const PROMISES: &[Promise] = &[
         .says("names and groups follow the state, and a name is never free on the way"),
     promise("S63", Safety, "ordu_core::Event::StateLost")
         .says("a node drops no state that it can hand over, even with a report"),
+    promise("S64", Safety, "ordu_core::ProcessNote")
+        .says("an idle original never beats a replacement that the majority has used"),
 ];

@@ -160,6 +160,7 @@ fn all_invariants() -> Vec<Watch> {
         watch::<children::s61_confirmed_changes_survive::ConfirmedChangesSurvive>("S61"),
         watch::<names::s62_names_follow_the_state::NamesFollowTheState>("S62"),
         watch::<children::s63_states_are_not_given_up::StatesAreNotGivenUp>("S63"),
+        watch::<children::s64_copy_in_use_continues::CopyInUseContinues>("S64"),
     ]
 }
 

@@ -73,8 +73,6 @@ pub(super) struct Events {
     allowed: Vec<(Host, Report)>,
     /// The children whose moves, conflicts and merges the model cannot predict.
     unpredictable: BTreeSet<ChildId>,
-    /// The children that may fail, and be passed on, more often than expected.
-    failing: BTreeSet<ChildId>,
     /// The processes that must lose a conflict.
     losers: BTreeSet<ProcessId>,
     /// Whether a node may claim a child, and lose before it has started a process.
@@ -108,10 +106,6 @@ impl Events {
 
     pub(super) fn ignore_handovers_of(&mut self, child: ChildId) {
         self.unpredictable.insert(child);
-    }
-
-    pub(super) fn ignore_failures_of(&mut self, child: ChildId) {
-        self.failing.insert(child);
     }
 
     /// Allows conflicts whose loser has not started yet, such as one that waits for its backoff.
@@ -174,21 +168,11 @@ impl Events {
         };
         if let Some(index) = self.due.iter().position(is_due) {
             self.due.remove(index);
-        } else if !report.is_some_and(|report| self.is_allowed(host, report)) {
+        } else if !report.is_some_and(|report| self.allowed.contains(&(host, report))) {
             return Err(format!("{host} reports {event:?}, but the model expects {:?}", self.due));
         }
         self.seen.push((host, event));
         Ok(())
-    }
-
-    fn is_allowed(&self, host: Host, report: Report) -> bool {
-        if let Report::ChildFailed(child) | Report::GivenUp { child, quarantined: false, .. } =
-            report
-            && self.failing.contains(&child)
-        {
-            return true;
-        }
-        self.allowed.contains(&(host, report))
     }
 
     /// Fails if an expected event has not occurred yet.

@@ -1,6 +1,7 @@
 //! What the model knows: the counters and the metadata, as if the cluster were one machine.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
 use ordu_core::messages::ReadView;
 use ordu_core::placement::Requirement;
@@ -42,6 +43,8 @@ pub(super) struct Counter {
     pub(super) names: BTreeMap<Name, Blob>,
     /// The names that a move has brought. The process may register each of them once more.
     pub(super) inherited: BTreeSet<Name>,
+    /// Those of the names that last as long as the child.
+    pub(super) given: BTreeSet<Name>,
     /// The groups of the process, with its metadata in each.
     pub(super) groups: BTreeMap<Name, Blob>,
 }
@@ -73,7 +76,15 @@ impl Counter {
     pub(super) fn new(child: Option<Child>, place: Place) -> Self {
         let sum = child.as_ref().map_or(0, Child::first_sum);
         let (names, groups) = Default::default();
-        Self { child, place, sum, names, inherited: BTreeSet::new(), groups }
+        Self {
+            child,
+            place,
+            sum,
+            names,
+            inherited: BTreeSet::new(),
+            given: BTreeSet::new(),
+            groups,
+        }
     }
 
     pub(super) fn id(&self) -> Option<ChildId> {
@@ -112,7 +123,9 @@ impl Counter {
 
     /// Forgets all that ends with a process. The next one starts from the child's arguments.
     pub(super) fn reset(&mut self, place: Place) {
-        *self = Self::new(self.child.take(), place);
+        self.names.retain(|name, _| self.given.contains(name));
+        let (names, given) = (mem::take(&mut self.names), mem::take(&mut self.given));
+        *self = Self { names, given, ..Self::new(self.child.take(), place) };
     }
 }
 

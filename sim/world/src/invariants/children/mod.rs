@@ -15,3 +15,4 @@ pub(crate) mod s57_reported_losses_are_real;
 pub(super) mod s59_fresh_starts_are_first;
 pub(crate) mod s61_confirmed_changes_survive;
 pub(crate) mod s63_states_are_not_given_up;
+pub(crate) mod s64_copy_in_use_continues;

@@ -220,9 +220,14 @@ impl<S: Subject> Trial<'_, S> {
         let host = self.any_host();
         if self.one_in(2) {
             self.events.expect_anywhere(Report::ChildFailed(child));
-            // The cause may be the node, so the child gets its chance on another one.
-            self.events.ignore_failures_of(child);
-            let result = self.start_through(host, ChildSpec { name, ..spec(NEVER_STARTS) }).await?;
+            let spec = ChildSpec { name, ..spec(NEVER_STARTS) };
+            // The cause may be the node, so the child gets its chance on one more.
+            if 1 < self.eligible(&Child::new(child, spec.clone())).len() {
+                let passed_on = Report::GivenUp { child, given_up_by: 1, quarantined: false };
+                self.events.expect_anywhere(passed_on);
+                self.events.expect_anywhere(Report::ChildFailed(child));
+            }
+            let result = self.start_through(host, spec).await?;
             require!(result, Err(StartChildError::Failed { .. }));
         } else {
             let result = self.start_through(host, ChildSpec { name, ..spec(IGNORES) }).await?;

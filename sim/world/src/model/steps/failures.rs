@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use ordu_core::messages::EndReason;
 use ordu_core::{
-    Budget, ChildError, ChildId, ChildSpec, Command, Event, ProcessId, Reply, Restart, StartReason,
+    Blob, Budget, ChildError, ChildId, ChildSpec, Command, Event, ProcessId, Replicas, Reply,
+    Restart, StartReason,
 };
 use ordu_sim::Host;
 use ordu_sim::internal::CheckResult;
 
-use crate::base::shorthands::scope;
+use crate::base::shorthands::{name, scope};
 use crate::model::events::Report;
 use crate::model::state::Place;
 use crate::model::steps::{Outcome, StepResult};
@@ -49,6 +50,7 @@ impl<S: Subject> Trial<'_, S> {
         let settings = self.layout.settings();
         let spec = self.plain_spec();
         let (child, process) = self.create(spec).await?;
+        self.give_name(child).await?;
         for failures in 1..=3 + self.random.below(3) as u32 {
             let longest =
                 (settings.min_backoff * 2_u32.pow(failures - 1)).min(settings.max_backoff);
@@ -127,6 +129,20 @@ impl<S: Subject> Trial<'_, S> {
         self.settle(EVENTUALLY).await?;
         self.remove(parent).await?;
         Ok(Outcome::Taken)
+    }
+
+    /// Gives `child` a name that each of its later processes must have.
+    async fn give_name(&mut self, child: ChildId) -> CheckResult {
+        let (name, value) = (name("model-given"), Blob::from("given"));
+        let process = self.process_of(child);
+        let host = host_of(&process);
+        let counter = self.state.child_mut(child);
+        counter.names.insert(name.clone(), value.clone());
+        counter.given.insert(name.clone());
+        let command =
+            Command::GiveName { scope: scope(), name, process, value, replicas: Replicas::One };
+        require!(self.command(host, command).await?, Reply::Write(Ok(_)));
+        Ok(())
     }
 
     fn end_process(&mut self, process: &ProcessId, failure: Option<&str>) {

@@ -60,7 +60,7 @@ steps! {
     Ensure = "ensure", 6, ensure;
     /// all nodes start one name at the same moment, and get one child
     EnsureAtOnce = "ensure-at-once", 4, ensure_at_once;
-    /// a child whose first start fails, or declines, is not kept
+    /// a child whose first start fails on two nodes, or declines, is not kept
     FailedStart = "failed-start", 3, failed_start;
     /// a child that no node can run is kept and reported
     Stranded = "stranded", 2, stranded;
@@ -76,7 +76,7 @@ steps! {
     Explain = "explain", 4, explain;
     /// a process ends by itself, and its restart policy applies
     Exit = "exit", 10, exit;
-    /// the backoff of a failing child doubles, and is reset by a long run
+    /// the backoff of a failing child doubles, and is reset by a long run; its given name stays
     Backoff = "backoff", 2, backoff;
     /// nodes give up a child in turn, until it is in quarantine and is released
     Quarantine = "quarantine", 5, quarantine;
