@@ -120,6 +120,9 @@ impl StartFailures {
     pub(super) fn expire(&mut self, context: &Context<'_>) {
         let period = context.config.max_backoff.saturating_mul(FORGET_AFTER_BACKOFFS);
         self.0.retain(|_, kind| context.now.since(kind.failed_at) < period);
+        for kind in self.0.values_mut() {
+            kind.probe.take_if(|probe| context.children.child(&probe.key).is_none());
+        }
     }
 
     pub(crate) fn broken_kinds(&self) -> impl Iterator<Item = (&str, &str)> {

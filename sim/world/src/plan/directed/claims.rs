@@ -198,6 +198,37 @@ pub(super) fn thaw_onto_takeover(script: &mut Script) {
     script.wait_until_detected();
 }
 
+/// A node with children that cannot merge is cut off or frozen. Users change most of their
+/// replacements, and now and then an original. Another node may restart while the copies meet.
+pub(super) fn idle_originals(script: &mut Script) {
+    let hosts = script.shuffled();
+    let start = |host: &Host| script.start_kind(*host, "register", Restart::Permanent, None);
+    let children = Vec::from_iter(hosts.iter().cycle().take(8).map(start));
+    script.wait(1_500);
+    let split = first_alone(&hosts);
+    let (fault, repair) = if script.one_in(3) {
+        (Fault::Pause(hosts[0]), Fault::Thaw(hosts[0]))
+    } else {
+        (Fault::Cut(split.clone()), Fault::Restore(split))
+    };
+    script.fault(fault);
+    script.wait_until_detected();
+    for child in children {
+        for (host, times) in [(hosts[1], 3), (hosts[0], 1)] {
+            if script.below(4) < times {
+                script.request(host, ClientRequest::CallChild { child });
+            }
+        }
+    }
+    script.wait_within((1, 2_000));
+    script.fault(repair);
+    script.wait_within((1, 2_000));
+    if script.one_in(4) {
+        script.fault(Fault::Restart(hosts[1]));
+    }
+    script.wait_until_detected();
+}
+
 /// A node that runs children leaves. While it does, it crashes, freezes, or is partitioned.
 pub(super) fn leave_interrupted(script: &mut Script) {
     let host = script.any_host();

@@ -101,6 +101,8 @@ aims! {
         "S19: all nodes start one named child, and one is cut off";
     CrowdedCluster = "crowded-cluster", claims::crowded_cluster,
         "L6, L8, S40: children compete for slots with children that keep failing";
+    IdleOriginals = "idle-originals", claims::idle_originals,
+        "S64, S61: users change the replacements of children that cannot merge";
 }
 
 pub(super) fn plan(seed: u64, aim: Aim, random: Random) -> Plan {
