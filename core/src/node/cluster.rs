@@ -300,6 +300,12 @@ impl<'a> Cluster<'a> {
         ends.map(move |end| Key::Ended(key.0, key.1, end.generation()))
     }
 
+    /// Returns this node's journal, and the version of its latest end record of the child `key`.
+    pub(super) fn own_end(self, key: ChildKey) -> Option<(MemberId, Version)> {
+        let me = self.me?;
+        Some((me.clone(), self.end_keys(key).filter_map(|end| self.version_of(me, &end)).max()?))
+    }
+
     /// Finds an end of the child `key` that the majority of `mode` is not known to hold. Returns
     /// the journal and the version of its record, which any node may have written.
     pub(super) fn unconfirmed_end(self, key: ChildKey, mode: Mode) -> Option<(MemberId, Version)> {

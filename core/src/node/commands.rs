@@ -60,11 +60,8 @@ impl Node {
             }
             RequestAction::Terminate(key, mode) => {
                 self.with_supervisor(|_, context| context.end(key, &ChildOutcome::Terminated));
-                let (journal, _) = self.last_write();
-                let cluster = self.cluster();
-                let ends = cluster.end_keys(key);
-                let version = ends.filter_map(|end| cluster.version_of(&journal, &end)).max();
-                Err(Wait::Terminate { key, mode, entry: version.map(|version| (journal, version)) })
+                self.carry_out_effects();
+                Err(Wait::Terminate { key, mode, entry: self.cluster().own_end(key) })
             }
             RequestAction::ReplaceArgs(key, current, args) => {
                 self.replace_args(key, &current, args)

@@ -301,12 +301,18 @@ impl Requests {
                     self.wait_for(request_id, wait);
                     return None;
                 }
-                let own = entry.as_ref().filter(|(journal, _)| cluster.me == Some(journal));
-                let is_over = answers.is_permanently_ended(*key, own);
+                // The wait for another node's record has taken the place of that for the own one.
+                let (key, mode) = (*key, *mode);
+                let is_other = entry.as_ref().is_some_and(|(it, _)| cluster.me != Some(it));
+                let own = if is_other { cluster.own_end(key) } else { entry.clone() };
+                let is_over = answers.is_permanently_ended(key, own.as_ref());
+                if is_other && !is_over {
+                    self.wait_for(request_id, Wait::Terminate { key, mode, entry: own });
+                }
                 is_over.then(|| {
                     // A node that has caught up with the token sees that the child has ended.
                     let journals = cluster.view.visible().iter();
-                    Reply::Terminate(Ok(answers.token_of(*key, cluster.end_keys(*key), journals)))
+                    Reply::Terminate(Ok(answers.token_of(key, cluster.end_keys(key), journals)))
                 })
             }
             Wait::Written { journal, version, replicas, mode } => {

@@ -25,7 +25,7 @@ use crate::supervisor::Context;
 use crate::supervisor::child::Child;
 use crate::supervisor::instances::{FAILING_MIN, Instance};
 use crate::supervisor::planner::MovePlanner;
-use crate::types::{ChildKey, Map, ProcessId, Time};
+use crate::types::{ChildKey, Generation, Map, ProcessId, Time};
 
 /// How many times the longest backoff passes without a failure before a kind is forgotten.
 const FORGET_AFTER_BACKOFFS: u32 = 10;
@@ -49,14 +49,17 @@ struct FailingKind {
 #[derive(Clone, Debug)]
 struct Probe {
     key: ChildKey,
+    /// A later child of that name, perhaps with other arguments, proves nothing.
+    generation: Generation,
     /// Its first process on the node where it was last seen.
     attempt: Option<ProcessId>,
 }
 
 impl FailingKind {
-    fn send_probe(&mut self, key: ChildKey, now: Time) {
+    fn send_probe(&mut self, instance: &Instance, now: Time) {
+        let (key, generation) = (instance.key, instance.claim.generation());
         self.probed_at = Some(now);
-        self.probe = Some(Probe { key, attempt: None });
+        self.probe = Some(Probe { key, generation, attempt: None });
     }
 }
 
@@ -77,7 +80,7 @@ impl StartFailures {
             kind.is_broken || tried == 0
         } else if instance.spec.budget.is_some() {
             // The budget says when the child moves on, and it then serves as a probe.
-            kind.send_probe(instance.key, context.now);
+            kind.send_probe(instance, context.now);
             false
         } else {
             let pause = context.config.max_backoff;
@@ -88,7 +91,7 @@ impl StartFailures {
         };
         let moves_on = is_due && has_untried_node(context, instance.key, child);
         if moves_on {
-            kind.send_probe(instance.key, context.now);
+            kind.send_probe(instance, context.now);
         }
         moves_on
     }
@@ -105,7 +108,9 @@ impl StartFailures {
                 continue;
             };
             let mut others = child.active_claims().filter(|claim| claim.member_id != *context.me);
-            let Some(claim) = others.next() else { continue };
+            let Some(claim) = others.find(|it| it.entry.generation() == probe.generation) else {
+                continue;
+            };
             let process = claim.rank().process;
             probe.attempt.take_if(|first| first.member_id != process.member_id);
             if *probe.attempt.get_or_insert_with(|| process.clone()) != process {

@@ -122,6 +122,24 @@ async fn wrong_argument_gets_its_error_at_once_and_blames_no_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn corrected_argument_that_starts_elsewhere_blames_no_node() {
+    for target in 0..3 {
+        let (nodes, _disks) = cluster().await;
+        let supervisor = nodes[0].supervisor();
+        supervisor.ensure::<Worker>("only", 13).await.unwrap_err();
+        supervisor
+            .ensure::<Worker>("only", 0)
+            .needs_node(nodes[target].id().clone())
+            .await
+            .unwrap();
+        pass(1).await;
+        for node in &nodes {
+            assert_eq!(problems(node).await, []);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn children_reach_whichever_node_is_repaired_after_an_outage() {
     for repaired in 0..3 {
         let (nodes, disks) = cluster().await;

@@ -106,6 +106,8 @@ impl ChildOracle {
             {
                 if !self.has_started.contains(child) {
                     self.accepted.remove(child);
+                    // A node that has not heard of that end still says that the child is kept.
+                    self.terminated.insert(*child, self.starts);
                 }
             }
             // A failed first start ends the child, unless a retry succeeds before its node hears of
