@@ -1,4 +1,4 @@
-//! Counts the instructions of ten operations with callgrind, which must be installed.
+//! Counts the instructions of twelve operations with callgrind, which must be installed.
 //!
 //! `cargo bench -p ordu-core --bench instructions`. Prints a line for each operation. The node that
 //! is measured belongs to a cluster of three, with 1,000 names and 1,000 children.
@@ -16,7 +16,7 @@ use std::time::Duration;
 use ordu_core::internal::hosts::Tap;
 use ordu_core::internal::message::Message;
 use ordu_core::internal::network::id;
-use ordu_core::placement::Requirement;
+use ordu_core::placement::{Cordon, Requirement};
 use ordu_core::{
     Blob, ChildSpec, Command, Input, Name, Node, NodeId, Output, ProcessEvent, ProcessId, Replicas,
     Scope, Time,
@@ -33,7 +33,7 @@ const COUNT: usize = 1_000;
 /// which holds all names.
 type Act = fn(&mut Cluster, &ProcessId);
 
-static OPERATIONS: [(&str, Act); 10] = [
+static OPERATIONS: [(&str, Act); 12] = [
     ("register", |cluster, holder| {
         cluster[0].tap.count(1, |_| true);
         request(cluster, 0, register("new", holder));
@@ -98,7 +98,18 @@ static OPERATIONS: [(&str, Act); 10] = [
         cluster.kill(2);
         cluster.run_for(Duration::from_secs(8));
     }),
+    // The node hands over a third of the children, or takes half of those of another node.
+    ("moves-out", |cluster, _| drain(cluster, 0)),
+    ("moves-in", |cluster, _| drain(cluster, 1)),
 ];
+
+fn drain(cluster: &mut Cluster, node: usize) {
+    cluster[0].tap.count(usize::MAX, |_| true);
+    request(cluster, 2, Command::SetCordon { node: id(node), cordon: Some(Cordon::Drained) });
+    cluster.run_for(Duration::from_secs(8));
+    let mut processes = cluster[0].node.children().map(|(.., child)| child.process);
+    assert!(processes.all(|it| it.is_some_and(|it| *it.node() != id(node))), "all have moved");
+}
 
 /// Counts the instructions of a node, but only for selected inputs.
 struct Counter {
