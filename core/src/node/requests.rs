@@ -301,8 +301,10 @@ impl Requests {
                     self.wait_for(request_id, wait);
                     return None;
                 }
-                // The wait for another node's record has taken the place of that for the own one.
-                let (key, mode) = (*key, *mode);
+                let key = *key;
+                let mode = *mode;
+                // This node's own record needs a second copy too. If the request has just waited
+                // for the record of another node, `entry` no longer tells which one that is.
                 let is_other = entry.as_ref().is_some_and(|(it, _)| cluster.me != Some(it));
                 let own = if is_other { cluster.own_end(key) } else { entry.clone() };
                 let is_over = answers.is_permanently_ended(key, own.as_ref());

@@ -57,9 +57,9 @@ struct Probe {
 
 impl FailingKind {
     fn send_probe(&mut self, instance: &Instance, now: Time) {
-        let (key, generation) = (instance.key, instance.claim.generation());
+        let generation = instance.claim.generation();
         self.probed_at = Some(now);
-        self.probe = Some(Probe { key, generation, attempt: None });
+        self.probe = Some(Probe { key: instance.key, generation, attempt: None });
     }
 }
 
