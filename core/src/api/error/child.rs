@@ -56,12 +56,9 @@ pub enum StartChildError {
         /// How the child ended.
         outcome: ChildOutcome,
     },
-    /// The deadline passed. The child stays pending, and starts once a member can run it. Wait for
-    /// the child, or terminate it by its id. If its first start is under way and fails, it ends.
-    #[error(
-        "child {child} did not start in time; it is kept, unless its first start is under way and \
-         fails"
-    )]
+    /// The deadline passed, and the child may still start. Wait for it, or terminate it by its id.
+    /// As with any new child, it ends if its first start fails, or if it finds no room.
+    #[error("child {child} did not start in time, and may still start; wait for it, or ask again")]
     TimedOut {
         /// The id by which to wait for the child, or to terminate it.
         child: ChildId,
@@ -84,7 +81,7 @@ pub enum StartChildError {
         /// The supervisor of the request.
         scope: Scope,
     },
-    /// No member can run the child. The child stays pending, and starts once a member can run it.
+    /// No member can run the child now. It is pending, and may start once a member can run it.
     /// To resolve the error, reduce the child's requirements, free some capacity, or terminate the
     /// child. If no member supports the child's kind, start a node that lists the kind in
     /// `Config::kinds`.
@@ -92,7 +89,7 @@ pub enum StartChildError {
     /// The node normally waits until the request times out, and then returns this error. The error
     /// comes at once only if the child existed before the request and no member supports its kind.
     ///
-    /// A new child is not kept if it [lacks only room](Self::is_lack_of_room).
+    /// A new child ends if the request that has created it [finds no room](Self::is_lack_of_room).
     #[error("{}: {}", without_member(*child, members), listed(members))]
     NoEligibleMember {
         /// The id by which to wait for the child, or to terminate it.
@@ -100,10 +97,10 @@ pub enum StartChildError {
         /// For each member that is up, the reason why that member cannot run the child.
         members: Vec<(NodeId, Exclusion)>,
     },
-    /// The placement strategy has failed, for example by a panic. The child stays pending, and the
+    /// The placement strategy has failed, for example by a panic. The child is pending, and the
     /// strategy is called again at each heartbeat. Correct the strategy, or terminate the child.
     #[error(
-        "child {child} is kept, but its placement strategy {strategy:?} failed on node {node} \
+        "child {child} is waiting, but its placement strategy {strategy:?} failed on node {node} \
          ({reason}); correct the strategy, or end the child"
     )]
     StrategyFailed {
@@ -138,7 +135,7 @@ pub enum StartChildError {
     /// The [`Mode`] of the supervisor requires a quorum, and this node sees too few
     /// members or voters. If the `child` field is `None`, nothing was started. Ask a node that sees
     /// more members, repair the network, or wait.
-    #[error("no quorum: {up} of {of} are up, as seen by this node; {}", kept(*child))]
+    #[error("no quorum: {up} of {of} are up, as seen by this node; {}", without_quorum(*child))]
     NoQuorum {
         /// The number of members or voters that are up.
         up: usize,
@@ -211,13 +208,13 @@ fn without_member(child: ChildId, members: &[(NodeId, Exclusion)]) -> String {
     if has_full_member(members) {
         format!("no member has room for child {child}")
     } else {
-        format!("child {child} is kept, but no member can run it")
+        format!("child {child} may start later, but no member can run it now")
     }
 }
 
-fn kept(child: Option<ChildId>) -> String {
+fn without_quorum(child: Option<ChildId>) -> String {
     match child {
-        Some(child) => format!("child {child} is kept and will start once there is a quorum"),
+        Some(child) => format!("child {child} may start once there is a quorum"),
         None => String::from("nothing was started; ask a node that sees more members, or wait"),
     }
 }

@@ -106,7 +106,7 @@ impl ChildOracle {
             {
                 if !self.has_started.contains(child) {
                     self.accepted.remove(child);
-                    // A node that has not heard of that end still says that the child is kept.
+                    // A node that has not heard of that end still says that the child may start.
                     self.terminated.insert(*child, self.starts);
                 }
             }
