@@ -12,7 +12,7 @@ pub use crate::node::{NodeInternals, Tables};
 pub use crate::testing::{copy_model, hosts, network};
 pub use crate::types::time::millis;
 pub use crate::types::{HybridClock, Map, Random, Set, Sort, hash64, hash64_seeded, hash128};
-pub use crate::wire::handover_payload::{HandoverPayload, UnreadMessage};
+pub use crate::wire::handover_payload::{CarriedTimer, HandoverPayload, UnreadMessage};
 pub use crate::wire::packed_state::counted_bytes;
 
 /// The protocol of a connection.
@@ -60,5 +60,6 @@ pub mod routing {
 
 /// The calls that a node answers itself.
 pub mod services {
+    pub use crate::messages::holds::{HOLDS_MAX, hold_request};
     pub use crate::messages::services::*;
 }

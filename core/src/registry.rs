@@ -119,6 +119,7 @@ impl Registry {
         effects: &mut VecDeque<Effect>,
     ) -> Result<(), Refusal> {
         let effect = match mutation {
+            Mutation::Nothing => return Ok(()),
             Mutation::RestartChild { .. } => return Err(Refusal::NoProcess),
             Mutation::Register { value: bytes, .. }
             | Mutation::Update { value: bytes, .. }

@@ -90,6 +90,7 @@ mod node;
 mod node_methods;
 mod process;
 mod samples;
+mod shutdown;
 mod telemetry;
 #[cfg(test)]
 mod tests;
@@ -205,6 +206,7 @@ pub mod test {
 /// operation, such as a timeout. You rarely need to name one.
 pub mod operations {
     pub use crate::api::groups::{JoinGroup, Subscribe};
+    pub use crate::engine::leave_notices::Leaving;
     #[cfg(feature = "entities")]
     pub use crate::entity::api::job_call::JobCall;
     #[cfg(feature = "entities")]
@@ -236,6 +238,8 @@ pub mod error {
     pub use crate::entity::api::schedule::ScheduleError;
     pub use crate::node::operation::QueryError;
     pub use crate::node::scopes::UnknownName;
+    #[cfg(any(unix, windows))]
+    pub use crate::shutdown::signals::ServeError;
 }
 
 /// Where entities are kept. The crates `ordu-store-raft` and `ordu-store-postgres` have the stores
@@ -449,7 +453,7 @@ pub use ordu_macros::Versioned;
 /// |---|---|
 /// | `fn new(args) -> Self` | When the process receives no state. Without it, `Default` does. |
 /// | `#[ordu(start)] fn(&mut self)` | At [each start](Child::start), also after a move. |
-/// | `#[ordu(stop)] fn(&mut self, reason)` | When the process is [told to stop](Child::stop). |
+/// | `#[ordu(stop)] fn(&mut self, reason)` | At each [orderly end](Child::stop), also its own. |
 /// | `#[ordu(receive)] fn(&mut self, value)` | For each value that its [`Groups`] publish. |
 /// | `#[ordu(gap)] fn(&mut self)` | When it may have missed such values, as in a move. |
 /// | `#[ordu(merge)] fn(&mut self, other: Self)` | When the process has won a conflict. |
@@ -634,10 +638,11 @@ pub use crate::entity::collections::{Log, Map, Position};
 #[cfg(feature = "entities")]
 pub use crate::entity::redaction::marker::Redacted;
 pub use crate::node::Node;
-pub use crate::process::context::{Clock, Context, Timer};
+pub use crate::process::context::{Clock, Context};
 pub use crate::process::handle::Handle;
 pub use crate::process::method::Later;
 pub use crate::process::supervisor::Supervisor;
+pub use crate::process::timers::Timer;
 pub use crate::process::{Actor, Child, StartError};
 
 // Lets the unit tests use the attribute, which names this crate.

@@ -1,17 +1,10 @@
 //! The public methods of a [`Node`] that lead to the other types of the API.
 
-use std::future::poll_fn;
-use std::io;
-use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
-use ordu_core::transport::BoxFuture;
 use ordu_core::{
-    Blob, CausalToken, Command, ExitReason, LeaveError, Namespace, ProcessId, Reply, RequestError,
-    Scope, WaitError,
+    Blob, CausalToken, Command, ExitReason, Namespace, ProcessId, RequestError, Scope, WaitError,
 };
-use tokio::select;
 
 use crate::api::admin::Admin;
 use crate::api::groups::Groups;
@@ -21,6 +14,7 @@ use crate::api::stats::Stats;
 use crate::builder::NodeBuilder;
 use crate::call::monitor::ProcessEnd;
 use crate::call::recipient::Recipient;
+use crate::call::route::Route;
 use crate::encoding::encode;
 use crate::engine::lifecycle::Phase;
 use crate::node::Node;
@@ -101,7 +95,7 @@ impl Node {
     /// Returns a handle to the `P` at `address`, which calls from this node. A process of another
     /// kind refuses its calls.
     pub fn handle<P: Child>(&self, address: impl Into<Recipient>) -> P::Handle {
-        Handle::to(self, address.into().0).into()
+        Handle::new(Route::arrived(self.clone(), address.into().0, None), None).into()
     }
 
     /// Waits until `process` has ended, on any node. There is no timeout.
@@ -157,7 +151,8 @@ impl Node {
     /// the shards. It also waits for up to 2 s until the shards that it creates have started.
     ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
-    /// of a peer.
+    /// of a peer. Fails with [`NotReady`](RequestError::NotReady) once a leaving node refuses
+    /// requests.
     pub fn wait_ready(&self) -> Operation<Result<(), WaitError>> {
         let node = self.clone();
         Operation::new((), Duration::from_secs(60), |(), timeout| async move {
@@ -173,6 +168,9 @@ impl Node {
             }
             node.layer().warm_up(&node, deadline).await;
             match node.lifecycle().joined_by(deadline).await {
+                Phase::Ready { .. } if node.open_calls().is_closed() => {
+                    Err(RequestError::NotReady.into())
+                }
                 Phase::Ready { .. } => Ok(()),
                 Phase::Stopped(reason) => Err(WaitError::Stopped { reason }),
                 Phase::Joining => Err(match node.lifecycle().progress() {
@@ -224,133 +222,6 @@ impl Node {
     /// This method is cancel safe. The node keeps the reason, so a later call returns it too.
     pub async fn wait_stopped(&self) -> Option<ExitReason> {
         self.lifecycle().stopped().await
-    }
-
-    /// Shuts the node down gracefully: it hands its children and shards to other members, and then
-    /// leaves the cluster. Default timeout: 30 s. The timeout restarts whenever a child has moved,
-    /// so a leave with many children can take longer.
-    ///
-    /// Each child stops on this node, and then starts on another node with its
-    /// [state](crate::Child). Up to
-    /// [`max_concurrent_moves`](crate::config::Config::max_concurrent_moves) children move at a
-    /// time, and the others keep running. The node runs until all states have arrived, until all
-    /// connected members know that it leaves, and until another member has a copy of all data that
-    /// this node stores for stopped nodes. The leave returns an error if a state is lost, even on
-    /// the last member of a cluster. A voter also waits until the other voters can renew the leases
-    /// without it.
-    ///
-    /// A child first finishes its current method, and a transient or temporary function may run to
-    /// its end. If 90 % of the timeout passes without any child moving, work that is still running
-    /// is cut off, and the leave returns [`LeaveError::StateLost`].
-    ///
-    /// The node starts no new [jobs](crate::Job), and notifies the running ones. It waits for them
-    /// before it moves its children, and drops them after half of the timeout, or if the store is
-    /// out of reach. They then restart on other nodes. Meanwhile, its shards move only to members
-    /// that are not stopping too, so all nodes can leave at once and still finish their jobs.
-    ///
-    /// A shard moves once its running turns and its stop hooks have committed. After three quarters
-    /// of the timeout it cuts them off, and the leave returns [`LeaveError::CutOff`].
-    ///
-    /// The node serves calls, sends, starts and registrations until its children have moved. It
-    /// then refuses new ones that need other nodes with [`RequestError::NotReady`], and waits for
-    /// the open ones. This wait takes at most half of the remaining timeout. Until three quarters
-    /// have passed, it then waits until each peer has received its messages, and has no open call
-    /// to it. [`LeaveError::TimedOut`] lists the peers that have not confirmed this as `unaware`.
-    ///
-    /// The operation completes when the node has stopped. Leaving has no effect if the node had
-    /// already stopped, but reports the states that an earlier leave or an eviction has lost.
-    ///
-    /// # Cancel safety
-    ///
-    /// Once the leave has begun, dropping the future does not cancel it. The node still hands over
-    /// its children and stops, as long as your program keeps running. [`Node::wait_stopped`] waits
-    /// for that.
-    pub fn leave(&self) -> Operation<Result<(), LeaveError>> {
-        let node = self.clone();
-        Operation::new((), MEMBER_TIMEOUT, |(), timeout| async move {
-            let began = node.runtime().now();
-            let Some(idle_by) = node.layer().prepare_leave(&node, began, timeout) else {
-                return node.hand_over_and_leave(timeout).await;
-            };
-            // A task of its own continues the leave if this future is dropped.
-            let (done, result) = oneshot::async_channel();
-            Arc::clone(node.runtime()).spawn(Box::pin(async move {
-                node.until_stopped(node.wait_for_idle_layer(idle_by)).await;
-                let rest = (began + timeout).since(node.runtime().now());
-                done.send(node.hand_over_and_leave(rest).await).ok();
-            }));
-            result.await.unwrap_or(Err(LeaveError::Stopped { reason: None }))
-        })
-    }
-
-    async fn hand_over_and_leave(&self, timeout: Duration) -> Result<(), LeaveError> {
-        self.layer().begin_leave(timeout);
-        let reply = self.requests().execute(Command::Leave, None, timeout).await;
-        let is_aborted = self.lifecycle().stopped().await.is_none();
-        match reply {
-            Ok(Reply::Leave(result)) => result.and(self.lifecycle().check_leave()),
-            Err(RequestError::Interrupted) if is_aborted => {
-                Err(LeaveError::Stopped { reason: None })
-            }
-            // The node had already stopped.
-            Ok(_) | Err(_) => self.lifecycle().check_leave(),
-        }
-    }
-
-    /// Returns a future that waits for SIGTERM or SIGINT, and then [leaves](Node::leave). On
-    /// Windows, the future waits for Ctrl-C. It also completes if the node stops earlier. It
-    /// returns `Ok` only if the node has left or was evicted, and has lost no state.
-    ///
-    /// From this call on, the signals no longer end the program. Await the future at the end of
-    /// `main`:
-    ///
-    /// ```no_run
-    /// # async fn example(node: ordu::Node) -> Result<(), Box<dyn std::error::Error>> {
-    /// node.leave_on_signal()?.await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Cancel safety
-    ///
-    /// If you drop the future before it has seen a signal, the node keeps running, and a signal
-    /// neither makes it leave nor ends the program. So in a `select!` loop, create the future once,
-    /// outside the loop. A leave that has begun continues without the future.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the signal handlers cannot be installed.
-    ///
-    /// # Panics
-    ///
-    /// Panics outside a tokio runtime with I/O enabled.
-    #[cfg(any(unix, windows))]
-    pub fn leave_on_signal(
-        &self,
-    ) -> io::Result<impl Future<Output = Result<(), LeaveError>> + Send + use<>> {
-        #[cfg(unix)]
-        let mut signals = {
-            use tokio::signal::unix::{SignalKind, signal};
-            [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]
-        };
-        #[cfg(windows)]
-        let mut signals = [tokio::signal::windows::ctrl_c()?];
-        let signal = poll_fn(move |context| {
-            let is_raised = signals.iter_mut().any(|signal| signal.poll_recv(context).is_ready());
-            if is_raised { Poll::Ready(()) } else { Poll::Pending }
-        });
-        let node = self.clone();
-        Ok(Box::pin(async move {
-            select! {
-                biased;
-                _ = node.lifecycle().stopped() => (),
-                () = signal => node.leave().await?,
-            }
-            match node.lifecycle().stopped().await {
-                Some(ExitReason::Left | ExitReason::Evicted) => node.lifecycle().check_leave(),
-                reason => Err(LeaveError::Stopped { reason }),
-            }
-        }) as BoxFuture<_>)
     }
 
     /// Returns the methods for operators.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use embedding::greeter::{self, Greeter};
 use futures_util::future::join_all;
-use ordu::{CallError, Secret};
+use ordu::Secret;
 use ordu_core::driver::{Access, Request, Response};
 use ordu_core::messages::MethodCall;
 use ordu_core::{CallFailure, Command, Replicas, Reply, Target};
@@ -73,7 +73,8 @@ fn names_groups_and_monitors_are_shared() {
 
         let error = node.registry().get::<Slow>("host").count().await.unwrap_err();
         let failure = CallFailure::OtherKind { kind: "greeter".into(), expected: "slow".into() };
-        assert_eq!(error, CallError::Failed { process: process.clone(), failure });
+        let name = "host".try_into().ok();
+        assert_eq!(error, ordu::CallError::Failed { process: process.clone(), name, failure });
 
         let leave = async {
             mix.ask(0, &Ask::RunOn(vec![0])).await.unwrap();

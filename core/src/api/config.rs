@@ -663,6 +663,6 @@ mod tests {
             config.modes.insert(Scope::named("shop"), *mode);
             codec::encode(&config.shared_settings())
         });
-        samples.assert_golden("protocol-2/settings.txt");
+        samples.assert_golden("protocol-3/settings.txt");
     }
 }

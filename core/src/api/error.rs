@@ -5,6 +5,7 @@ mod join;
 mod node;
 
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -205,10 +206,12 @@ pub enum CallError {
         node: NodeId,
     },
     /// The process did not receive the message, or did not reply.
-    #[error("process {process} {failure}")]
+    #[error("{} {failure}", callee(name.as_ref(), process))]
     Failed {
         /// The called process, or the shard of the called entity.
         process: ProcessId,
+        /// The name of the child, or the registered name, if a handle has called it by one.
+        name: Option<Name>,
         /// What went wrong, and whether the message may have been handled.
         failure: CallFailure,
     },
@@ -223,12 +226,15 @@ pub enum CallError {
     /// or through other processes. Nothing was delivered. Make the call in a separate task, and do
     /// not wait for that task in the message handler.
     #[error(
-        "this call would deadlock, because process {process} is itself waiting for the caller; \
-         send a one-way message instead"
+        "this call would deadlock, because {} is itself waiting for the caller; send a one-way \
+         message instead",
+        callee(name.as_ref(), process)
     )]
     WouldDeadlock {
         /// The called process.
         process: ProcessId,
+        /// The name of the child, or the registered name, if a handle has called it by one.
+        name: Option<Name>,
     },
     /// The caller cannot decode the reply, because the process replies with another type. The
     /// message was handled. Don't retry, but make the types of the two releases compatible.
@@ -290,10 +296,18 @@ impl CallError {
                 | CallFailure::UnknownMethod { .. }
                 | CallFailure::OtherKind { .. } => true,
                 CallFailure::Ended
+                | CallFailure::ReplyDropped
                 | CallFailure::UnencodableReply { .. }
                 | CallFailure::ReplyTooLarge { .. } => false,
             },
         }
+    }
+}
+
+fn callee(name: Option<&Name>, process: &ProcessId) -> String {
+    match name {
+        Some(name) => format!("{name} (process {process})"),
+        None => format!("process {process}"),
     }
 }
 
@@ -308,7 +322,7 @@ impl CallFailure {
     /// Returns whether [waiting will not help](CallError::is_permanent).
     pub fn is_permanent(&self) -> bool {
         match self {
-            Self::NoProcess | Self::Overloaded | Self::Ended => false,
+            Self::NoProcess | Self::Overloaded | Self::Ended | Self::ReplyDropped => false,
             Self::Malformed { .. }
             | Self::OtherKind { .. }
             | Self::UnknownMethod { .. }
@@ -319,6 +333,6 @@ impl CallFailure {
 
     /// Converts this failure into the error of a call to `process`.
     pub fn at(self, process: ProcessId) -> CallError {
-        CallError::Failed { process, failure: self }
+        CallError::Failed { process, name: None, failure: self }
     }
 }

@@ -385,6 +385,29 @@ pub enum Command {
         /// How many members must hold the write before the node replies.
         replicas: Replicas,
     },
+    /// Like [`ReplaceArgs`](Self::ReplaceArgs), but replace the settings too. They apply at once,
+    /// and a child whose node no longer meets its requirements moves with its state.
+    ReplaceSpec {
+        /// The supervisor of the child.
+        scope: Scope,
+        /// The id that the start of the child returned.
+        child: ChildId,
+        /// The new arguments and settings. A child of another kind is not found. The child keeps
+        /// its name, its parent and its precedence.
+        spec: ChildSpec,
+    },
+    /// Move a child with its state, and prefer that node for it from now on. The child still fails
+    /// over. The node replies when the child runs there.
+    MoveChild {
+        /// The supervisor of the child.
+        scope: Scope,
+        /// The id that the start of the child returned.
+        child: ChildId,
+        /// The name of the member. `None` leaves the choice to the child's placement again.
+        to: Option<NodeId>,
+    },
+    /// Wait until this node has received all that its connected members have written so far.
+    CatchUpWithPeers,
 }
 
 /// How many members must store a change before the node replies.

@@ -16,6 +16,7 @@ use crate::api::exit::ExitReason;
 use crate::api::start::Start;
 use crate::crdt::CausalToken;
 use crate::ring::Weight;
+use crate::spec::Restart;
 use crate::spec::{Fitness, VoterRecord, VoterSet};
 use crate::types::{
     Address, Blob, ChildId, Generation, Incarnation, Labels, Name, Namespace, NodeId, ProcessId,
@@ -118,6 +119,15 @@ pub enum Output {
         /// The final state of its last process.
         state: Blob,
     },
+    /// A request has changed the settings that a process has got in its [`Start`].
+    Revise {
+        /// Local id of the process.
+        number: u64,
+        /// The new restart policy of its child.
+        restart: Restart,
+        /// The new grace period of its child.
+        grace: Duration,
+    },
 }
 
 /// Why a process is told to stop.
@@ -147,6 +157,8 @@ pub enum StopReason {
     /// The process's child requires a quorum ([`Mode`](crate::Mode)), and the node has none.
     /// Another node may take over the child.
     NoQuorum,
+    /// The process has decided to end. Only its own shell gives this reason, never the node.
+    Finished,
 }
 
 impl StopReason {
@@ -201,12 +213,14 @@ pub enum Reply {
     /// [`Command::LeaveGroup`](crate::Command::LeaveGroup),
     /// [`Command::WriteMeta`](crate::Command::WriteMeta),
     /// [`Command::ReplaceArgs`](crate::Command::ReplaceArgs),
+    /// [`Command::ReplaceSpec`](crate::Command::ReplaceSpec),
     /// [`Command::Replicate`](crate::Command::Replicate),
     /// [`Command::SetCordon`](crate::Command::SetCordon),
     /// [`Command::SetRollout`](crate::Command::SetRollout) and
     /// [`Command::SetMembers`](crate::Command::SetMembers).
     Write(Result<CausalToken, WriteError>),
-    /// Answers [`Command::CatchUp`](crate::Command::CatchUp).
+    /// Answers [`Command::CatchUp`](crate::Command::CatchUp) and
+    /// [`Command::CatchUpWithPeers`](crate::Command::CatchUpWithPeers).
     CatchUp(Result<(), WaitError>),
     /// Answers [`Command::Leave`](crate::Command::Leave).
     Leave(Result<(), LeaveError>),
@@ -218,6 +232,8 @@ pub enum Reply {
     Join(Result<(), JoinError>),
     /// Answers any command if the node has stopped, or if the id of the request is in use.
     Refused(RequestError),
+    /// Answers [`Command::MoveChild`](crate::Command::MoveChild).
+    Move(Result<CausalToken, ChildError>),
 }
 
 /// How many nodes and group members a message was sent to.
@@ -255,8 +271,8 @@ pub struct StartedChild {
     pub replicated: bool,
     /// Whether another request has created the child. `false` if this request has created it.
     pub found: bool,
-    /// Whether the child already existed with arguments whose bytes differ from the requested ones.
-    /// It keeps its own until [`Command::ReplaceArgs`](crate::Command::ReplaceArgs).
+    /// Whether the child already existed with other settings, or with arguments whose bytes differ.
+    /// It keeps its own until [`Command::ReplaceSpec`](crate::Command::ReplaceSpec).
     pub has_other_args: bool,
     /// A token for `Command::CatchUp`. With it, another node can wait until it has learned that the
     /// child runs.

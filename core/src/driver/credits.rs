@@ -1,10 +1,10 @@
 //! Credit-based flow control for the one-way messages to the processes of peers.
 //!
-//! A full mailbox accepts only [`CREDITS`] more such messages, and drops the rest. To avoid that,
-//! each message spends a credit, and after each batch the driver asks the receiving node whether
-//! the mailbox has capacity (a *question*). The answer refunds the credits. With no credits left,
-//! new sends fail. Credits are counted per process, so a slow process only holds up its own
-//! senders.
+//! A full mailbox accepts only [`CREDITS`] more slots of such messages, and drops the rest. To
+//! avoid that, each slot spends a credit, and after each batch the driver asks the receiving node
+//! whether the mailbox has capacity (a *question*). The answer refunds the credits. With too few
+//! credits left, new sends fail. Credits are counted per process, so a slow process only holds up
+//! its own senders.
 
 use alloc::vec::Vec;
 
@@ -14,25 +14,25 @@ use crate::types::{Map, ProcessId};
 #[derive(Debug, Default)]
 pub(super) struct Credits {
     spent: Map<ProcessId, Spent>,
-    /// The receivers of the open sends and questions, by the ids of these requests.
-    requests: Map<u64, ProcessId>,
+    /// The receivers and the slots of the open sends and questions, by the ids of these requests.
+    requests: Map<u64, (ProcessId, usize)>,
 }
 
 #[derive(Debug, Default)]
 struct Spent {
-    /// The number of messages that the open question covers; zero if no question is open.
+    /// The number of slots that the open question covers; zero if no question is open.
     asked: usize,
-    /// The number of messages that no question covers yet.
+    /// The number of slots that no question covers yet.
     unasked: usize,
 }
 
 impl Credits {
-    /// Returns whether the request `id` may send a message to `process`.
-    pub(super) fn begin_send(&mut self, id: u64, process: &ProcessId) -> bool {
-        let has_credit =
-            self.spent.get(process).is_none_or(|spent| spent.asked + spent.unasked < CREDITS);
+    /// Returns whether the request `id` may send a message of `slots` to `process`.
+    pub(super) fn begin_send(&mut self, id: u64, process: &ProcessId, slots: usize) -> bool {
+        let spent = self.spent.get(process);
+        let has_credit = spent.is_none_or(|spent| spent.asked + spent.unasked + slots <= CREDITS);
         if has_credit {
-            self.requests.insert(id, process.clone());
+            self.requests.insert(id, (process.clone(), slots));
         }
         has_credit
     }
@@ -41,16 +41,16 @@ impl Credits {
         let spent = self.spent.get_or_default(process.clone());
         assert_eq!(spent.asked, 0, "a process gets one question at a time");
         *spent = Spent { asked: spent.unasked, unasked: 0 };
-        self.requests.insert(id, process.clone());
+        self.requests.insert(id, (process.clone(), 0));
     }
 
-    /// Returns the receiver, if `id` was a send or a question.
-    pub(super) fn end_request(&mut self, id: u64) -> Option<ProcessId> {
+    /// Returns the receiver and the slots, if `id` was a send or a question.
+    pub(super) fn end_request(&mut self, id: u64) -> Option<(ProcessId, usize)> {
         self.requests.remove(&id)
     }
 
-    pub(super) fn spend(&mut self, process: &ProcessId) {
-        self.spent.get_or_default(process.clone()).unasked += 1;
+    pub(super) fn spend(&mut self, process: &ProcessId, slots: usize) {
+        self.spent.get_or_default(process.clone()).unasked += slots;
     }
 
     /// Closes the open question. If `refunds` is false, the credits stay spent, and the next
@@ -85,13 +85,13 @@ mod tests {
     fn answer_refunds_only_the_messages_before_its_question() {
         let process = ProcessId { member_id: member(0, 1), number: 1 };
         let mut credits = Credits::default();
-        credits.spend(&process);
+        credits.spend(&process, 1);
         credits.begin_question(1, &process);
-        (1..CREDITS).for_each(|_| credits.spend(&process));
-        assert!(!credits.begin_send(2, &process));
+        (1..CREDITS).for_each(|_| credits.spend(&process, 1));
+        assert!(!credits.begin_send(2, &process, 1));
         credits.handle_answer(&process, true);
-        assert!(credits.begin_send(3, &process));
-        credits.spend(&process);
-        assert!(!credits.begin_send(4, &process));
+        assert!(credits.begin_send(3, &process, 1));
+        credits.spend(&process, 1);
+        assert!(!credits.begin_send(4, &process, 1));
     }
 }

@@ -213,8 +213,8 @@ pub enum Output<T> {
     /// Answer with [`ProcessEvent::Stopped`] and the final state. If its lease has expired, the
     /// process ends at once instead, and its state is lost.
     ///
-    /// In a planned move, the driver keeps the one-way messages that arrive before the answer, and
-    /// the next process receives them. It drops later ones, with [`Event::MessageDropped`].
+    /// In a planned move, the driver keeps the one-way messages that arrive from now on, and the
+    /// next process receives them. After the answer, it waits for those that are still in flight.
     ///
     /// Further `Stop`s can follow before the answer. They can only set or shorten the grace period.
     Stop {

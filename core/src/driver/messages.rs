@@ -17,7 +17,7 @@ use crate::driver::{
 use crate::messages::publications::PUBLICATION_HEADER_BYTES;
 use crate::messages::routing::{Refund, Resend};
 use crate::messages::services::{
-    ASK_CAPACITY, ASK_MAILBOX, ASK_STATE, CAPACITY_TIMEOUT, CLOCK_NUMBER, GO_AWAY_NUMBER,
+    ASK_CAPACITY, ASK_MAILBOX, ASK_STATE, CAPACITY_TIMEOUT, CLOCK_NUMBER, GO_AWAY_NUMBER, slots_of,
 };
 use crate::messages::{CallInfo, Payload, RouterInput, RouterOutput};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
@@ -56,7 +56,7 @@ impl<T> Driver<T> {
             Request::Send { to, payload } => {
                 if let Some(process) = self.view().process(&to)
                     && self.node().member_id() != Some(&process.member_id)
-                    && !self.credits.begin_send(id, &process)
+                    && !self.credits.begin_send(id, &process, slots_of(&payload))
                 {
                     return self
                         .respond(id, Response::Sent(Err(CallFailure::Overloaded.at(process))));
@@ -111,8 +111,10 @@ impl<T> Driver<T> {
             RouterOutput::Gap => self.report_gaps(),
             RouterOutput::Reply { tag, result } => self.handle_reply(tag, result),
             RouterOutput::Sent { tag, result } => {
-                if let Some(process) = self.credits.end_request(tag).filter(|_| result.is_ok()) {
-                    self.credits.spend(&process);
+                if let Some((process, slots)) =
+                    self.credits.end_request(tag).filter(|_| result.is_ok())
+                {
+                    self.credits.spend(&process, slots);
                     if self.credits.has_full_batch(&process) {
                         self.ask_for_capacity(process);
                     }
@@ -133,8 +135,11 @@ impl<T> Driver<T> {
     }
 
     fn handle_reply(&mut self, id: u64, mut result: Result<Payload, CallError>) {
-        if let Some(process) = self.credits.end_request(id) {
+        if let Some((process, _)) = self.credits.end_request(id) {
             return self.handle_capacity(process, &result);
+        }
+        if let Some(ended) = self.holds.handle_answer(id) {
+            return ended.into_iter().for_each(|number| self.end_hold(number));
         }
         let may_retry = result.as_ref().is_err_and(|error| self.may_retry(id, error));
         if may_retry && self.retries.schedule(self.now, id) {
@@ -204,12 +209,7 @@ impl<T> Driver<T> {
     /// The node waits for the answers before it announces its departure. Otherwise the announcement
     /// could end a session while messages are still in flight in either direction.
     pub(super) fn send_go_aways(&mut self, until: Time) {
-        let view = self.view();
-        let members = view
-            .members
-            .keys()
-            .filter_map(|node| Some(MemberId::new(node.clone(), view.peer_status(node).up()?)));
-        for member_id in Vec::from_iter(members) {
+        for member_id in self.members_up() {
             let tag = self.next_request_id();
             self.go_aways.insert(tag, member_id.node().clone());
             let to = Target::Process(ProcessId { member_id, number: GO_AWAY_NUMBER });
@@ -217,6 +217,12 @@ impl<T> Driver<T> {
             let attempt = self.retries.begin(self.now, tag, call, until.since(self.now));
             self.planes.route(self.now, attempt);
         }
+    }
+
+    pub(super) fn members_up(&self) -> Vec<MemberId> {
+        let view = self.view();
+        let up = |node: &NodeId| Some(MemberId::new(node.clone(), view.peer_status(node).up()?));
+        view.members.keys().filter_map(up).collect()
     }
 
     pub(super) fn ask_for_capacity(&mut self, process: ProcessId) {

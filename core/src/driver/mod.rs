@@ -56,6 +56,7 @@
 mod access;
 mod credits;
 mod groups;
+mod holds;
 mod interface;
 mod lag;
 mod messages;
@@ -80,6 +81,7 @@ use crate::connection::connections::Connections;
 use crate::connection::crypto::entropy::EntropySource;
 use crate::connection::endpoint::HANDSHAKE_TIMEOUT;
 use crate::driver::credits::Credits;
+use crate::driver::holds::Holds;
 use crate::driver::lag::LagMeter;
 use crate::driver::moves::Moves;
 use crate::driver::planes::{Planes, PlanesOutput};
@@ -135,6 +137,7 @@ pub struct Driver<T> {
     subscribers: Subscribers,
     processes: Processes,
     moves: Moves,
+    holds: Holds,
     retries: Retries,
     unanswered: Unanswered,
     /// See [`Driver::set_reads`].
@@ -213,6 +216,7 @@ impl<T> Driver<T> {
             subscribers: Subscribers::default(),
             processes: Processes::default(),
             moves: Moves::default(),
+            holds: Holds::default(),
             retries: Retries::default(),
             unanswered: Unanswered::new(now.time(), config.heartbeat_interval),
             only_reads: |_| false,
@@ -432,6 +436,18 @@ impl<T> Driver<T> {
             self.unanswered.handle_answer(&Awaited::Stop(number));
             self.end_merge(number);
         }
+        if self.holds.contains(number) {
+            return;
+        }
+        let has_stopped = matches!(event, ProcessEvent::Stopped { .. });
+        if has_stopped && self.moves.may_wait(number) {
+            self.holds.begin(number, event);
+        } else {
+            self.report_process(number, event);
+        }
+    }
+
+    fn report_process(&mut self, number: u64, event: ProcessEvent) {
         let is_stateless = event == ProcessEvent::Stopped { state: None, is_state_lost: false };
         if is_stateless && self.processes.has_written(number) {
             self.tell_node(NodeInput::Note { number, note: ProcessNote::WroteThrough });
@@ -512,6 +528,8 @@ impl<T> Driver<T> {
 
     fn flush(&mut self) {
         self.is_unflushed = false;
+        self.send_holds();
+        self.settle();
         self.planes.flush();
         self.settle();
         if self.phase != Phase::Stopped {
@@ -530,7 +548,8 @@ impl<T> Driver<T> {
             NodeOutput::HangUp { address } => self.connections.hang_up(&address),
             NodeOutput::Disconnect { peer } => self.relay.disconnect(self.now, &peer),
             NodeOutput::Start(mut start) => {
-                self.moves.unpack(&mut start);
+                let timers = self.moves.unpack(&mut start);
+                self.report_unread(start.number, timers);
                 self.processes.start(&start);
                 self.unanswered.expect(Awaited::Start(start.number), start.timeout);
                 self.outputs.push_back(Output::Start(start));
@@ -570,13 +589,14 @@ impl<T> Driver<T> {
             }
             NodeOutput::Event(event) => self.report(event),
             NodeOutput::Exit(reason) => self.exit(reason),
+            NodeOutput::Revise { number, restart, .. } => self.processes.revise(number, restart),
             NodeOutput::Keep { .. } => (),
         }
     }
 
     /// Passes on the state of a loser, or a state that has arrived after the start of its child.
     fn merge(&mut self, number: u64, payload: Blob) {
-        let HandoverPayload { state, messages } = HandoverPayload::decode(payload);
+        let HandoverPayload { state, messages, .. } = HandoverPayload::decode(payload);
         // These messages would be out of order.
         self.report_unread(number, messages.len());
         let Some(state) = state else {
@@ -591,9 +611,13 @@ impl<T> Driver<T> {
 
     fn stop_process(&mut self, number: u64, reason: StopReason, grace: Option<Duration>) {
         if self.processes.stop(number) {
-            self.moves.handle_stop(number, reason.is_planned_move());
+            self.moves.handle_stop(number, reason.is_planned_move(), grace.is_some());
             if reason.is_planned_move() {
                 self.planes.route(self.now, RouterInput::Moving { number });
+            }
+            // The shell has already reported the end of such a process.
+            if self.holds.contains(number) {
+                return grace.into_iter().for_each(|_| self.end_hold(number));
             }
             self.unanswered.handle_answer(&Awaited::Start(number));
             if let Some(grace) = grace {

@@ -9,8 +9,12 @@ use alloc::vec::Vec;
 use crate::api::{ProcessEvent, Start};
 use crate::spec::Restart;
 use crate::types::Map;
-use crate::types::limits::STATE_BYTES_MAX;
+use crate::types::limits::HANDOVER_BYTES_MAX;
 use crate::wire::handover_payload::{HandoverPayload, UnreadMessage};
+
+/// The most bytes of messages that wait for one stopping process. This exceeds the credits of an
+/// ordinary node, which stops sending once they are spent.
+const HELD_BYTES_MAX: usize = 64 << 20;
 
 /// The messages that no process can read now, by the process that they are for.
 #[derive(Debug, Default)]
@@ -24,19 +28,23 @@ struct Held {
     bytes: usize,
     /// Whether the process stops for a planned move.
     is_departing: bool,
+    /// Whether its stop has a deadline, which leaves no time to wait for messages in flight.
+    is_hurried: bool,
 }
 
 impl Moves {
-    /// Takes the envelope off the state in `start`, and keeps its messages.
-    pub(super) fn unpack(&mut self, start: &mut Start) {
-        let HandoverPayload { state, messages } =
+    /// Takes the envelope off the state in `start`, and keeps its messages. Returns the number of
+    /// its timers, which only the crate `ordu` can run.
+    pub(super) fn unpack(&mut self, start: &mut Start) -> usize {
+        let HandoverPayload { state, messages, timers } =
             start.state.take().map(HandoverPayload::decode).unwrap_or_default();
         start.state = state;
         if !messages.is_empty() {
             let bytes = messages.iter().map(|unread| HandoverPayload::bytes_of(&unread.bytes));
-            let held = Held { bytes: bytes.sum(), messages, is_departing: false };
+            let held = Held { bytes: bytes.sum(), messages, ..Held::default() };
             self.held.insert(start.number, held);
         }
+        timers.len()
     }
 
     /// Returns the messages that have moved here with the child of a process that has now started.
@@ -45,8 +53,15 @@ impl Moves {
     }
 
     /// Records that a process must stop, and whether its child continues elsewhere.
-    pub(super) fn handle_stop(&mut self, number: u64, is_planned_move: bool) {
-        self.held.get_or_default(number).is_departing = is_planned_move;
+    pub(super) fn handle_stop(&mut self, number: u64, is_planned_move: bool, is_hurried: bool) {
+        let held = self.held.get_or_default(number);
+        held.is_departing = is_planned_move;
+        held.is_hurried |= is_hurried;
+    }
+
+    /// Returns whether the end of a process may wait for the messages that are in flight to it.
+    pub(super) fn may_wait(&self, number: u64) -> bool {
+        self.held.get(&number).is_some_and(|held| held.is_departing && !held.is_hurried)
     }
 
     pub(super) fn is_departing(&self, number: u64) -> bool {
@@ -58,7 +73,7 @@ impl Moves {
         let held = self.held.get_or_default(number);
         // The count includes refused messages, so that no later one overtakes them.
         held.bytes = held.bytes.saturating_add(HandoverPayload::bytes_of(&message.bytes));
-        let fits = held.bytes <= STATE_BYTES_MAX;
+        let fits = held.bytes <= HELD_BYTES_MAX;
         if fits {
             held.messages.push(message);
         }
@@ -80,8 +95,8 @@ impl Moves {
         };
         let can_move = is_departing && HandoverPayload::can_take_messages(restart, state.is_some());
         let stranded = if can_move { 0 } else { messages.drain(..).count() };
-        let mut payload = HandoverPayload { state: state.take(), messages };
-        let excess = payload.drop_excess();
+        let mut payload = HandoverPayload { state: state.take(), messages, timers: Vec::new() };
+        let excess = payload.drop_excess(HANDOVER_BYTES_MAX);
         *is_state_lost |= excess > 0;
         *state = payload.encode();
         stranded + excess
@@ -97,9 +112,9 @@ mod tests {
     fn messages_of_a_cancelled_move_count_as_lost() {
         for (is_cancelled, lost) in [(false, 0), (true, 1)] {
             let mut moves = Moves::default();
-            moves.handle_stop(1, true);
+            moves.handle_stop(1, true, false);
             assert!(moves.hold(1, UnreadMessage { bytes: "!".into(), is_published: false }));
-            moves.handle_stop(1, !is_cancelled);
+            moves.handle_stop(1, !is_cancelled, is_cancelled);
             let mut event = ProcessEvent::Stopped { state: None, is_state_lost: false };
             assert_eq!(moves.pack(1, Restart::Permanent, &mut event), lost);
         }

@@ -194,6 +194,7 @@ impl<T: Clone + Ord> Planes<T> {
             | Output::Persist { .. }
             | Output::Merge { .. }
             | Output::Keep { .. }
+            | Output::Revise { .. }
             | Output::Reply { .. }
             | Output::Event(_) => RouterInput::Tick,
         };

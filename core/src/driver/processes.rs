@@ -119,6 +119,12 @@ impl Processes {
         self.processes.get(&number).map_or(Restart::Permanent, |process| process.restart)
     }
 
+    pub(super) fn revise(&mut self, number: u64, restart: Restart) {
+        if let Some(process) = self.processes.get_mut(&number) {
+            process.restart = restart;
+        }
+    }
+
     /// Records that a process must stop. Returns `false` if it has already ended.
     pub(super) fn stop(&mut self, number: u64) -> bool {
         let Some(process) = self.processes.get_mut(&number) else { return false };

@@ -15,6 +15,7 @@
 pub(crate) mod bundle;
 pub(crate) mod deadlines;
 pub(crate) mod frame;
+pub(crate) mod holds;
 mod interface;
 mod method_call;
 pub(crate) mod peer;

@@ -3,10 +3,12 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::api::CallError;
 use crate::codec::WireError;
 use crate::messages::bundle::{self, Bundle};
 use crate::messages::frame::{self, CallKey, Frame, Header, PATH_MAX, shorten};
-use crate::messages::services::GO_AWAY_NUMBER;
+use crate::messages::holds::Holds;
+use crate::messages::services::{GO_AWAY_NUMBER, HOLD_NUMBER};
 use crate::messages::slab::Slab;
 use crate::messages::{AnswerWhen, EndReason, Payload, TraceContext};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
@@ -88,6 +90,8 @@ pub struct Peer<T> {
     go_away: Option<RemoteCall>,
     /// The last publication that the peer has missed, until it is told.
     gap: Option<(MemberKey, (Scope, Name))>,
+    /// They outlast the session, as the end of their processes does.
+    holds: Holds,
 }
 
 /// An open call or monitor that was started on this node and targets a process on the peer.
@@ -136,6 +140,9 @@ pub enum Arrival<T> {
         /// The message as its sender has encoded it.
         payload: Payload,
     },
+    /// A request to hold back one-way messages, which has taken effect. Answer it with an empty
+    /// [reply](Peer::reply), behind all messages that were accepted earlier.
+    Hold(RemoteCall),
     /// A request to notify the peer when a process on this node ends.
     Monitor {
         /// The local id of the process.
@@ -194,7 +201,20 @@ impl<T> Peer<T> {
 
     /// Returns whether a new call or message may be sent to the process `number` now.
     pub const fn accepts(&self, number: u64) -> bool {
-        self.is_connected && (!self.is_closing || number == GO_AWAY_NUMBER)
+        self.is_connected && (!self.is_closing || matches!(number, GO_AWAY_NUMBER | HOLD_NUMBER))
+    }
+
+    /// Checks that a one-way message may be sent to `process`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the peer is about to close the mailbox of the process, because its child moves.
+    #[inline]
+    pub fn check_hold(&self, process: &ProcessId) -> Result<(), CallError> {
+        if self.holds.contains(process) {
+            return Err(CallFailure::NoProcess.at(process.clone()));
+        }
+        Ok(())
     }
 
     /// Returns the peer's `GoAway` once it can be answered with an empty [reply](Peer::reply).
@@ -405,6 +425,8 @@ impl<T> Peer<T> {
         }
         self.received = sequence;
         Ok(match header {
+            // A node that has just joined can be asked before the peer knows its incarnation.
+            Header::Call { key, number: HOLD_NUMBER, .. } => self.handle_hold(key, &payload)?,
             Header::Call { to, key, number, remaining_ms, when, path, trace } => {
                 match self.serve(to == me, key, number)? {
                     Ok(call) if number == GO_AWAY_NUMBER => {
@@ -454,6 +476,14 @@ impl<T> Peer<T> {
                 Some(tag) => Arrival::Ended { tag, reason },
                 None => Arrival::Nothing,
             },
+        })
+    }
+
+    fn handle_hold(&mut self, key: CallKey, request: &[u8]) -> Result<Arrival<T>, WireError> {
+        self.holds.handle_request(request)?;
+        Ok(match self.serve(true, key, HOLD_NUMBER)? {
+            Ok(call) => Arrival::Hold(call),
+            Err(failure) => Arrival::Refuse(self.encode_reply(key, Err(failure))),
         })
     }
 
@@ -556,6 +586,7 @@ impl<T> Default for Peer<T> {
             is_closing: false,
             go_away: None,
             gap: None,
+            holds: Holds::default(),
         }
     }
 }

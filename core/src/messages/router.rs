@@ -222,8 +222,7 @@ impl<T: Clone + Ord> Router<T> {
             RouterInput::Answer { call, mut result } => {
                 if let Some(served) = self.served.remove(&call) {
                     if result.is_ok() && !has_capacity(&served.by) {
-                        let reason = "the queue to the caller is full; make fewer calls".into();
-                        result = Err(CallFailure::UnencodableReply { reason });
+                        result = Err(CallFailure::ReplyDropped);
                     }
                     self.answer(&served.by, served.call, result.as_deref().map_err(Clone::clone));
                 }
@@ -272,7 +271,9 @@ impl<T: Clone + Ord> Router<T> {
         has_capacity: CapacityCheck<'_>,
     ) -> Result<Published, CallError> {
         let process = self.reachable(to, payload, has_capacity)?;
-        let frame = connected(&mut self.peers, process.node())?.send(&process, payload);
+        let peer = connected(&mut self.peers, process.node())?;
+        peer.check_hold(&process)?;
+        let frame = peer.send(&process, payload);
         self.send_frames(process.node(), [frame]);
         Ok(Published { nodes: 1, members: 1, unreachable: 0 })
     }

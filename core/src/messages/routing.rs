@@ -208,6 +208,7 @@ pub fn dispatch<T>(arrival: Arrival<T>, to: &mut impl Mailboxes) -> Option<Arriv
                 to.report_end(monitor, &EndReason::Unknown);
             }
         }
+        Arrival::Hold(call) => to.answer(call, Ok(&[])),
         Arrival::Forget { number, dropped } => to.forget(number, dropped),
         Arrival::OutOfOrder => to.report_out_of_order(),
         Arrival::Nothing => (),
@@ -260,12 +261,13 @@ impl<'a> Resend<'a> {
     /// Returns `None` if the message may have been delivered, or if another attempt cannot help.
     pub fn after(error: &'a CallError, addressing: Addressing, is_call: bool) -> Option<Self> {
         match (error, addressing) {
-            (CallError::Failed { process, failure: CallFailure::Overloaded }, _) => {
+            (CallError::Failed { process, failure: CallFailure::Overloaded, .. }, _) => {
                 (!is_call).then_some(Self::Room(process))
             }
-            (CallError::Failed { process, failure: CallFailure::NoProcess }, Addressing::Name) => {
-                Some(Self::NextHolder(process))
-            }
+            (
+                CallError::Failed { process, failure: CallFailure::NoProcess, .. },
+                Addressing::Name,
+            ) => Some(Self::NextHolder(process)),
             (
                 CallError::NotFound
                 | CallError::Unreachable { .. }

@@ -20,6 +20,10 @@ pub const CLOCK_NUMBER: u64 = u64::MAX - 2;
 /// The service that returns the health and the statistics of the node.
 pub const REPORT_NUMBER: u64 = u64::MAX - 3;
 
+/// The service that a node calls on each peer before it closes the mailboxes of moving processes.
+/// The peer sends these no further one-way messages, and answers behind its last one.
+pub const HOLD_NUMBER: u64 = u64::MAX - 4;
+
 /// Asks how many messages wait for the process, and for how long the oldest has waited.
 pub const ASK_MAILBOX: &[u8] = b"\xffordu/mailbox";
 
@@ -28,19 +32,25 @@ pub const ASK_STATE: &[u8] = b"\xffordu/state";
 
 /// Asks the node to answer once the process's mailbox has capacity again.
 ///
-/// The answer returns the [`CREDITS`] spent on all earlier messages. The question fails if the
-/// process is stopping.
+/// The answer returns the [`CREDITS`] spent on all earlier messages. The question fails once the
+/// process takes no more messages.
 pub const ASK_CAPACITY: &[u8] = b"\xffordu/room";
 
 /// How long a sender waits before it asks for capacity again, in case the question or its answer
 /// was lost.
 pub const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many unconfirmed one-way messages a node may send to one remote process.
+/// Mailboxes and credits count *slots*, so that they limit both the number and the bytes of
+/// messages. A message takes one slot, and one more for each full 64 KiB.
+pub const fn slots_of(message: &[u8]) -> usize {
+    1 + (message.len() >> 16)
+}
+
+/// How many slots of unconfirmed one-way messages a node may send to one remote process.
 ///
 /// Before it sends more, the node must learn that the mailbox has capacity. A mailbox accepts this
-/// many messages from each peer beyond its capacity.
+/// many slots from each peer beyond its capacity.
 pub const CREDITS: usize = 768;
 
-/// After this many one-way messages, the sender asks for capacity.
+/// After this many slots of one-way messages, the sender asks for capacity.
 pub const CREDIT_BATCH: usize = CREDITS / 3;

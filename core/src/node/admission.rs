@@ -31,8 +31,11 @@ pub(super) enum RequestAction {
     Wait(Wait),
     Start(Scope, ChildSpec),
     Terminate(ChildKey, Mode),
-    /// Write the next revision of this specification, with these arguments.
-    ReplaceArgs(ChildKey, Creation, Blob),
+    /// Write the next revision of this specification, with these arguments and settings.
+    Revise(ChildKey, Creation, ChildSpec),
+    /// Write the next revision of this specification, with this preferred node.
+    Move(ChildKey, Creation, Option<NodeId>),
+    CatchUpWithPeers,
     /// Restart a child on the member that runs it.
     Restart(ChildKey, MemberId),
     Spawn(Precedence),
@@ -100,7 +103,14 @@ impl RequestValidator<'_> {
                 admit(serving, self.restart((scope, child)), Reply::Restart)
             }
             Command::ReplaceArgs { scope, child, kind, args } => {
-                write(serving, self.replace_args((scope, child), &kind, args))
+                write(serving, self.revise((scope, child), &kind, |own| ChildSpec { args, ..own }))
+            }
+            Command::ReplaceSpec { scope, child, spec } => {
+                let kind = spec.kind.clone();
+                write(serving, self.revise((scope, child), &kind, |own| own.revised_by(spec)))
+            }
+            Command::MoveChild { scope, child, to } => {
+                admit(serving, self.move_child((scope, child), to), Reply::Move)
             }
             Command::Replicate { replicas } => {
                 write(ready, Ok(RequestAction::Write(None, replicas)))
@@ -147,6 +157,9 @@ impl RequestValidator<'_> {
                 write(serving, self.write_meta((scope, key), value, replicas))
             }
             Command::CatchUp { token } => admit(ready, Ok(self.catch_up(token)), Reply::CatchUp),
+            Command::CatchUpWithPeers => {
+                admit(ready, Ok(RequestAction::CatchUpWithPeers), Reply::CatchUp)
+            }
             Command::SetMembers { members, in_advance, replicas } => {
                 write(active, self.set_members(members, in_advance, replicas))
             }
@@ -202,17 +215,36 @@ impl RequestValidator<'_> {
         Ok(RequestAction::Restart(key, member_id))
     }
 
-    fn replace_args(&self, key: ChildKey, kind: &str, args: Blob) -> WriteOrder {
+    fn revise(
+        &self,
+        key: ChildKey,
+        kind: &str,
+        change: impl FnOnce(ChildSpec) -> ChildSpec,
+    ) -> WriteOrder {
         let current = self.0.active_child(key).and_then(|child| child.generations.current());
         let current = current.filter(|current| current.settings().kind == kind);
         let current = current.ok_or(WriteError::NotFound)?;
-        if current.args() == args {
-            return Ok(RequestAction::ReplaceArgs(key, current.clone(), args));
+        let spec = change(current.spec());
+        if spec != current.spec() {
+            RequestError::check_size("specification", codec::encode(&spec).len(), SPEC_BYTES_MAX)?;
+            self.0.check_own_capacity()?;
         }
-        let spec = ChildSpec { args, ..current.spec() };
-        RequestError::check_size("specification", codec::encode(&spec).len(), SPEC_BYTES_MAX)?;
+        Ok(RequestAction::Revise(key, current.clone(), spec))
+    }
+
+    fn move_child(&self, key: ChildKey, to: Option<NodeId>) -> Result<RequestAction, ChildError> {
+        let unknown = ChildError::Unknown { child: key.1 };
+        let child = self.0.active_child(key).ok_or(unknown.clone())?;
+        if let Some(node) = to.clone() {
+            if self.0.candidates.nodes().all(|candidate| *candidate != node) {
+                return Err(ChildError::UnknownNode { node });
+            }
+            if let Some(exclusion) = child.obstacle_on(&node, self.0.candidates) {
+                return Err(ChildError::Ineligible { child: key.1, node, exclusion });
+            }
+        }
         self.0.check_own_capacity()?;
-        Ok(RequestAction::ReplaceArgs(key, current.clone(), spec.args))
+        Ok(RequestAction::Move(key, child.generations.current().ok_or(unknown)?.clone(), to))
     }
 
     fn release(&self, key: ChildKey) -> Result<RequestAction, ChildError> {

@@ -8,7 +8,7 @@ use crate::node::cluster::Cluster;
 use crate::quorum::Mode;
 use crate::spec::{ChildOutcome, ChildSpec};
 use crate::supervisor::{Child, Creation, End};
-use crate::types::{ChildKey, Generation, MemberId, ProcessId};
+use crate::types::{ChildKey, Generation, MemberId, NodeId, ProcessId};
 use crate::wire::entry::{EndedEntry, Key};
 
 type StartResult = Result<StartedChild, StartChildError>;
@@ -90,8 +90,9 @@ impl Answers<'_> {
     /// that child runs.
     pub(super) fn found_reply(&self, key: ChildKey, spec: &ChildSpec) -> Option<StartResult> {
         let reply = self.start_reply(key, &spec.kind, None, false)?;
+        let current = self.0.children.child(&key)?.generations.current()?;
         let has_other_args =
-            self.0.children.child(&key)?.generations.current()?.args() != spec.args;
+            current.args() != spec.args || !current.settings().has_settings_of(spec);
         Some(reply.map(|started| StartedChild { has_other_args, ..started }))
     }
 
@@ -231,6 +232,24 @@ impl Answers<'_> {
         };
         let is_new = || after.is_some_and(|after| claimed().is_some_and(|at| after < at));
         (is_elsewhere || is_new() && is_applied()).then_some(Ok(process))
+    }
+
+    /// Returns the reply to a request to move the child `key`, or `None` until it runs on `to`.
+    pub(super) fn move_reply(
+        &self,
+        key: ChildKey,
+        to: Option<&NodeId>,
+    ) -> Option<Result<CausalToken, ChildError>> {
+        let Some(child) = self.0.active_child(key) else {
+            return Some(Err(ChildError::Unknown { child: key.1 }));
+        };
+        let process = child.process(&self.0.config.rule);
+        if to.is_some() && to != process.as_ref().map(ProcessId::node) {
+            return None;
+        }
+        let spec = Key::Spec(key.0, key.1, child.generations.current()?.generation());
+        let journals = self.0.me.into_iter().chain(process.as_ref().map(|it| &it.member_id));
+        Some(Ok(self.token_of(key, [spec].into_iter(), journals)))
     }
 
     /// Returns the process whose exit ended the child `key`.

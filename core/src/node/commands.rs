@@ -1,7 +1,9 @@
 //! Carries out the commands in users' requests, and answers the requests that complete or expire.
 
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{
@@ -9,7 +11,6 @@ use crate::api::{
     WaitError, WriteError,
 };
 use crate::crdt::{CausalToken, Version};
-use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::admission::{RequestAction, RequestValidator, write_error};
 use crate::node::answers::Answers;
@@ -18,9 +19,8 @@ use crate::node::creator::NewGeneration;
 use crate::node::waits::Wait;
 use crate::quorum::Mode;
 use crate::spec::{ChildOutcome, ChildSpec, VoterChange};
-use crate::supervisor::Creation;
 use crate::types::{
-    Address, Blob, ChildId, ChildKey, Generation, Map, MemberId, NodeId, ProcessId, Scope,
+    Address, ChildId, ChildKey, Generation, Map, MemberId, NodeId, ProcessId, Scope, Set,
 };
 use crate::wire::entry::{Entry as _, Key, MemberPhase, RankInputs, SharedKey};
 use crate::wire::message::{Forward, Message, Mutation, Refusal};
@@ -63,9 +63,9 @@ impl Node {
                 self.carry_out_effects();
                 Err(Wait::Terminate { key, mode, entry: self.cluster().own_end(key) })
             }
-            RequestAction::ReplaceArgs(key, current, args) => {
-                self.replace_args(key, &current, args)
-            }
+            RequestAction::Revise(key, current, spec) => self.revise(key, &current, spec),
+            RequestAction::Move(key, current, to) => Err(self.move_child(key, &current, to)),
+            RequestAction::CatchUpWithPeers => Err(self.ask_for_heads(request_id)),
             RequestAction::Restart(key, at) => {
                 let mutation = Mutation::RestartChild { scope: key.0, child: key.1 };
                 let mut after = None;
@@ -122,27 +122,11 @@ impl Node {
         }
     }
 
-    fn replace_args(
-        &mut self,
-        key: ChildKey,
-        current: &Creation,
-        args: Blob,
-    ) -> Result<Reply, Wait> {
-        // Equal arguments may be the retry of a request whose write has not spread yet.
-        // That write can be in the journal of a node that has failed since, so repeat it.
-        let spec = Key::Spec(key.0, key.1, current.generation());
-        let cluster = self.cluster();
-        let has_spread = current.journal().is_some_and(|journal| {
-            cluster.version_of(journal, &spec).is_some_and(|version| {
-                cluster.is_held_by(Replicas::Up, journal, version)
-                    && cluster.is_on_majority(current.mode(), journal, version)
-            })
-        });
-        if current.args() != args || !has_spread {
-            let entry = current.revise(args, self.clock.stamp());
-            self.effects.push_back(Effect::put(&spec, &entry));
-        }
-        self.written(Replicas::Up, Some(current.mode()))
+    /// Asks each connected member for the version of its journal.
+    fn ask_for_heads(&mut self, request_id: u64) -> Wait {
+        let missing = Set::from_iter(self.cluster().connected_peers().cloned());
+        missing.iter().for_each(|peer| self.forward(request_id, peer, Mutation::Nothing));
+        Wait::Heads { missing, token: CausalToken::default() }
     }
 
     fn change_voters(&mut self, request_id: u64, change: VoterChange) -> Result<Reply, Wait> {
@@ -258,7 +242,11 @@ impl Node {
 
     /// Completes a request once `replicas` members hold the last write of this node. A shared entry
     /// also waits for the majority that its `mode` requires.
-    fn written(&mut self, replicas: Replicas, mode: Option<Mode>) -> Result<Reply, Wait> {
+    pub(super) fn written(
+        &mut self,
+        replicas: Replicas,
+        mode: Option<Mode>,
+    ) -> Result<Reply, Wait> {
         let (journal, version) = self.last_write();
         let reply = Answers(&self.cluster()).written_reply(&journal, version, replicas, mode);
         reply.ok_or(Wait::Written { journal, version, replicas, mode })
@@ -351,6 +339,12 @@ impl Node {
             }
             Wait::Terminate { key, .. } => {
                 Reply::Terminate(Err(ChildError::TimedOut { child: key.1 }))
+            }
+            Wait::Moved { key, .. } => Reply::Move(Err(ChildError::TimedOut { child: key.1 })),
+            Wait::Heads { missing, .. } => {
+                let silent = missing.iter().map(|member| member.node().as_str());
+                let reason = format!("{} did not answer", Vec::from_iter(silent).join(", "));
+                Reply::CatchUp(Err(WaitError::NotConverged { reason }))
             }
             Wait::Forwarded { replicas, .. } | Wait::Written { replicas, .. } => {
                 let wanted = self.cluster().required_holders(*replicas);

@@ -126,7 +126,7 @@ impl Departure {
     ///
     /// The method ignores later journal entries, because a member stops acknowledging entries once
     /// it knows that this node has left.
-    fn unaware(&self, cluster: &Cluster<'_>) -> Vec<NodeId> {
+    pub(super) fn unaware(&self, cluster: &Cluster<'_>) -> Vec<NodeId> {
         let me = cluster.me.expect("only a node that has joined can leave");
         let version = cluster.version_of(me, &Key::Member);
         let version = version.expect("a node that has joined has written its member entry");

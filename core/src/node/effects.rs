@@ -56,7 +56,7 @@ const ROUNDS_PER_CHECK: u64 = 10_000_000;
 type FollowUp = (fn(&Node) -> bool, fn(&mut Node));
 
 /// Each follow-up runs at most once, after the effects of the earlier ones.
-const FOLLOW_UPS: [FollowUp; 6] = [
+const FOLLOW_UPS: [FollowUp; 7] = [
     (|node| node.incarnation_ends_at.is_some(), Node::check_incarnation),
     (
         |node| node.supervisor.is_full(&node.config),
@@ -65,6 +65,7 @@ const FOLLOW_UPS: [FollowUp; 6] = [
     (|node| node.readiness.is_copying(), Node::check_bootstrap),
     (Node::is_placement_view_outdated, Node::handle_members),
     (|node| node.registry.heirs().next().is_some(), Node::release_passed_names),
+    (|node| node.announcement.presence() == MemberPhase::Leaving, Node::check_awareness),
     (|node| node.announcement.presence() != MemberPhase::Active, Node::check_leave),
 ];
 
@@ -85,7 +86,7 @@ impl Node {
             } else if let Some(id) = self.requests.reopen_outdated(&cluster!(self), &mut checked) {
                 self.check_requests([id]);
             } else {
-                return;
+                return self.written_ends.clear();
             }
         }
     }

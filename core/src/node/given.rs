@@ -65,7 +65,7 @@ impl Node {
                 (Key::Group(scope, group, number), Some(metadata))
             }
             Mutation::LeaveGroup { scope, group, .. } => (Key::Group(scope, group, number), None),
-            Mutation::RestartChild { .. } => return None,
+            Mutation::RestartChild { .. } | Mutation::Nothing => return None,
         };
         let is_given = is_new || self.registry.given(number, &key).is_some();
         is_given.then_some(Gift { number, key, value, is_new })

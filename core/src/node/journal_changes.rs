@@ -292,20 +292,14 @@ impl Node {
         if !self.children.has_nested() {
             return self.reconcile_child(key);
         }
-        let mut due = Vec::new();
+        let mut due = Vec::from([key]);
         let mut done = Set::new();
-        let mut next = Some(key);
-        while let Some(key) = next {
+        while let Some(key) = due.pop() {
             self.reconcile_child(key);
             // A claim can suspend the end of a parent, so any change can bring that end into force.
-            let children = &self.children;
-            if children.nested(&key).next().is_some()
-                && (children.has_ends(&key) || children.has_outlived(&key))
-                && done.insert(key)
-            {
-                due.extend(children.nested(&key));
+            if self.children.take_change_of_ends(key) && done.insert(key) {
+                due.extend(self.children.nested(&key));
             }
-            next = due.pop();
         }
     }
 

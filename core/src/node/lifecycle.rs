@@ -179,6 +179,18 @@ impl Node {
         }
     }
 
+    /// Lets the children move to the members that have heard of the leave.
+    pub(super) fn check_awareness(&mut self) {
+        let Some(me) = &self.me else { return };
+        let cluster = cluster!(self);
+        let unaware = self.departure.unaware(&cluster);
+        if let Some(version) = cluster.version_of(me, &Key::Member).filter(|_| !unaware.is_empty())
+        {
+            self.replication.request_acks(me, version);
+        }
+        self.supervisor.set_unaware(unaware);
+    }
+
     pub(super) fn check_leave(&mut self) {
         if self.departure.finish_handover(&cluster!(self), &self.leasing, &self.requests) {
             self.write_member(MemberPhase::Left);

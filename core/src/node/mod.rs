@@ -88,6 +88,7 @@ mod placement_view;
 mod queries;
 mod readiness;
 mod requests;
+mod revisions;
 mod view;
 mod waits;
 
@@ -122,7 +123,7 @@ use crate::replication::shared_entries::SharedEntries;
 use crate::replication::{Replication, ReplicationSettings};
 use crate::spec::VoterSet;
 use crate::supervisor::{Children, Context, Runs, Supervisor};
-use crate::types::{ChildKey, HybridClock, MemberId, Random, TableSecret, Time};
+use crate::types::{ChildKey, Generation, HybridClock, MemberId, Random, Set, TableSecret, Time};
 use crate::wire::entry::MemberPhase;
 use crate::wire::message::Lane;
 
@@ -215,6 +216,8 @@ pub struct Node {
     last_maintenance: Time,
     /// The last process number that this node has assigned.
     last_process: u64,
+    /// See [`Context::written_ends`](crate::supervisor::Context::written_ends).
+    written_ends: Set<(ChildKey, Generation)>,
     /// The random numbers of the supervisor.
     random: Random,
 
@@ -309,6 +312,7 @@ impl Node {
             next_upkeep: now + config.heartbeat_interval,
             last_maintenance: now,
             last_process: 0,
+            written_ends: Set::new(),
             membership,
             replication: Replication::new(settings, fork(), secret),
             random: fork(),
@@ -487,6 +491,7 @@ impl Node {
             random: &mut self.random,
             effects: &mut self.effects,
             numbers: &mut self.last_process,
+            written_ends: &mut self.written_ends,
         };
         act(&mut self.supervisor, &mut context)
     }

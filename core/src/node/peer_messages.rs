@@ -355,6 +355,7 @@ fn is_addition(mutation: &Mutation) -> bool {
         Mutation::Update { expected, value, .. } => expected.len() < value.len(),
         Mutation::Unregister { .. }
         | Mutation::LeaveGroup { .. }
-        | Mutation::RestartChild { .. } => false,
+        | Mutation::RestartChild { .. }
+        | Mutation::Nothing => false,
     }
 }

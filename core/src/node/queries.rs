@@ -230,6 +230,14 @@ impl Node {
             .then_some(id)
     }
 
+    /// Returns the [stamp](crate::Start::claimed) of this node's claim on `child`, if it has one.
+    /// The claim outlasts a restart, but no move.
+    #[doc(hidden)]
+    pub fn claimed(&self, scope: Scope, child: ChildId) -> Option<crate::types::Stamp> {
+        let instances = self.supervisor.runs().instances();
+        Some(instances[instances.process_of(&(scope, child))?].claim.rank_inputs.stamp)
+    }
+
     /// Explains why a child runs on a particular node, or does not run.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::api::{Output, Reply, RequestError};
-use crate::crdt::Version;
+use crate::crdt::{CausalToken, Version};
 use crate::node::admission::write_error;
 use crate::node::answers::Answers;
 use crate::node::cluster::Cluster;
@@ -245,6 +245,13 @@ impl Requests {
             (Some(Wait::Restarted { key, at: Some(at), after: None }), result) if at == *from => {
                 Wait::Restarted { key, at: Some(at), after: result.ok() }
             }
+            (Some(Wait::Heads { mut missing, mut token }), result) if missing.contains(from) => {
+                missing.remove(from);
+                result
+                    .into_iter()
+                    .for_each(|head| token.join(&CausalToken::of(from.clone(), head)));
+                Wait::Heads { missing, token }
+            }
             // The operation was forwarded to the node of `process`, so ignore answers from other
             // nodes.
             (Some(Wait::Forwarded { process, .. }), _) if process.node() != from.node() => {
@@ -320,7 +327,9 @@ impl Requests {
             Wait::Written { journal, version, replicas, mode } => {
                 answers.written_reply(journal, *version, *replicas, *mode)
             }
-            Wait::CatchUp { token, .. } => {
+            Wait::Moved { key, to } => answers.move_reply(*key, to.as_ref()).map(Reply::Move),
+            Wait::Heads { missing, .. } if !missing.is_empty() => None,
+            Wait::Heads { token, .. } | Wait::CatchUp { token, .. } => {
                 if let Some(behind) = cluster.missing_version(token) {
                     let wait = Wait::CatchUp { token: token.clone(), behind };
                     self.wait_for(request_id, wait);

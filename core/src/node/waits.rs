@@ -8,7 +8,7 @@ use crate::api::Replicas;
 use crate::crdt::{CausalToken, Version};
 use crate::quorum::Mode;
 use crate::spec::ChildSpec;
-use crate::types::{ChildKey, Generation, Map, MemberId, Name, ProcessId};
+use crate::types::{ChildKey, Generation, Map, MemberId, Name, NodeId, ProcessId, Set};
 
 /// The condition that a request waits for. In each variant, `key` identifies the child that the
 /// request is about.
@@ -39,6 +39,10 @@ pub(crate) enum Wait {
     /// version of a record of that end. The majority of `mode` must hold the record. If it is this
     /// node's own, a second member must hold it in any mode, unless no other member is up.
     Terminate { key: ChildKey, mode: Mode, entry: Option<(MemberId, Version)> },
+    /// Waits until a child runs on the node `to`, or on any if that is `None`.
+    Moved { key: ChildKey, to: Option<NodeId> },
+    /// Waits until the members in `missing` have added the versions of their journals to `token`.
+    Heads { missing: Set<MemberId>, token: CausalToken },
     /// This node has forwarded an operation to the node of `process`. The request waits until that
     /// node has applied the operation and `replicas` members hold the result. `name` is the
     /// affected name or group.
@@ -70,6 +74,7 @@ impl Wait {
         let (Self::Start { key, .. }
         | Self::Found { key, .. }
         | Self::Restarted { key, .. }
+        | Self::Moved { key, .. }
         | Self::Terminate { key, .. }) = self
         else {
             return None;

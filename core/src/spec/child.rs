@@ -71,6 +71,24 @@ impl ChildSpec {
             precedence: Precedence::default(),
         }
     }
+
+    /// Returns this specification with the arguments and the settings of `other`. The kind, the
+    /// name, the parent and the precedence of a child never change.
+    pub(crate) fn revised_by(&self, other: Self) -> Self {
+        let Self { kind, name, parent, precedence, .. } = self;
+        let (kind, name, precedence) = (kind.clone(), name.clone(), precedence.clone());
+        Self { kind, name, parent: *parent, precedence, ..other }
+    }
+
+    /// Returns whether both have the same settings. The arguments and what identifies the child or
+    /// its rank do not count.
+    pub(crate) fn has_settings_of(&self, other: &Self) -> bool {
+        let Self { restart, grace, placement_key, needs, placement, pinned, .. } = self;
+        (restart, grace, pinned) == (&other.restart, &other.grace, &other.pinned)
+            && (placement_key, needs) == (&other.placement_key, &other.needs)
+            && (placement, self.parent) == (&other.placement, other.parent)
+            && (self.budget, self.escalates) == (other.budget, other.escalates)
+    }
 }
 
 /// The restart budget: how often a child may fail. A child has none by default, because a

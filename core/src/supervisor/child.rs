@@ -14,7 +14,9 @@ use crate::types::limits::HANDOVERS_MAX;
 use crate::types::{
     Blob, ChildId, Generation, MemberId, NodeId, ProcessId, Scope, ShortList, ThinList,
 };
-use crate::wire::entry::{AssignedEntry, ClaimEntry, DeletionReason, GivenUpEntry, HandoverEntry};
+use crate::wire::entry::{
+    AssignedEntry, ClaimEntry, DeletionReason, GivenUpEntry, HandoverEntry, Preference,
+};
 
 /// The maximum number of parent links of one child. A child has several only if several parents
 /// have concurrently created it under the same name.
@@ -178,15 +180,44 @@ impl Child {
         })
     }
 
-    /// Returns the member that the placement strategy has chosen most recently for the child.
-    /// Considers only members that can run the child and that pass `can_claim`.
+    /// Returns the member that an operator, or else the placement strategy, has chosen for the
+    /// child. Considers only members that can run the child and that pass `can_claim`.
     pub(super) fn chosen(
         &self,
         candidate_set: &CandidateSet,
         can_claim: impl Fn(&NodeId) -> bool,
     ) -> Option<&NodeId> {
         let is_able = |node: &NodeId| self.exclusion(node, candidate_set).is_none();
-        self.latest_choice(|node| is_able(node) && can_claim(node))
+        let is_able = |node: &NodeId| is_able(node) && can_claim(node);
+        let preferred = self.preference().map(|preference| &preference.node);
+        preferred.filter(|node| is_able(node)).or_else(|| self.latest_choice(is_able))
+    }
+
+    pub(super) fn preference(&self) -> Option<&Preference> {
+        self.generations.current()?.preference()
+    }
+
+    /// Returns why the child can neither start on `node`, nor stay there.
+    pub(crate) fn obstacle_on(&self, node: &NodeId, members: &CandidateSet) -> Option<Exclusion> {
+        let is_there = || self.visible_claims().any(|claim| claim.member_id.node() == node);
+        self.exclusion(node, members).filter(|exclusion| !(exclusion.allows_runs() && is_there()))
+    }
+
+    /// Returns whether a request has sent the child away from `node`, by a new requirement or a
+    /// move.
+    pub(super) fn is_displaced(&self, node: &NodeId, candidate_set: &CandidateSet) -> bool {
+        if !self.generations.current().is_some_and(Creation::is_revised) {
+            return false;
+        }
+        let mut claims = self.visible_claims().filter(|claim| claim.member_id.node() == node);
+        let is_moved = self.preference().is_some_and(|Preference { node: to, stamp }| {
+            to != node && claims.any(|claim| claim.entry.rank_inputs.stamp < *stamp)
+        });
+        is_moved || self.has_unmet_requirement(node, candidate_set)
+    }
+
+    pub(super) fn has_unmet_requirement(&self, node: &NodeId, members: &CandidateSet) -> bool {
+        matches!(self.exclusion(node, members), Some(Exclusion::Requirement(_)))
     }
 
     /// Returns the node that claims the child, or else the node that the placement strategy has

@@ -2,7 +2,6 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use core::time::Duration;
 
 use crate::api::{ChildView, StateLoss};
 use crate::placement::candidates::CandidateSet;
@@ -13,7 +12,7 @@ use crate::supervisor::child::Child;
 use crate::supervisor::generations::{Creation, End, Generations, RecentSettings};
 use crate::supervisor::loads::{ChildLocation, Loads};
 use crate::types::{
-    Blob, ChildId, ChildKey, Generation, MemberId, ProcessId, Scope, Set, Table, TableSecret,
+    Blob, ChildId, ChildKey, Generation, Map, MemberId, ProcessId, Scope, Set, Table, TableSecret,
 };
 use crate::wire::entry::RankInputs;
 
@@ -38,6 +37,9 @@ pub(crate) struct Children {
     nested: Set<(ChildKey, ChildKey)>,
     /// The parents of the children that have changed, including former parents.
     changed_parents: Set<ChildKey>,
+    /// The last [`Generations::fate`] of each parent with an end that its nested children have
+    /// seen.
+    fates: Map<ChildKey, u64>,
     loads: Loads,
     /// A cache that lets children share identical settings. It only saves memory.
     recent_settings: RecentSettings,
@@ -52,6 +54,7 @@ impl Children {
             given_up: Set::new(),
             nested: Set::new(),
             changed_parents: Set::new(),
+            fates: Map::new(),
             loads: Loads::default(),
             recent_settings: RecentSettings::default(),
         }
@@ -80,6 +83,7 @@ impl Children {
         }
         again.recent_settings.clone_from(&self.recent_settings);
         again.changed_parents.clone_from(&self.changed_parents);
+        again.fates.clone_from(&self.fates);
         (again == *self).then_some(()).ok_or("an index of the children is wrong")
     }
 
@@ -194,20 +198,14 @@ impl Children {
             .map(|_| ChildOutcome::ParentEnded { parent })
     }
 
-    /// Returns the time that the descendants of `parent` may take to stop. This is the sum of the
-    /// longest grace period at each nesting level.
-    pub(super) fn grace_of_nested(&self, parent: ChildKey) -> Duration {
-        let mut level = Vec::from([parent]);
-        let mut seen = Set::from_iter([parent]);
-        let mut grace = Duration::ZERO;
-        while !level.is_empty() {
-            let below = level.iter().flat_map(|key| self.nested(key));
-            level = below.filter(|key| seen.insert(*key)).collect();
-            let children = level.iter().filter_map(|key| self.child(key));
-            grace =
-                grace.saturating_add(children.map(Child::nested_grace).max().unwrap_or_default());
-        }
-        grace
+    /// Returns whether the ends of `parent` have changed in a way that can matter to its nested
+    /// children, since the last call for it.
+    pub(crate) fn take_change_of_ends(&mut self, parent: ChildKey) -> bool {
+        let is_relevant = self.nested(&parent).next().is_some()
+            && (self.has_ends(&parent) || self.has_outlived(&parent));
+        let child = self.child(&parent).filter(|_| is_relevant);
+        let fate = child.map(|child| child.generations.fate());
+        self.fates.set(parent, fate) != fate && is_relevant
     }
 
     /// Returns the nested children that escalate a failure to their parent.
@@ -305,7 +303,7 @@ impl Children {
     }
 
     /// Returns whether a process of the child `key` has outlived an end.
-    pub(crate) fn has_outlived(&self, key: &ChildKey) -> bool {
+    fn has_outlived(&self, key: &ChildKey) -> bool {
         self.child(key).is_some_and(|Child { generations, .. }| {
             generations.active().any(|it| generations.outlived(it.generation()).is_some())
         })
@@ -348,6 +346,7 @@ impl Children {
         }
         if has_no_entries {
             self.table.remove(&key);
+            self.fates.remove(&key);
         }
         result
     }

@@ -13,7 +13,7 @@ use crate::quorum::Quorums;
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::{ChildOutcome, Restart};
 use crate::supervisor::{Children, Creation};
-use crate::types::{ChildKey, Generation, HybridClock, Map, MemberId, Random, Time};
+use crate::types::{ChildKey, Generation, HybridClock, Map, MemberId, Random, Set, Time};
 use crate::wire::entry::{EndedEntry, Key};
 
 /// The state of the node that the supervisor uses while it handles an input. The other parts are
@@ -35,6 +35,8 @@ pub(crate) struct Context<'a> {
     pub(crate) random: &'a mut Random,
     /// The last process number that this node assigned.
     pub(crate) numbers: &'a mut u64,
+    /// The generations whose ends by a parent are among the effects of this input.
+    pub(crate) written_ends: &'a mut Set<(ChildKey, Generation)>,
     pub(crate) effects: &'a mut VecDeque<Effect>,
 }
 
@@ -122,19 +124,33 @@ impl Context<'_> {
     pub(crate) fn record_end(&mut self, key: ChildKey, generation: Generation, entry: &EndedEntry) {
         let mut records = Vec::from([(key.1, generation, entry)]);
         let mut outcome = &entry.outcome;
+        let mut seen = Set::new();
+        let mut is_rooted = false;
         while let ChildOutcome::ParentEnded { parent } = *outcome
             // Only a faulty member can nest children in a cycle.
-            && records.iter().all(|(child, ..)| *child != parent)
+            && parent != key.1
+            && seen.insert(parent)
             && let Some(ancestor) = self.children.child(&(key.0, parent))
             && let Some(end) = ancestor.generations.ends().iter().max_by_key(|it| it.entry().stamp)
         {
+            // This node has dealt with the further ancestors when it recorded that end.
+            let is_recorded = end.journals().contains(self.me)
+                || self.written_ends.contains(&((key.0, parent), end.generation()));
+            if is_recorded && !end.entry().outcome.is_final() {
+                is_rooted = true;
+                break;
+            }
             records.push((parent, end.generation(), end.entry()));
             outcome = &end.entry().outcome;
         }
-        if outcome.is_final() || matches!(outcome, ChildOutcome::ParentEnded { .. }) {
+        let is_of_parent = matches!(outcome, ChildOutcome::ParentEnded { .. });
+        if outcome.is_final() || is_of_parent && !is_rooted {
             records.truncate(1);
         }
         for (child, generation, entry) in records.into_iter().rev() {
+            if matches!(entry.outcome, ChildOutcome::ParentEnded { .. }) {
+                self.written_ends.insert(((key.0, child), generation));
+            }
             self.effects.push_back(Effect::put(&Key::Ended(key.0, child, generation), entry));
         }
     }

@@ -37,13 +37,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
+use crate::codec::encode;
 use crate::quorum::Mode;
 use crate::spec::ChildSpec;
 use crate::types::limits::{ENDS_MAX, GENERATIONS_MAX};
 use crate::types::{
-    Blob, ChildId, Generation, MemberId, Name, Scope, ShortList, Sort as _, Stamp, ThinList,
+    Blob, ChildId, Generation, MemberId, Name, Scope, ShortList, Sort as _, Stamp, ThinList, hash64,
 };
-use crate::wire::entry::{EndedEntry, Entry as _, SpecEntry};
+use crate::wire::entry::{EndedEntry, Entry as _, Preference, SpecEntry};
 
 #[derive(Debug, Eq, PartialEq)]
 struct Settings {
@@ -140,12 +141,21 @@ impl Creation {
         self.settings.entry.revision != Stamp::default()
     }
 
-    /// Returns the next revision of this specification, with the arguments `args`. The new revision
-    /// is always higher than the current one, even if the clock (`now`) is behind.
-    pub(crate) fn revise(&self, args: Blob, now: Stamp) -> SpecEntry {
-        let entry = &self.settings.entry;
-        let revision = now.max(Stamp::from_u64(entry.revision.as_u64().saturating_add(1)));
-        SpecEntry { revision, spec: ChildSpec { args, ..self.spec() }, ..*entry }
+    pub(crate) fn preference(&self) -> Option<&Preference> {
+        self.settings.entry.preference.as_ref()
+    }
+
+    /// Returns the next revision of this specification. It is always higher than the current one,
+    /// even if the clock (`now`) is behind.
+    pub(crate) fn revise(&self, now: Stamp, change: impl FnOnce(&mut SpecEntry)) -> SpecEntry {
+        let mut entry = self.entry();
+        entry.revision = now.after([entry.revision]);
+        change(&mut entry);
+        entry
+    }
+
+    pub(crate) fn entry(&self) -> SpecEntry {
+        SpecEntry { spec: self.spec(), ..self.settings.entry.clone() }
     }
 
     pub(crate) fn args(&self) -> Blob {
@@ -232,10 +242,10 @@ impl Generations {
         self.active().next()
     }
 
-    /// Returns the active specification of `kind` whose arguments were replaced last.
+    /// Returns the active specification of `kind` that a request has changed last.
     ///
-    /// A child that several nodes have created at once has several generations. A request replaces
-    /// the arguments of the [current](Self::current) one, while the child may run another one.
+    /// A child that several nodes have created at once has several generations. A request changes
+    /// the [current](Self::current) one, while the child may run another one.
     pub(crate) fn revised(&self, kind: &str) -> Option<&Creation> {
         let revised = self.active().filter(|it| it.is_revised() && it.settings().kind == kind);
         revised.max_by_key(|creation| creation.revision())
@@ -292,6 +302,14 @@ impl Generations {
         latest.filter(|stamp| *stamp != Stamp::default())
     }
 
+    /// Returns a hash of all that decides whether a generation is active, and which ends apply to
+    /// it.
+    pub(super) fn fate(&self) -> u64 {
+        let ends = self.ends.iter().map(|end| (end.generation, &end.entry, &end.suspended));
+        let creations = self.creations.iter().map(|it| (it.generation, it.settings.entry.outlived));
+        hash64(&encode(&(Vec::from_iter(ends), Vec::from_iter(creations))))
+    }
+
     /// Returns the stamp for a new end. It is later than all that a process has outlived or may be
     /// about to outlive, even if the clock (`now`) is behind.
     pub(super) fn stamp_of_next_end(&self, now: Stamp) -> Stamp {
@@ -305,11 +323,8 @@ impl Generations {
         let creation = self.get(generation)?;
         let suspended = self.recorded_ends(generation).map(|end| end.entry.stamp).max();
         let outlived = suspended.max(self.outlived(generation)).unwrap_or_default();
-        (suspended.is_some() || creation.journal.is_none()).then(|| SpecEntry {
-            spec: creation.spec(),
-            outlived,
-            ..creation.settings.entry
-        })
+        (suspended.is_some() || creation.journal.is_none())
+            .then(|| SpecEntry { outlived, ..creation.entry() })
     }
 
     /// Iterates over the ends that no other end implies. That is usually the latest of each

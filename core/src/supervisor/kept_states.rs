@@ -11,6 +11,7 @@ use crate::supervisor::leave_timer::LeaveTimer;
 use crate::supervisor::transfers::send_chunk;
 use crate::types::{Blob, ChildKey, Map, MemberId, Time};
 use crate::wire::entry::{DeletionReason, HandoverEntry, Key};
+use crate::wire::handover_payload::HandoverPayload;
 use crate::wire::message::{ChunkRequest, StateId};
 
 /// The states that this node offers in its handovers, until the next process of each child has
@@ -136,9 +137,7 @@ impl KeptStates {
             }
             context.effects.push_back(Effect::delete(&entry_key, DeletionReason::Ended));
         } else if let Some(reason) = context.children.loss_by_end(&key, handover.entry.generation) {
-            if self.states.remove(&(key, number)).is_some() {
-                self.report_loss(context, key, number, reason);
-            }
+            self.discard(context, key, number, reason);
             context.effects.push_back(Effect::delete(&entry_key, DeletionReason::Ended));
         } else if self.states.contains_key(&(key, number))
             && let Some(reason) = loss(context, leave, (key, child), handover)
@@ -146,10 +145,22 @@ impl KeptStates {
             if reason != StateLoss::LaterLease {
                 context.end_if_temporary(key);
             }
-            self.report_loss(context, key, number, reason);
-            self.states.remove(&(key, number));
+            self.discard(context, key, number, reason);
             let entry = HandoverEntry { bytes: None, ..handover.entry.clone() };
             context.effects.push_back(Effect::put(&entry_key, &entry));
+        }
+    }
+
+    /// Drops the state of the handover `number`, if this node still has it, and reports that.
+    pub(super) fn discard(
+        &mut self,
+        context: &mut Context<'_>,
+        key: ChildKey,
+        number: u64,
+        reason: StateLoss,
+    ) {
+        if self.states.remove(&(key, number)).is_some_and(|state| is_a_loss(&state.bytes)) {
+            self.report_loss(context, key, number, reason);
         }
     }
 
@@ -177,10 +188,12 @@ impl KeptStates {
     pub(super) fn contains(&self, key: ChildKey) -> bool {
         self.states.range((key, 0)..=(key, u64::MAX)).next().is_some()
     }
+}
 
-    pub(super) fn clear(&mut self) {
-        self.states.clear();
-    }
+/// Returns whether dropping `state` must be reported. A child without a state has only its timers
+/// in there, and these end with the child or the cluster, as they would on one machine.
+pub(super) fn is_a_loss(state: &Blob) -> bool {
+    !HandoverPayload::has_only_timers(state)
 }
 
 /// Returns the reason to discard the state of `handover`, or `None` if a process can receive it.

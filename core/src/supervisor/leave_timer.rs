@@ -13,6 +13,9 @@ pub(crate) struct LeaveTimer {
     progress_at: Time,
     /// The shortest timeout of all requests to leave.
     timeout: Option<Duration>,
+    /// The last progress before a child had to stop out of order, because another one is stuck. Its
+    /// move must not give that one another timeout.
+    stuck_since: Option<Time>,
 }
 
 impl LeaveTimer {
@@ -31,7 +34,17 @@ impl LeaveTimer {
 
     /// Returns whether the leave has made no progress for half of its timeout.
     pub(crate) fn is_stalled(&self, now: Time) -> bool {
-        self.timeout() / 2 <= now.since(self.progress_at)
+        self.timeout() / 2 <= now.since(self.stuck_since.unwrap_or(self.progress_at))
+    }
+
+    /// Records that a child no longer waits for those that should stop before it.
+    pub(super) fn record_disorder(&mut self) {
+        self.stuck_since.get_or_insert(self.progress_at);
+    }
+
+    /// Returns whether the processes that still work must be stopped by force.
+    pub(super) fn must_cut_off(&self, now: Time) -> bool {
+        self.stuck_since.unwrap_or(self.progress_at) + self.timeout() / 10 * 9 <= now
     }
 
     /// Returns whether a leave must stop waiting, because it has made no progress. The last tenth

@@ -48,10 +48,12 @@ mod kept_states;
 mod leave_timer;
 mod loads;
 mod moves;
+mod nested_graces;
 mod placer;
 mod planner;
 mod reports;
 mod runs;
+mod shutdown;
 mod start_failures;
 mod succession;
 #[cfg(test)]
@@ -70,7 +72,7 @@ use crate::supervisor::generations::Generations;
 use crate::supervisor::instances::RunPhase;
 use crate::supervisor::moves::Moves;
 use crate::supervisor::placer::{Placer, place_of};
-use crate::types::{ChildKey, ProcessId, Scope, Set, Time};
+use crate::types::{ChildKey, NodeId, ProcessId, Scope, Set, Time};
 use crate::wire::entry::{DeletionReason, Key};
 
 pub(crate) use crate::supervisor::child::Child;
@@ -134,6 +136,7 @@ impl Supervisor {
 
     /// Aborts overdue operations, and retries unanswered requests. Rebalances if `may_rebalance`.
     pub(crate) fn handle_heartbeat(&mut self, context: &mut Context<'_>, may_rebalance: bool) {
+        self.runs.forget_nested_graces();
         self.runs.escalate(context);
         self.runs.check_split(context);
         self.runs.start_failures_mut().expire(context);
@@ -205,6 +208,7 @@ impl Supervisor {
                 self.runs.stop_nested_first(context, number, StopReason::Terminated);
                 return is_new.then_some(shown);
             }
+            self.follow_revision(context, (key, child), number);
             if 1 < child.claims.len() {
                 self.runs.publish_standing_to_rivals(context, number);
             }
@@ -216,6 +220,24 @@ impl Supervisor {
             self.withdraw_if_outranked(context, key);
         }
         is_new.then_some(shown)
+    }
+
+    /// Applies what requests have changed about the child of the local process `number`.
+    fn follow_revision(
+        &mut self,
+        context: &mut Context<'_>,
+        (key, child): (ChildKey, &Child),
+        number: u64,
+    ) {
+        if !child.generations.creations().iter().any(Creation::is_revised) {
+            return;
+        }
+        self.runs.revise(context, number, child);
+        // The child may have another placement now, or no longer a preferred node.
+        self.moves.begin_wait(context.now);
+        if child.is_displaced(&context.config.id, context.candidate_set) {
+            self.moves.displace(key, number);
+        }
     }
 
     /// Ends the generations of the child `key` that cannot continue, if this node has their
@@ -323,6 +345,9 @@ impl Supervisor {
             CandidateChange::Capacity => self.moves.begin_wait(context.now),
             CandidateChange::Members => self.moves.restart_wait(context.now),
         }
+        if context.is_leaving {
+            self.moves.replan_leave(&self.runs);
+        }
         self.placer.check_all(context);
         // Members request a child's lease in an order that depends on the membership.
         for key in self.runs.instances().awaiting_lease().clone() {
@@ -358,6 +383,11 @@ impl Supervisor {
 
     pub(crate) fn handle_leave(&mut self, context: &mut Context<'_>) {
         self.moves.handle_leave(context, &mut self.runs);
+    }
+
+    /// Records which members have not acknowledged that this node is leaving.
+    pub(crate) fn set_unaware(&mut self, unaware: Vec<NodeId>) {
+        self.moves.set_unaware(&self.runs, unaware);
     }
 
     fn withdraw_if_outranked(&mut self, context: &mut Context<'_>, key: ChildKey) {

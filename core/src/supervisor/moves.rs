@@ -12,17 +12,22 @@
 //! next child. As with TCP's sliding window, throughput thus adapts to the slowest of the source,
 //! the network and the target.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::Config;
+use crate::effect::Effect;
 use crate::placement::Rebalance;
 use crate::replication::shared_entries::SharedEntries;
 use crate::supervisor::Context;
-use crate::supervisor::child::ChildClaim;
+use crate::supervisor::child::{Child, ChildClaim};
 use crate::supervisor::instances::{Instance, RunPhase};
 use crate::supervisor::planner::{Destination, MovePlanner};
 use crate::supervisor::runs::Runs;
+use crate::supervisor::shutdown::ShutdownOrder;
 use crate::types::{ChildKey, Map, NodeId, Set, Time};
+use crate::wire::entry::Key;
+use crate::wire::handover_payload::HandoverPayload;
 use crate::wire::message::ClaimKey;
 
 #[derive(Clone, Debug, Default)]
@@ -38,6 +43,9 @@ pub(super) struct Moves {
     /// Whether the leave has made no progress for half of its timeout. The window limit is then
     /// ignored, because stuck moves would otherwise block the other children until the node stops.
     is_stalled: bool,
+    /// The local children that a request has sent away, until they have left.
+    displaced: Set<ChildKey>,
+    order: ShutdownOrder,
 }
 
 impl Moves {
@@ -82,6 +90,12 @@ impl Moves {
     ) -> bool {
         // While the window is full, `due` can list processes that have ended in the meantime.
         self.due.iter().any(|number| runs.instances().get(*number).is_some())
+            || self.displaced.iter().any(|key| {
+                runs.instances().process_of(key).is_some()
+                    && planner.destination(*key, shared_entries).is_some_and(|destination| {
+                        destination.is_ordered && runs.fits(key, destination.bytes_max)
+                    })
+            })
             || self.misplaced(planner, shared_entries, runs).next().is_some()
     }
 
@@ -108,6 +122,13 @@ impl Moves {
         }
     }
 
+    /// Lists the local process `number` as due, because a request has sent its child `key` away.
+    pub(super) fn displace(&mut self, key: ChildKey, number: u64) {
+        if self.displaced.insert(key) {
+            self.due.insert(number);
+        }
+    }
+
     /// Returns whether a child is due, and the window has room for it.
     pub(super) fn may_move(&self, config: &Config) -> bool {
         let has_capacity = self.window.len() < config.max_concurrent_moves;
@@ -125,9 +146,12 @@ impl Moves {
         let is_in_conflict = instance.phase.is_frozen()
             || contested.contains(&ClaimKey::Child(instance.key.0, instance.key.1));
         if context.is_leaving {
-            let waits = is_in_conflict
-                || runs.instances().has_nested_to_stop(context.children, &instance.key);
-            if !instance.is_ending() && (!waits || self.is_stalled) {
+            let is_early = runs.instances().has_nested_to_stop(context.children, &instance.key)
+                || self.order.must_wait(context, instance.key);
+            if !instance.is_ending() && (!is_in_conflict && !is_early || self.is_stalled) {
+                if is_early {
+                    runs.leave_timer_mut().record_disorder();
+                }
                 self.begin_move(context, runs, number, None);
             }
         } else if matches!(instance.phase, RunPhase::Running | RunPhase::Waiting { .. })
@@ -135,7 +159,7 @@ impl Moves {
             // A move would cut the backoff short, and reset the count of crashes.
             && !instance.is_delayed_failover()
             && let Some(limit) = self.possible_move(context, instance.key)
-            && instance.own_state.as_ref().is_none_or(|state| state.len() <= limit)
+            && instance.own_state.as_deref().map_or(0, HandoverPayload::state_bytes) <= limit
             && runs.fits(&instance.key, limit)
         {
             self.begin_move(context, runs, number, Some(limit));
@@ -180,12 +204,28 @@ impl Moves {
         if instance.phase == RunPhase::Running {
             self.window.insert(instance.key, context.now);
         }
+        let (scope, child) = instance.key;
+        if self.displaced.contains(&instance.key)
+            && let Some(known) = context.children.child(&instance.key)
+            && let Some(current) = known.generations.current()
+        {
+            // All that see the release of the claim must know the request too. Otherwise they would
+            // disagree about the next owner, and two of them would start the child.
+            let entry_key = Key::Spec(scope, child, current.generation());
+            context.effects.push_back(Effect::put(&entry_key, &current.entry()));
+        }
         runs.move_away(context, number, limit);
     }
 
     /// Removes the child `key` from the window if it runs again with its state, has ended, or has
     /// no member to run on.
     pub(super) fn check_move(&mut self, context: &Context<'_>, runs: &mut Runs, key: ChildKey) {
+        if let Some(is_last) = self.order.handle_change(context.children, key) {
+            runs.leave_timer_mut().record_progress(context.now);
+            if is_last {
+                self.list_all(runs);
+            }
+        }
         if !self.window.contains_key(&key) || is_stopping(runs, &key) {
             return;
         }
@@ -222,20 +262,47 @@ impl Moves {
             }
             self.check_move(context, runs, *key);
         }
+        self.displaced.retain(|key| {
+            let child = context.children.child(key);
+            let is_displaced =
+                |child: &Child| child.is_displaced(&config.id, context.candidate_set);
+            let number =
+                runs.instances().process_of(key).filter(|_| child.is_some_and(is_displaced));
+            self.due.extend(number);
+            number.is_some()
+        });
         if context.is_leaving {
             self.is_stalled = runs.leave_timer().is_stalled(now);
             if self.due.is_empty() || self.is_stalled {
-                self.due = runs.instances().iter().map(|(number, _)| number).collect();
+                self.list_all(runs);
             }
         }
     }
 
+    fn list_all(&mut self, runs: &Runs) {
+        self.due = runs.instances().iter().map(|(number, _)| number).collect();
+    }
+
+    /// Gives the children of this leaving node another turn, because the members have changed.
+    pub(super) fn replan_leave(&mut self, runs: &Runs) {
+        self.order.reset();
+        self.list_all(runs);
+    }
+
+    /// Records which members have not acknowledged the leave of this node.
+    pub(super) fn set_unaware(&mut self, runs: &Runs, unaware: Vec<NodeId>) {
+        if self.order.set_unaware(unaware) {
+            self.list_all(runs);
+        }
+    }
+
     /// Makes all children due, because this node is leaving. Nested children stop before their
-    /// parents. A child that does not run does not wait for its turn.
+    /// parents, and stranded ones in the [`ShutdownOrder`]. A child that does not run does not
+    /// wait.
     pub(super) fn handle_leave(&mut self, context: &mut Context<'_>, runs: &mut Runs) {
         runs.leave_timer_mut().record_progress(context.now);
         runs.repeat_urgent_stops(context, true);
-        self.due = runs.instances().iter().map(|(number, _)| number).collect();
+        self.list_all(runs);
         for &number in &runs.instances().not_running().clone() {
             let instance = &runs.instances()[number];
             if !instance.phase.is_frozen() && !instance.is_ending() {

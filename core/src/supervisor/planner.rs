@@ -18,7 +18,7 @@ use crate::wire::entry::SharedKey;
 /// Where a running child has to move.
 pub(super) struct Destination {
     pub(super) to: NodeId,
-    /// Whether a drain or a rollout requires the move. Otherwise it only balances the load.
+    /// Whether the child must leave its node. Otherwise it only balances the load.
     pub(super) is_ordered: bool,
     /// The largest state that is worth the move.
     pub(super) bytes_max: usize,
@@ -63,12 +63,26 @@ impl<'a> MovePlanner<'a> {
         Some(Destination { to: self.preferred_node(key, &self.config.id)?, is_ordered, bytes_max })
     }
 
-    /// Returns whether the child `key` must leave the node `from`, because an operator is draining
-    /// that node or rolling out new code, or because that node is unfit.
+    /// Returns whether the child `key` must leave the node `from`: an operator is draining that
+    /// node, rolling out new code or moving the child, or the node is unfit or lacks a requirement.
     fn is_ordered(&self, key: ChildKey, from: &NodeId) -> bool {
-        let exclusion = || self.children.child(&key)?.exclusion(from, self.candidate_set);
-        self.candidate_set.may_end_runs_on(from)
-            && exclusion().is_some_and(|exclusion| exclusion.ends_runs())
+        let Some(child) = self.children.child(&key) else { return false };
+        let members = self.candidate_set;
+        // A move that its target cannot take must not send a pinned child to a third node.
+        let is_displaced = child.is_displaced(from, members)
+            && (child.has_unmet_requirement(from, members) || self.preferred(key, child).is_some());
+        is_displaced
+            || members.may_end_runs_on(from)
+                && child.exclusion(from, members).is_some_and(|exclusion| exclusion.ends_runs())
+    }
+
+    /// Returns the node to which an operator has moved `child`, if the child can be there.
+    fn preferred<'c>(&self, key: ChildKey, child: &'c Child) -> Option<&'c NodeId> {
+        let node = &child.preference()?.node;
+        let members = self.candidate_set;
+        let can_claim = !self.config.is_exclusive(key.0) || members.can_lease(node);
+        let is_able = self.without != Some(node) && child.obstacle_on(node, members).is_none();
+        (is_able && can_claim).then_some(node)
     }
 
     /// Returns the node to which the child `key` should move, if any. `from` is the child's current
@@ -82,6 +96,9 @@ impl<'a> MovePlanner<'a> {
         let stays = spec.pinned || spec.restart == Restart::Temporary;
         if stays && !must_move {
             return None;
+        }
+        if let Some(node) = self.preferred(key, child) {
+            return (node != from).then(|| node.clone());
         }
         if spec.placement.is_ring() {
             return self.by_ring(key, child, from);

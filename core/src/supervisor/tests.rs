@@ -99,6 +99,7 @@ impl Scene {
             clock: &mut HybridClock::default(),
             random: &mut Random::new(1),
             numbers: &mut self.numbers,
+            written_ends: &mut Default::default(),
             effects: &mut self.effects,
         })
     }
@@ -511,7 +512,8 @@ fn last_replacement_of_the_arguments_counts_even_if_its_clock_is_behind() {
         scene.children.child(&key(1)).unwrap().generations.current().unwrap().clone()
     };
     for (node, clock, args) in [(1, 9_000, "c"), (2, 5, "b"), (3, 5, "a")] {
-        let entry = current(&scene).revise(args.into(), Stamp::from_u64(clock)).encode();
+        let entry = current(&scene).revise(Stamp::from_u64(clock), |it| it.spec.args = args.into());
+        let entry = entry.encode();
         let generation = (key(1), Generation::default());
         let rule = &scene.config.rule;
         scene.children.set_spec(rule, &member(0, 1), &member(node, 1), generation, Some(&entry));

@@ -492,8 +492,8 @@ impl RankInputs {
 /// The specification of a child, written by the member that received the start request.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SpecEntry {
-    /// When the arguments were last replaced; zero if they never were. If journals have different
-    /// entries for one generation, the highest revision counts.
+    /// When a request last changed this entry; zero if none has. If journals have different entries
+    /// for one generation, the highest revision counts.
     pub(crate) revision: Stamp,
     pub(crate) spec: ChildSpec,
     /// The generation of `spec.parent` with which the child ends.
@@ -503,6 +503,16 @@ pub(crate) struct SpecEntry {
     /// The stamp of the latest [`EndedEntry`] that a process of this generation has outlived; zero
     /// if there is none. Such an end, and each earlier one, does not apply to the generation.
     pub(crate) outlived: Stamp,
+    pub(crate) preference: Option<Preference>,
+}
+
+/// The node to which an operator has moved a child. The child runs there whenever it can.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Preference {
+    pub(crate) node: NodeId,
+    /// When the operator asked. An earlier claim on another node must move, even that of a pinned
+    /// child. A later one is the result of a failover or a leave, and only rebalancing moves it.
+    pub(crate) stamp: Stamp,
 }
 
 impl SpecEntry {
@@ -514,6 +524,7 @@ impl SpecEntry {
             parent_generation: None,
             mode: Mode::default(),
             outlived: Stamp::default(),
+            preference: None,
         }
     }
 

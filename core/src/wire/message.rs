@@ -415,6 +415,8 @@ pub enum Mutation {
     /// Restarts the process of a child on the receiver. The answer does not wait for the new
     /// process to start.
     RestartChild { scope: Scope, child: ChildId },
+    /// Changes nothing. The sender only wants the version in the answer.
+    Nothing,
 }
 
 /// The answer to a [`Forward`].
@@ -477,8 +479,8 @@ pub enum CallFailure {
         /// The name of the method; empty for a message to a group.
         method: String,
     },
-    /// The process has handled the message, but `Serialize` has failed for the reply, or a driver
-    /// has no room for it. Don't retry. If serialization has failed, fix the type of the reply.
+    /// The process has handled the message, but `Serialize` has failed for the reply. Don't retry,
+    /// but fix the type of the reply.
     #[error("cannot encode its reply: {reason}")]
     UnencodableReply {
         /// The type and its error.
@@ -488,6 +490,10 @@ pub enum CallFailure {
     /// reply, or a reference to the data.
     #[error("replied with {bytes} bytes, over the limit of {PAYLOAD_BYTES_MAX}")]
     ReplyTooLarge { bytes: usize },
+    /// The process has handled the message, but too many replies were waiting for the connection to
+    /// the caller's node. Make fewer calls with large replies at once.
+    #[error("replied, but the connection had no room for it; make fewer large calls at once")]
+    ReplyDropped,
 }
 
 /// Asks the receiver for its [`Condition`]: a hash of its state and the number of its operations in

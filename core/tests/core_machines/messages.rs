@@ -172,8 +172,8 @@ const FUTURE_FRAMES: &[(&str, &str, bool)] = &[
     ("D-7 unknown write", "0600 00000000 01630202 0001010000 01 01 016b 02 0178", false),
     ("D-7 known end of a process", "4500 01 05 04", true),
     ("D-7 unknown end of a process", "4500 01 05 05", false),
-    ("D-7 known failure of a call", "4100 01 05 01 07 01", true),
-    ("D-7 unknown failure of a call", "4100 01 05 01 08", false),
+    ("D-7 known failure of a call", "4100 01 05 01 08", true),
+    ("D-7 unknown failure of a call", "4100 01 05 01 09", false),
     ("D-10 compressed control message", "0f02 789c636060606004000006 0002", false),
     ("D-10 compressed data message", "4602 789c6364050000090007", false),
 ];

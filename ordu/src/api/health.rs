@@ -241,7 +241,9 @@ fn is_removed_entity_kind(node: &Node, kind: &String) -> bool {
 
 fn other_arguments(node: &Node, machine: &ordu_core::Node) -> Option<Problem> {
     let mut children = node.reporter().symptoms().other_args(|&(scope, child, hash)| {
-        machine.spec(scope, child).is_some_and(|spec| hash64(&spec.args) == hash)
+        machine
+            .spec(scope, child)
+            .is_some_and(|spec| hash64(&ordu_core::wire::encode(&spec)) == hash)
     });
     let (scope, child, _) = children.pop()?;
     let name = machine.spec(scope, child)?.name?.to_string();

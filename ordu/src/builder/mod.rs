@@ -1,5 +1,6 @@
 //! Configures and starts a node.
 
+mod early_signal;
 mod error;
 mod modes;
 pub(crate) mod sandbox;
@@ -27,6 +28,7 @@ use ordu_core::{
 
 use crate::api::admin::survey::answer_surveys;
 use crate::api::credentials::CredentialFiles;
+use crate::builder::early_signal::EarlySignal;
 pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::SupervisorConfig;
 use crate::builder::tcp::TcpParts;
@@ -363,7 +365,9 @@ impl NodeBuilder {
         self.configure(|config| config.strategies.insert(strategy))
     }
 
-    /// Sets how many messages can wait in the mailbox of a process. Default: 1,024.
+    /// Sets how many messages can wait in the mailbox of a process. Default: 1,024. A message
+    /// counts once more for each 64 KiB, so the default also limits a mailbox to 64 MiB. A call
+    /// from the same node is not encoded, and counts once.
     ///
     /// When a mailbox is full, a call fails with
     /// [`Overloaded`](crate::error::CallFailure::Overloaded), and a
@@ -428,7 +432,15 @@ impl NodeBuilder {
     /// Returns an error if the configuration is invalid or the transport cannot listen. After an
     /// error, no part of the node is left running.
     pub fn start(self) -> BoxFuture<Result<Node, StartNodeError>> {
-        Box::pin(self.start_parts())
+        Box::pin(async move {
+            // Only the default transport is sure to run on a tokio runtime with I/O.
+            let has_io =
+                self.transport.is_none() && self.runtime.is_none() && tcp::runtime().is_ok();
+            let early_signal = has_io.then(EarlySignal::listen).flatten();
+            let node = self.start_parts().await?;
+            early_signal.into_iter().for_each(|signal| signal.pass_to(&node));
+            Ok(node)
+        })
     }
 
     async fn start_parts(mut self) -> Result<Node, StartNodeError> {

@@ -67,7 +67,9 @@ pub(crate) fn reason_of(failure: &CallFailure) -> &'static str {
         CallFailure::Malformed { .. }
         | CallFailure::UnknownMethod { .. }
         | CallFailure::OtherKind { .. } => "wrong_type",
-        CallFailure::UnencodableReply { .. } | CallFailure::ReplyTooLarge { .. } => "other",
+        CallFailure::UnencodableReply { .. }
+        | CallFailure::ReplyTooLarge { .. }
+        | CallFailure::ReplyDropped => "other",
         _ => "other",
     }
 }

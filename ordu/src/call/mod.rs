@@ -37,6 +37,7 @@ pub(crate) mod deployment;
 pub(crate) mod error;
 pub(crate) mod monitor;
 pub(crate) mod options;
+pub(crate) mod own_end;
 pub(crate) mod recipient;
 pub(crate) mod remote;
 pub(crate) mod route;
@@ -57,14 +58,11 @@ use crate::call::route::Route;
 use crate::call::simulation::simulate;
 use crate::encoding::Data;
 use crate::encoding::message::{Message, Value};
+use crate::instance::Instance;
 use crate::instance::current::current_gate;
+use crate::instance::delivery::TimerId;
 use crate::node::decoder::take_on;
-use crate::node::local::LocalProcess;
-use crate::telemetry::drops::Dropped;
 use crate::telemetry::spans;
-
-/// How long a periodic timer waits for a busy process, before it sends the next message.
-const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// A call of a method of a process, with the reply `R`.
 ///
@@ -170,14 +168,15 @@ impl<R: Data> Call<R> {
     }
 
     /// Sends the call as a one-way message, without waiting for the method to run. The message is
-    /// delivered at most once, and a child that moves takes its unread messages along in order. If
+    /// delivered at most once, and in order. A planned move of the child loses none, and a restart
+    /// only the one that has failed. If the child is between two processes, the sender waits. If
     /// the mailbox is full, the sender waits, and at the timeout gets
     /// [`Overloaded`](crate::error::CallFailure::Overloaded), or `TimedOut` if the connection
     /// itself is congested.
     ///
     /// For a process on this node, `Ok` means that the message is in its mailbox. For another node,
-    /// it means that the message is queued for sending. That message is lost if the session or the
-    /// process ends before it arrives. Up to 768 messages to one process can be in flight.
+    /// it means that the message is queued for sending. That message is lost if the session breaks
+    /// or the child ends before it arrives. Up to 768 messages to one process can be in flight.
     ///
     /// A [turn](crate::Turn) of an entity holds the message back until it has committed, and then
     /// sends it with a default timeout of 60 s. A crash, a move or a shutdown in between loses it,
@@ -262,28 +261,35 @@ impl Call<()> {
         })
     }
 
-    /// Calls the method once in each `period`, and never twice at a time.
-    pub(crate) async fn repeat(
+    /// Returns the route, the message, and whether the call fails fast.
+    pub(crate) fn into_parts(self) -> (Arc<Route>, Message, bool) {
+        (self.route, self.message, self.fails_fast)
+    }
+
+    /// Makes the call of a periodic timer, which does not count in the metrics of calls.
+    pub(crate) async fn call_for_timer(mut self) -> Result<(), CallError> {
+        let options = self.options(Some(AnswerWhen::Handled));
+        self.transmit_encoded(&options).await.map(drop)
+    }
+
+    /// Delivers the message of the timer `id` of `owner`. Tells the owner of each attempt, so that
+    /// the timer can move between two of them.
+    pub(crate) fn deliver_for_timer(
         self,
-        period: Duration,
-        owner: LocalProcess,
-    ) -> Result<(), CallError> {
-        let message = self.message.encode()?;
-        let route = Arc::clone(&self.route);
-        let call = Self { message: Message::Encoded(message), ..self };
-        let mut call = call.timeout(TICK_TIMEOUT);
-        let runtime = route.node().runtime();
-        let mut next = runtime.now();
-        loop {
-            let skipped = runtime.now().since(next + period).div_duration_f64(period) as u64;
-            owner.report_drop(Dropped::Tick, &"the previous tick had not ended", skipped);
-            next = runtime.now().max(next + period);
-            runtime.sleep_until(next).await;
-            let options = call.options(Some(AnswerWhen::Handled));
-            if let Err(error) = call.transmit_encoded(&options).await {
-                owner.report_drop(Dropped::Tick, &error, 1);
+        owner: Arc<Instance>,
+        id: TimerId,
+    ) -> BoxFuture<Result<(), CallError>> {
+        self.begin(true, move |mut call| async move {
+            let options = call.options(Some(AnswerWhen::Delivered));
+            let attempt = CallOptions { fails_fast: true, ..call.options(options.until) };
+            while owner.begin_attempt(id) {
+                let result = call.transmit_encoded(&attempt).await;
+                owner.end_attempt(id, result.as_ref().is_err_and(CallError::is_safe_to_retry));
+                let Err(error) = result else { break };
+                call.route.backoff_before_retry(error, &options).await?;
             }
-        }
+            Ok(())
+        })
     }
 
     #[inline]

@@ -5,10 +5,11 @@ use std::time::Duration;
 use ordu_core::internal::hash64;
 use ordu_core::internal::routing::{Addressing, Resend};
 use ordu_core::{
-    CausalToken, ChildId, Command, Name, ProcessId, RequestError, Scope, Target, Time, WriteError,
-    wire,
+    CallError, CausalToken, ChildId, Command, Name, ProcessId, RequestError, Scope, Target, Time,
+    WriteError, wire,
 };
 use serde::{Deserialize, Serialize, Serializer, ser};
+use tokio::select;
 
 use crate::instance::gate::Receiver;
 use crate::instance::usage::polled_process;
@@ -83,6 +84,9 @@ impl Recipient {
     ) -> Result<CausalToken, WriteError> {
         let began = node.runtime().now();
         let deadline = began + timeout;
+        if !self.0.is_known(node) && self.process(node).is_err() {
+            self.0.await_news(node, deadline).await;
+        }
         loop {
             let left = deadline.since(node.runtime().now());
             let result = match self.process(node) {
@@ -145,6 +149,15 @@ impl To {
         }
     }
 
+    /// Adds the name of the recipient to an error that would otherwise show only a process.
+    pub(super) fn add_name(&self, error: &mut CallError) {
+        if let Self::Holder(_, own) | Self::NamedChild(_, own) = self
+            && let CallError::Failed { name, .. } | CallError::WouldDeadlock { name, .. } = error
+        {
+            *name = Some(own.clone());
+        }
+    }
+
     /// Returns the name of the recipient, or else its id.
     pub(crate) fn key(&self) -> &dyn std::fmt::Display {
         match self {
@@ -178,6 +191,36 @@ impl To {
         }
         let child = self.child().map(|(scope, child)| Self::Child(scope, child));
         Receiver(hash64(&wire::encode(child.as_ref().unwrap_or(self))))
+    }
+
+    /// Returns `false` if the view of `node` has no such child, or no holder of the name.
+    pub(super) fn is_known(&self, node: &Node) -> bool {
+        match (self, self.child()) {
+            (_, Some((scope, child))) => node.view().child(scope, child).is_some(),
+            (Self::Holder(scope, name), None) => {
+                node.view().holder(*scope, name.as_bytes()).is_some()
+            }
+            (_, None) => true,
+        }
+    }
+
+    /// Waits until `node` knows the recipient, or has all that its peers had written. A frozen peer
+    /// delays that by at most the failure timeout. Returns whether it knows the recipient.
+    pub(super) async fn await_news(&self, node: &Node, deadline: Time) -> bool {
+        let runtime = node.runtime();
+        let began = runtime.now();
+        let timeout = deadline.since(began).min(node.failure_timeout());
+        let appeared = async {
+            while !self.is_known(node) {
+                runtime.sleep_until(Resend::next_attempt(began, runtime.now())).await;
+            }
+        };
+        select! {
+            biased;
+            () = appeared => (),
+            _ = node.requests().execute(Command::CatchUpWithPeers, None, timeout) => (),
+        }
+        self.is_known(node)
     }
 
     /// Looks up the process in the node's local view.

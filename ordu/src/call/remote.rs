@@ -105,7 +105,7 @@ impl Remote {
         message: &[u8],
         options: &CallOptions,
     ) -> Result<(), CallError> {
-        let taken = self.wait_for_credit(node, options).await?;
+        let taken = self.wait_for_credit(node, message, options).await?;
         let cast = || self.link.cast(&self.process, message);
         let begins_bundle =
             node.links().with_capacity(options.deadline, options.timeout, cast).await?;
@@ -115,7 +115,7 @@ impl Remote {
 
     /// Sends a one-way message if that needs no wait.
     pub(super) fn try_send(self: &Arc<Self>, node: &Node, message: &[u8]) -> Option<()> {
-        let taken = self.credit().try_take()?;
+        let taken = self.credit().try_take(message)?;
         self.record_sent(node, taken, self.link.cast(&self.process, message).ok()??);
         Some(())
     }
@@ -146,10 +146,11 @@ impl Remote {
     async fn wait_for_credit(
         &self,
         node: &Node,
+        message: &[u8],
         options: &CallOptions,
     ) -> Result<SemaphorePermit<'_>, CallError> {
         let until = if options.fails_fast { options.began } else { options.deadline };
-        match node.scheduler().limit(until, pin!(self.credit().take())).await {
+        match node.scheduler().limit(until, pin!(self.credit().take(message))).await {
             Some(Some(taken)) => self.link.check_up(&self.process).map(|()| taken),
             Some(None) => Err(CallFailure::NoProcess.at(self.process.clone())),
             None => Err(CallFailure::Overloaded.at(self.process.clone())),

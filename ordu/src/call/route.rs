@@ -1,6 +1,7 @@
 //! The way from a handle to its process.
 
 use std::borrow::Cow;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use futures_util::future::BoxFuture;
@@ -35,6 +36,8 @@ pub(crate) struct Route {
     first: OnceLock<Arc<Instance>>,
     /// Where the last message went otherwise.
     last: Mutex<Option<Destination<'static>>>,
+    /// Whether the address has come from elsewhere, and may be ahead of this node's view.
+    may_be_ahead: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -61,7 +64,15 @@ impl Route {
             child: OnceLock::default(),
             first: OnceLock::default(),
             last: Mutex::default(),
+            may_be_ahead: AtomicBool::new(false),
         })
+    }
+
+    /// Like [`Route::new`], for an address that another node may have made.
+    pub(crate) fn arrived(node: Node, to: To, spec: Option<Arc<ChildSpec>>) -> Arc<Self> {
+        let route = Self::new(node, to, spec);
+        route.may_be_ahead.store(true, Ordering::Relaxed);
+        route
     }
 
     /// Returns a route that reaches `local` already during its start, and later its successors.
@@ -83,7 +94,9 @@ impl Route {
         let node = self.node.clone();
         let to = self.to.clone();
         let spec = self.spec.clone();
-        Arc::new(Self { node, to, spec, child: self.child.clone(), first, last: Mutex::default() })
+        let (child, last) = (self.child.clone(), Mutex::default());
+        let may_be_ahead = self.may_be_ahead.load(Ordering::Relaxed).into();
+        Arc::new(Self { node, to, spec, child, first, last, may_be_ahead })
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -100,6 +113,11 @@ impl Route {
 
     pub(crate) fn child(&self) -> Option<(Scope, ChildId)> {
         *self.child.get_or_init(|| self.to.child())
+    }
+
+    /// Returns whether the route was made for the process `instance`, or has found it first.
+    pub(crate) fn leads_to(&self, instance: &Arc<Instance>) -> bool {
+        self.first.get().is_some_and(|first| Arc::ptr_eq(first, instance))
     }
 
     fn first_running(&self) -> Option<&Arc<Instance>> {
@@ -179,15 +197,16 @@ impl Route {
         }
         let mut attempted_at = if was_ready { options.began } else { node.runtime().now() };
         loop {
-            let error = match self.begin(unread, options, attempted_at) {
+            let mut error = match self.begin(unread, options, attempted_at) {
                 Ok(Attempt::Sent) => return Ok(Value::nothing()),
                 Ok(Attempt::Called(answered, instance)) => {
                     let answer = node.scheduler().limit(options.deadline, answered).await;
                     match options.in_time(answer)? {
                         Ok(reply) if node.always_encodes() => {
-                            encode_reply(&*reply)
-                                .map_err(|failure| failure.at(instance.id().clone()))?;
-                            return Ok(Value::Moved(reply));
+                            let Err(failure) = encode_reply(&*reply) else {
+                                return Ok(Value::Moved(reply));
+                            };
+                            Box::new(failure.at(instance.id().clone()))
                         }
                         Ok(reply) => return Ok(Value::Moved(reply)),
                         Err(failed) => {
@@ -204,6 +223,7 @@ impl Route {
                 }
                 Err(error) => error,
             };
+            self.to.add_name(&mut error);
             if unread.is_none() {
                 return Err(error);
             }
@@ -251,7 +271,7 @@ impl Route {
     ///
     /// Returns `error`, the result of the last attempt, if the message may have been delivered, if
     /// no process will receive it, or if the next attempt would be after the deadline.
-    fn backoff_before_retry<'a>(
+    pub(super) fn backoff_before_retry<'a>(
         &'a self,
         error: CallError,
         options: &'a CallOptions,
@@ -259,13 +279,22 @@ impl Route {
         Box::pin(async move {
             let runtime = self.node.runtime();
             let deadline = options.deadline;
+            if error == CallError::NotFound && !options.fails_fast && self.catch_up(deadline).await
+            {
+                return Ok(());
+            }
             let now = runtime.now();
             let next = Resend::next_attempt(options.began, now);
             let is_call = options.until == Some(AnswerWhen::Handled);
             let resend = Resend::after(&error, self.to.addressing(), is_call);
             match resend.filter(|_| !options.fails_fast) {
                 // A process that waits for the current task can neither make room nor end.
-                Some(Resend::Room(process)) => drop(path_to(process, now)?),
+                Some(Resend::Room(process)) => {
+                    if let Err(mut deadlock) = path_to(process, now) {
+                        self.to.add_name(&mut deadlock);
+                        return Err(deadlock);
+                    }
+                }
                 Some(Resend::NextHolder(process))
                     if calling_child(&self.node).is_none_or(|(_, own)| own != *process) => {}
                 Some(Resend::NextProcess) if next < deadline => {
@@ -280,6 +309,17 @@ impl Route {
             runtime.sleep_until(next.min(deadline)).await;
             if runtime.now() < deadline { Ok(()) } else { Err(error) }
         })
+    }
+
+    /// Waits for news of a recipient that this node does not know, once for an address that has
+    /// come from elsewhere. Returns whether the recipient has appeared.
+    pub(crate) async fn catch_up(&self, deadline: Time) -> bool {
+        if !self.may_be_ahead.load(Ordering::Relaxed) || self.to.is_known(&self.node) {
+            return false;
+        }
+        let has_appeared = self.to.await_news(&self.node, deadline).await;
+        self.may_be_ahead.store(false, Ordering::Relaxed);
+        has_appeared
     }
 
     /// Returns whether the child runs or can start again, and creates it again if the route may.

@@ -44,7 +44,6 @@ pub(super) async fn end_calls(node: Node, halfway: Time) {
 /// messages.
 async fn close_link(node: &Node, link: &Arc<Link>, deadline: Time) -> bool {
     let timeout = deadline.since(node.runtime().now());
-    let (dropped, _) = link.dropped_and_unsent();
     let is_late = loop {
         let sent = node.links().with_capacity(deadline, timeout, || link.go_away(timeout)).await;
         let Ok(mut open) = sent else { break matches!(sent, Err(CallError::TimedOut { .. })) };
@@ -54,5 +53,5 @@ async fn close_link(node: &Node, link: &Arc<Link>, deadline: Time) -> bool {
             answer => break answer.is_none(),
         }
     };
-    !(is_late && link.is_connected()) && link.dropped_and_unsent() == (dropped, 0)
+    !(is_late && link.is_connected()) && link.has_sent_all()
 }

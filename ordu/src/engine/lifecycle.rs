@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use ordu_core::{BootstrapProgress, ExitReason, LeaveError, Time};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
+use crate::engine::leave_notices::LeaveNotices;
 use crate::util::locks::{lock, wait_for};
 use crate::util::scheduler::Scheduler;
 
@@ -40,6 +41,9 @@ pub(crate) struct Lifecycle {
     progress: Mutex<Option<BootstrapProgress>>,
     leave_loss: Mutex<Option<LeaveError>>,
     votes_again_at: Mutex<Option<Time>>,
+    notices: Arc<LeaveNotices>,
+    /// Set once the program has received a signal to stop that nobody was waiting for.
+    early_signal: SetOnce<()>,
 }
 
 impl Lifecycle {
@@ -53,7 +57,17 @@ impl Lifecycle {
             progress: Mutex::default(),
             leave_loss: Mutex::default(),
             votes_again_at: Mutex::default(),
+            notices: Arc::default(),
+            early_signal: SetOnce::new(),
         }
+    }
+
+    pub(crate) fn notices(&self) -> &Arc<LeaveNotices> {
+        &self.notices
+    }
+
+    pub(crate) fn early_signal(&self) -> &SetOnce<()> {
+        &self.early_signal
     }
 
     pub(crate) fn now(&self) -> Phase {
@@ -82,6 +96,9 @@ impl Lifecycle {
         let mut present = lock(&self.phase);
         if *present != phase && !matches!(*present, Phase::Stopped(_)) {
             self.is_ready.store(matches!(phase, Phase::Ready { .. }), Ordering::Release);
+            if let Phase::Stopped(_) = phase {
+                self.notices.give();
+            }
             *present = phase;
             self.changed.notify_waiters();
         }

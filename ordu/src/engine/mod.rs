@@ -12,6 +12,7 @@
 //! By default, the driver task and the transport run on a dedicated thread. A time slice lasts 2
 //! ms. `driver/transport_events.rs` decides which frames are urgent.
 
+pub(crate) mod leave_notices;
 pub(crate) mod lifecycle;
 pub(crate) mod mail;
 pub(crate) mod requests;

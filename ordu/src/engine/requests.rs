@@ -128,7 +128,7 @@ macro_rules! request_results {
 request_results! {
     Start(Result<StartedChild, StartChildError>);
     Restart(Result<ProcessId, ChildError>);
-    Release | Terminate(Result<CausalToken, ChildError>);
+    Release | Move | Terminate(Result<CausalToken, ChildError>);
     Write(Result<CausalToken, WriteError>);
     CatchUp | Converged | AwaitMajority(Result<(), WaitError>);
     Join(Result<(), JoinError>);

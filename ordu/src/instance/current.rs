@@ -124,6 +124,12 @@ pub(crate) fn current_process() -> Option<PathEntry> {
     CURRENT.with_borrow(|caller| Some(caller.as_ref()?.process))
 }
 
+/// Returns the processes that wait for the current task at `now`; `None` if it runs no method.
+#[inline]
+pub(crate) fn current_path(now: Time) -> Option<Vec<PathEntry>> {
+    CURRENT.with_borrow(|caller| caller.as_ref().map(|caller| caller.path(now)))
+}
+
 /// Returns the processes that wait while the current task calls `process`. Tasks other than the
 /// methods of a process can wait and serve at the same time, so they do not count.
 ///
@@ -132,10 +138,9 @@ pub(crate) fn current_process() -> Option<PathEntry> {
 /// Fails if `process` itself waits for this call.
 #[inline]
 pub(crate) fn path_to(process: &ProcessId, now: Time) -> Result<Vec<PathEntry>, CallError> {
-    let path = CURRENT.with_borrow(|caller| caller.as_ref().map(|caller| caller.path(now)));
-    let Some(path) = path else { return Ok(Vec::new()) };
+    let Some(path) = current_path(now) else { return Ok(Vec::new()) };
     if path.contains(&entry(process)) {
-        return Err(CallError::WouldDeadlock { process: process.clone() });
+        return Err(CallError::WouldDeadlock { process: process.clone(), name: None });
     }
     Ok(path)
 }
@@ -157,7 +162,7 @@ pub(crate) fn entity_entry(kind: &str, key: &Name) -> PathEntry {
 }
 
 #[inline]
-pub(super) fn entry(process: &ProcessId) -> PathEntry {
+pub(crate) fn entry(process: &ProcessId) -> PathEntry {
     (process.member_id.key(), process.number)
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ordu_core::internal::services::slots_of;
 use ordu_core::internal::{RemoteCall, UnreadMessage};
 use ordu_core::{CallFailure, Time};
 
@@ -18,9 +19,23 @@ pub(crate) struct Delivery {
     pub(crate) reply: Option<ReplyCell>,
     /// When the message began to wait. If this is `None`, the mailbox reads the clock.
     pub(crate) since: Option<Time>,
-    /// Whether the process has sent the message itself, as by a timer. The mailbox sets it.
-    pub(crate) is_own: bool,
+    /// The mailbox sets it.
+    pub(crate) sender: Sender,
 }
+
+/// Who has sent a message, from the view of the process that receives it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Sender {
+    Other,
+    /// A method or a task of the process.
+    Own,
+    /// The start of the process, which continues in the method.
+    Start,
+    Timer(TimerId),
+}
+
+/// Identifies a timer within its process.
+pub(crate) type TimerId = u32;
 
 impl Delivery {
     /// Returns a message that has moved with its child, or why a process of `kind` rejects it.
@@ -35,7 +50,13 @@ impl Delivery {
     }
 
     pub(crate) fn new(message: Message, reply: Option<ReplyCell>) -> Self {
-        Self { message, method: (0, 0), reply, since: None, is_own: false }
+        Self { message, method: (0, 0), reply, since: None, sender: Sender::Other }
+    }
+
+    /// Returns how much of a mailbox the message takes.
+    #[inline]
+    pub(super) fn slots(&self) -> usize {
+        slots_of(self.message.bytes())
     }
 
     /// Sets when the message began to wait, which saves a reading of the clock.

@@ -6,8 +6,9 @@ use ordu_core::internal::HandoverPayload;
 use ordu_core::limits::HANDOVER_BYTES_MAX;
 use ordu_core::{CallFailure, ProcessEvent, Restart};
 
-use crate::instance::delivery::Delivery;
+use crate::instance::delivery::{Delivery, Sender};
 use crate::instance::lease_guard::Expiry;
+use crate::instance::timers::as_due_timer;
 use crate::instance::watchers::Watchers;
 use crate::instance::{Instance, InstanceState, ProcessPhase, UserCode};
 use crate::telemetry::drops::Dropped;
@@ -15,11 +16,18 @@ use crate::telemetry::log_limiter::{LogLimiter, counted};
 use crate::util::locks::lock;
 use crate::util::panics::catch;
 
+/// The event of a process that has ended by its own decision.
+pub(crate) const FINISHED: ProcessEvent = ProcessEvent::Exited { failure: None };
+
 /// What the node must report after the end of a process.
 pub(crate) struct Ending {
     pub(crate) event: ProcessEvent,
     /// The number of one-way messages that no process will read.
     pub(crate) dropped: usize,
+    /// The number of timers that end with the process.
+    pub(crate) ended_timers: usize,
+    /// Whether the process keeps messages for its successor on this node.
+    pub(crate) awaits_restart: bool,
     /// The code that has not run to its end, and the cause.
     pub(crate) interrupted: Option<(Dropped, String)>,
     pub(crate) watchers: Watchers,
@@ -30,42 +38,84 @@ impl Instance {
     /// [`Instance::guarded`] for the code of the process.
     pub(crate) fn finish(
         &self,
-        outcome: Option<Result<ProcessEvent, String>>,
+        mut outcome: Option<Result<ProcessEvent, String>>,
         limiter: &LogLimiter,
     ) -> Ending {
         let mut last = self.close();
         let interrupted = self.interrupted_code(&last, outcome.as_ref());
         let is_method_cut_off = outcome.is_none() && matches!(last.code, UserCode::Method(_));
+        // A failure of its cleanup must not make a process repeat the work that it has finished.
+        if interrupted.is_some() && last.code == UserCode::Stop && last.end == Some(FINISHED) {
+            outcome = Some(Ok(FINISHED));
+        }
+        let mut unread = self.take_unread(&mut last);
+        let mut event = self.final_event(&mut last, outcome, limiter);
+        let has_run = last.phase == ProcessPhase::Running;
+        let mut dropped = 0;
+        if let ProcessEvent::Stopped { state, is_state_lost } = &mut event
+            && has_run
+        {
+            let is_moving = last.departure.is_some()
+                && HandoverPayload::can_take_messages(self.restart(), last.has_state);
+            let moving = if is_moving { std::mem::take(&mut unread) } else { Vec::new() };
+            // Timers belong to the state, so they go wherever that goes.
+            let has_timers = if last.has_state { state.is_some() } else { is_moving };
+            let mut handover = self.pack(&mut last, moving, has_timers);
+            handover.state = state.take();
+            dropped = handover.drop_excess(HANDOVER_BYTES_MAX);
+            *state = handover.encode();
+            // The messages are a part of the state. The node itself reports an oversized state.
+            let fits = state.as_ref().is_none_or(|state| state.len() <= HANDOVER_BYTES_MAX);
+            *is_state_lost |= (0 < dropped || is_method_cut_off && is_moving) && fits;
+        }
+        let awaits_restart = has_run && last.has_mailbox() && self.restarts_after(&last, &event);
+        if awaits_restart {
+            dropped += unread.iter().filter(|it| it.sender != Sender::Other).count();
+            self.keep_for_restart(unread, last.failures);
+        } else {
+            dropped += unread.len() + self.drop_legacy();
+        }
+        let ended_timers = last.timers.as_ref().map_or(0, |timers| timers.len());
+        Ending {
+            event,
+            dropped,
+            ended_timers,
+            awaits_restart,
+            interrupted,
+            watchers: last.watchers,
+        }
+    }
+
+    /// Refuses the unread calls, and returns the one-way messages.
+    fn take_unread(&self, last: &mut InstanceState) -> Vec<Delivery> {
         let (mut unread, calls): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut last.messages).into_iter().partition(Delivery::outlives_process);
+            last.messages.take().into_iter().partition(Delivery::outlives_process);
         // A refused call drops its arguments if its caller is gone, and that can panic.
         for call in calls {
             drop(catch(|| call.refuse(CallFailure::NoProcess)));
         }
-        // A subscriber's unread publications don't count as lost.
-        unread.retain(|_| !self.kind.is_subscriber());
-        let watchers = std::mem::take(&mut last.watchers);
-        let departure = last.departure.filter(|_| last.phase == ProcessPhase::Running);
-        let departure = departure
-            .filter(|_| HandoverPayload::can_take_messages(self.restart(), last.has_state));
-        let mut event = self.final_event(last, outcome, limiter);
-        let mut dropped = unread.len();
-        if let (Some(departure), ProcessEvent::Stopped { state, is_state_lost }) =
-            (departure, &mut event)
-        {
-            let messages = unread.iter().map(Delivery::to_unread).collect();
-            let mut handover = HandoverPayload { state: state.take(), messages };
-            // The saved state lacks the effect of a message that was cut off.
-            dropped = usize::from(departure.handles_excess);
-            if departure.is_final {
-                dropped += handover.drop_excess();
-            }
-            *state = handover.encode();
-            // The messages are a part of the state. The node itself reports an oversized state.
-            let fits = state.as_ref().is_none_or(|state| state.len() <= HANDOVER_BYTES_MAX);
-            *is_state_lost |= (0 < dropped || is_method_cut_off) && fits;
+        // A subscriber's unread publications don't count as lost. A timer whose message is unread
+        // is still among the timers.
+        unread.retain(|it| !self.kind.is_subscriber() && !matches!(it.sender, Sender::Timer(_)));
+        unread
+    }
+
+    /// Returns a payload without a state. A message of the start travels as a timer that is due,
+    /// because the next start may send it again.
+    fn pack(
+        &self,
+        last: &mut InstanceState,
+        unread: Vec<Delivery>,
+        has_timers: bool,
+    ) -> HandoverPayload {
+        let (of_start, others): (Vec<_>, Vec<_>) =
+            unread.iter().partition(|it| it.sender == Sender::Start);
+        let mut timers = Vec::from_iter(of_start.into_iter().map(as_due_timer));
+        if let Some(own) = last.timers.as_mut().filter(|_| has_timers) {
+            timers.extend(own.take_carried(self.runtime().now()));
         }
-        Ending { event, dropped, interrupted, watchers }
+        let messages = others.into_iter().map(Delivery::to_unread).collect();
+        HandoverPayload { state: None, messages, timers }
     }
 
     /// Returns what the end of the process has interrupted, and the cause.
@@ -96,7 +146,7 @@ impl Instance {
 
     fn final_event(
         &self,
-        mut last: InstanceState,
+        last: &mut InstanceState,
         outcome: Option<Result<ProcessEvent, String>>,
         limiter: &LogLimiter,
     ) -> ProcessEvent {
@@ -118,7 +168,7 @@ impl Instance {
             None if last.lease == Expiry::PASSED => {
                 counted!(limiter, warn, "the lease of a process has expired", %process);
                 // The node offers the state only if the child has run nowhere else since.
-                return match last.saved_state.filter(|_| has_started) {
+                return match last.saved_state.take().filter(|_| has_started) {
                     Some(state) => {
                         ProcessEvent::Stopped { state: Some(state), is_state_lost: false }
                     }
@@ -138,13 +188,13 @@ impl Instance {
         assert!(must_stop || !is_stop, "a process only stops when told to");
         // The event stands if it already is a stop, if nobody has asked for one, or if the child
         // has completed meanwhile. A process that was cut off has completed nothing.
-        if is_stop || !must_stop || !is_cut_off && self.has_finished_during_stop(&last, &event) {
+        if is_stop || !must_stop || !is_cut_off && self.has_finished_during_stop(last, &event) {
             return event;
         }
         // A process that was told to stop has stopped as requested, even if it failed.
         // Pass on the last saved state, or else a received one that the process never took, so that
         // a failure during the stop loses as little as possible.
-        let state = last.saved_state.or(last.handover.state.take());
+        let state = last.saved_state.take().or(last.handover.state.take());
         let mut is_state_lost = false;
         if let ProcessEvent::Exited { failure: Some(reason) } = event {
             counted!(limiter, warn, "a process failed while it stopped", %process, reason);
@@ -177,9 +227,17 @@ impl Instance {
         // poll.
         let phase = ProcessPhase::Ended;
         let lease = state.lease;
-        let ended = InstanceState { phase, lease, ..InstanceState::default() };
+        let legacy = state.has_mailbox().then(Box::default);
+        let ended = InstanceState { phase, lease, legacy, ..InstanceState::default() };
         let last = std::mem::replace(&mut *state, ended);
         self.notify_of_stop(state);
         last
+    }
+}
+
+impl InstanceState {
+    /// Returns whether the process has started, and is no function.
+    fn has_mailbox(&self) -> bool {
+        self.questions.is_some()
     }
 }

@@ -64,7 +64,7 @@ impl InstanceState {
 
     /// Makes room in the mailbox of a subscriber.
     pub(super) fn drop_oldest(&mut self) {
-        self.messages.pop_front();
+        self.messages.pop();
         self.overflow += 1;
         self.has_gap = true;
         self.stamps.iter_mut().for_each(|stamps| stamps.has_seen_next = false);

@@ -83,8 +83,8 @@ impl Instance {
             return question.answer(self.mailbox(self.runtime().now()));
         }
         if question.message.bytes() == ASK_CAPACITY {
-            let Some(cell) = question.reply.filter(|_| !self.is_stopping()) else { return };
-            let ahead = state.messages.len();
+            let Some(cell) = question.reply.filter(|_| !state.rejects_messages) else { return };
+            let ahead = state.messages.slots();
             return state.senders.push(ahead, self.low_mark(), cell);
         }
         let Some(questions) = &mut state.questions else {
@@ -105,13 +105,13 @@ impl Instance {
 pub(super) struct WaitingSenders(Vec<WaitingSender>);
 
 struct WaitingSender {
-    /// How many messages in the mailbox have arrived before the question.
+    /// How many slots of the mailbox were filled before the question.
     ahead: usize,
     cell: ReplyCell,
 }
 
 impl WaitingSenders {
-    /// Answers `cell` once at most `low_mark` of the `ahead` messages remain.
+    /// Answers `cell` once at most `low_mark` of the `ahead` slots remain.
     pub(super) fn push(&mut self, ahead: usize, low_mark: usize, cell: ReplyCell) {
         if ahead <= low_mark {
             return cell.reply(Box::new(()));
@@ -122,14 +122,14 @@ impl WaitingSenders {
         self.0.push(WaitingSender { ahead, cell });
     }
 
-    /// Answers the questions that are due, after the message at `position` has left the mailbox.
+    /// Answers the questions that are due, after `removed` has left the slot `position`.
     #[inline]
-    pub(super) fn count_removal(&mut self, position: usize, low_mark: usize) {
+    pub(super) fn count_removal(&mut self, position: usize, removed: &Delivery, low_mark: usize) {
         if self.0.is_empty() {
             return;
         }
         for sender in self.0.iter_mut().filter(|sender| position < sender.ahead) {
-            sender.ahead -= 1;
+            sender.ahead = sender.ahead.saturating_sub(removed.slots());
         }
         for sender in self.0.extract_if(.., |sender| sender.ahead <= low_mark) {
             sender.cell.reply(Box::new(()));

@@ -104,12 +104,12 @@ impl Instance {
         if state.lease.has_passed(self.runtime()) { None } else { state.lease.0 }
     }
 
-    /// Starts the grace period of a child that stops for a planned move. Such a stop has no
+    /// Starts the grace period, unless it has begun. A planned move or the process's own end has no
     /// deadline while the process works, so the process calls this when only its cleanup is left.
     pub(crate) fn begin_cleanup(&self) {
-        let Some(start) = &self.start else { return };
-        lock(&self.state).stop_by.get_or_insert_with(|| self.runtime().now() + start.grace);
-        self.deadline_changed.notify_waiters();
+        let mut state = lock(&self.state);
+        state.stop_by.get_or_insert_with(|| self.runtime().now() + self.grace());
+        self.notify_of_stop(state);
     }
 
     /// Awaits `method`. If it `keeps_state`, and outlasts the time that the process has for passing
@@ -311,7 +311,7 @@ mod tests {
     async fn deadline_and_lease_are_independent() {
         let runtime = test_runtime();
         let stopped = leased(&runtime, at(5));
-        stopped.set_running();
+        stopped.set_running(None);
         stopped.stop(StopReason::Terminated, Some(at(2)));
         assert!(stopped.renew(at(60)));
         assert_ends_at(&stopped, Box::pin(pending()), 2).await;
@@ -320,7 +320,7 @@ mod tests {
         // The start cancels the deadline, but does not restore an expired lease.
         let expired = leased(&runtime, at(60));
         expired.stop(StopReason::LeaseExpired, Some(at(60)));
-        expired.set_running();
+        expired.set_running(None);
         assert!(is_closed(&expired) && !expired.renew(at(90)));
     }
 
@@ -331,7 +331,7 @@ mod tests {
         let own = Arc::clone(&instance);
         let body = Box::pin(async move {
             sleep(SECOND).await;
-            own.set_running();
+            own.set_running(None);
             assert!(own.renew(at(2)) && own.lease_expiry().is_none());
             pending().await
         });

@@ -4,14 +4,15 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use ordu_core::internal::HandoverPayload;
 use ordu_core::{Blob, CallFailure, ProcessEvent, Time};
 
-use crate::instance::delivery::{Delivery, Rejected};
+use crate::instance::delivery::{Delivery, Rejected, Sender};
 use crate::instance::inspection::MailboxLoad;
-use crate::instance::{Departure, Incoming, Instance, InstanceState, ProcessPhase};
+use crate::instance::{Incoming, Instance, InstanceState, ProcessPhase};
 use crate::util::locks::lock;
 use crate::util::scheduler::{TIME_SLICE, has_backlog};
 
@@ -22,9 +23,6 @@ impl Instance {
     /// The maximum number of extra yields after a time slice, while the runtime has a backlog. One
     /// yield lets only about 60 other tasks run, which is too few to reject a flood of calls.
     const EXTRA_YIELDS_MAX: u8 = 16;
-
-    /// Maximum capacity of an empty message queue.
-    const SPARE_MAX: usize = 64;
 
     /// Adds a message to the inbox. Returns whether the inbox is more than half full.
     ///
@@ -37,7 +35,7 @@ impl Instance {
         self.deliver_beyond(delivery, || 0)
     }
 
-    /// Like [`Instance::deliver`], but a full inbox accepts `excess_max` more messages.
+    /// Like [`Instance::deliver`], but a full inbox accepts `excess_max` more slots.
     pub(crate) fn deliver_beyond(
         self: &Arc<Self>,
         mut delivery: Delivery,
@@ -53,39 +51,32 @@ impl Instance {
             Err(failure) => failure,
             Ok(method) => {
                 delivery.method = method;
-                delivery.is_own = self.is_current();
                 delivery.since.get_or_insert_with(|| self.runtime().now());
                 let mut state = lock(&self.state);
-                let is_rejected = state.rejects_calls && delivery.reply.is_some();
-                // The unread messages of a moving process must fit into its handover payload. Once
-                // one does not fit, all later ones are rejected, so that no smaller message
-                // overtakes it.
-                if !is_rejected
-                    && let Some(Departure { room: Some(room), .. }) = &mut state.departure
-                {
-                    match room.checked_sub(HandoverPayload::bytes_of(delivery.message.bytes())) {
-                        Some(rest) => *room = rest,
-                        None => state.rejects_messages = true,
-                    }
+                if self.is_current() {
+                    let is_starting = state.phase == ProcessPhase::Starting;
+                    delivery.sender = if is_starting { Sender::Start } else { Sender::Own };
                 }
-                let excess = state.messages.len().checked_sub(self.mailbox_capacity);
+                let is_rejected = state.rejects_calls && delivery.reply.is_some();
+                let excess = state.messages.slots().checked_sub(self.mailbox_capacity);
+                let is_full = |excess| excess_max() <= excess;
                 // A subscriber loses its oldest publication instead of the new one.
                 let drops_oldest = excess.is_some() && self.kind.is_subscriber();
                 // `NoProcess` takes precedence, because `Overloaded` would suggest that this
                 // process can take the message later.
                 if state.phase == ProcessPhase::Ended || state.rejects_messages || is_rejected {
                     CallFailure::NoProcess
-                } else if !drops_oldest && excess.is_some_and(|excess| excess_max() <= excess) {
+                } else if !drops_oldest && excess.is_some_and(is_full) {
                     // A message without a method is a publication, and the gap hook must tell the
                     // process that it has missed one.
                     state.has_gap |= delivery.message.method().is_empty();
                     CallFailure::Overloaded
                 } else {
-                    if drops_oldest {
+                    while drops_oldest && self.mailbox_capacity <= state.messages.slots() {
                         state.drop_oldest();
                     }
                     let scan_at = state.enqueue(delivery);
-                    let is_filling = self.mailbox_capacity / 2 < state.messages.len();
+                    let is_filling = self.mailbox_capacity / 2 < state.messages.slots();
                     let reader = state.reader.take();
                     // Both arms unlock the state, so that the woken reader does not block on it.
                     match scan_at {
@@ -105,6 +96,21 @@ impl Instance {
         Err(Box::new((failure, delivery)))
     }
 
+    /// Adds a one-way message of a peer, which has spent credits on it and expects no answer. A
+    /// full inbox therefore accepts `credits` more slots, and an ended process passes it on.
+    pub(crate) fn deliver_one_way(
+        self: &Arc<Self>,
+        delivery: Delivery,
+        credits: &impl Fn() -> usize,
+    ) -> Result<(), Rejected> {
+        // The senders have got new credits for this process, whatever it has inherited.
+        let excess_max = || credits() + self.inherited_slots.load(Ordering::Relaxed);
+        match self.deliver_beyond(delivery, excess_max) {
+            Ok(_) => Ok(()),
+            Err(rejected) => self.pass_on(rejected, credits),
+        }
+    }
+
     /// Returns the number of unread messages, and how long the next one has waited at `now`.
     pub(crate) fn mailbox(&self, now: Time) -> MailboxLoad {
         let state = lock(&self.state);
@@ -117,14 +123,14 @@ impl Instance {
         std::mem::take(&mut lock(&self.state).overflow)
     }
 
-    /// Returns the low watermark: the mailbox length at which remote senders get their credits
+    /// Returns the low watermark: the number of slots at which remote senders get their credits
     /// back.
     pub(super) fn low_mark(&self) -> usize {
         self.mailbox_capacity / 8
     }
 
-    /// Adds to the inbox the state of a process that lost a conflict. Drops the messages that come
-    /// with the state: they would be out of order.
+    /// Adds to the inbox the state of a process that lost a conflict. Drops the messages and
+    /// timers that come with the state: they would be out of order, or fire twice.
     ///
     /// Returns whether the state is merged, if that is clear without the process. Otherwise the
     /// process answers, or ends.
@@ -234,12 +240,12 @@ impl Instance {
             Incoming::Question(question)
         } else if let Some(gap) = self.take_gap(state) {
             Incoming::Message(gap)
-        } else if let Some(delivery) = state.messages.pop_front() {
-            state.senders.count_removal(0, self.low_mark());
+        } else if let Some(delivery) = state.messages.pop() {
+            state.senders.count_removal(0, &delivery, self.low_mark());
             Incoming::Message(delivery)
         } else {
             state.streak = 0;
-            state.messages.shrink_to(Self::SPARE_MAX);
+            state.messages.shrink();
             return None;
         };
         state.streak += 1;

@@ -4,11 +4,13 @@
 //!
 //! | file | concern |
 //! |---|---|
-//! | `mailbox`, `shedding` | queues messages and hands them out; rejects the calls that are late |
+//! | `mailbox`, `queue`, `shedding` | queues and hands out messages; rejects late calls |
 //! | `inspection`, `watchers` | questions about the process; its monitors |
+//! | `timers` | the timers that the process has set, or has got from its predecessor |
 //! | `usage` | whether other callers have written to the process |
 //! | `lease_guard` | polls the process only within its lease and its deadlines |
 //! | `stopping`, `ending` | requests to stop or move; what the node learns after the end |
+//! | `restart` | keeps unread messages for the next process on this node |
 
 pub(crate) mod current;
 pub(crate) mod delivery;
@@ -20,15 +22,19 @@ pub(crate) mod kind;
 mod lease_guard;
 mod mailbox;
 pub(crate) mod processes;
+mod queue;
+mod restart;
 mod shedding;
 mod stopping;
+pub(crate) mod timers;
 pub(crate) mod usage;
 pub(crate) mod watchers;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::Waker;
+use std::time::Duration;
 
 use ordu_core::internal::HandoverPayload;
 use ordu_core::transport::Runtime;
@@ -38,16 +44,22 @@ use ordu_core::{
 };
 use tokio::sync::Notify;
 
-use crate::instance::delivery::Delivery;
+use crate::instance::delivery::{Delivery, Sender};
 use crate::instance::inspection::WaitingSenders;
 use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
+use crate::instance::queue::Queue;
+use crate::instance::restart::{INHERITED_MAILBOXES_MAX, Legacy};
 use crate::instance::shedding::Load;
+use crate::instance::timers::Timers;
 use crate::instance::usage::Usage;
 use crate::instance::watchers::Watchers;
 use crate::telemetry::counters::Counters;
 use crate::telemetry::drops::ProcessLabel;
 use crate::util::locks::{lock, wait_for};
+
+/// Nothing restarts a process without a supervisor, and it has the default grace period of a child.
+const UNSUPERVISED: (Restart, Duration) = (Restart::Temporary, Duration::from_secs(5));
 
 pub(crate) enum Incoming {
     Message(Delivery),
@@ -76,6 +88,10 @@ pub(crate) struct Instance {
     is_stopping: AtomicBool,
     name: Option<Name>,
     usage: Usage,
+    /// The slots of the messages that the process has got from its predecessor.
+    inherited_slots: AtomicUsize,
+    /// The restart policy and the grace period, which a request can change.
+    settings: Mutex<(Restart, Duration)>,
     /// Read-locked during each poll while `is_limited` is set, so that another thread can detect a
     /// poll in progress.
     polls: RwLock<()>,
@@ -91,7 +107,7 @@ pub(crate) struct Instance {
 #[derive(Default)]
 #[repr(C)]
 struct InstanceState {
-    messages: VecDeque<Delivery>,
+    messages: Queue,
     /// The task that waits for the next message or instruction.
     reader: Option<Waker>,
     /// How many items the process has taken since it last waited.
@@ -99,6 +115,8 @@ struct InstanceState {
     /// When the process must yield, if it still has messages by then.
     slice_end: Time,
     extra_yields: u8,
+    /// How many processes of the child have failed here since one last completed a method.
+    failures: u8,
     phase: ProcessPhase,
     code: UserCode,
     load: Load,
@@ -108,6 +126,8 @@ struct InstanceState {
     stop: Option<StopReason>,
     /// Whether the process was told to stop.
     must_stop: bool,
+    /// Whether the last request to stop was for a restart on this node.
+    is_restarting: bool,
     /// Whether the code of the process has learned that it must stop. Until then, a normal end
     /// means that the process has finished its work.
     has_seen_stop: bool,
@@ -121,12 +141,14 @@ struct InstanceState {
     /// The final event that the process has requested, or that a panic of one of its tasks has
     /// caused.
     end: Option<ProcessEvent>,
+    /// Whether the process has asked to terminate its child, and the node has yet to hear of that.
+    terminates_child: bool,
     /// The state that the process hands over when it is stopped. Before the process has started,
     /// this is the state that it received from an earlier process.
     saved_state: Option<Blob>,
     has_state: bool,
-    /// What an earlier process has passed on. This process takes the state, and receives the
-    /// messages once it has started.
+    /// What an earlier process has passed on. This process takes the state and the timers, and
+    /// receives the messages once it has started.
     handover: HandoverPayload,
     /// Set if the last request to stop was for a move.
     departure: Option<Departure>,
@@ -146,6 +168,9 @@ struct InstanceState {
     /// Whether the process reads no more messages. One-way messages can still move with its child.
     rejects_calls: bool,
     watchers: Watchers,
+    timers: Option<Box<Timers>>,
+    /// Set only after the end of the process.
+    legacy: Option<Box<Legacy>>,
 }
 
 /// The stop of a process that hands over its unread messages.
@@ -155,11 +180,8 @@ struct Departure {
     is_final: bool,
     /// Whether the node has repeated its request, because the move cannot be postponed.
     is_urgent: bool,
-    /// How many more bytes of messages fit into the handover payload, once the size of the state is
-    /// known.
-    room: Option<usize>,
-    /// Whether the process is handling a one-way message that did not fit.
-    handles_excess: bool,
+    /// Whether the node has set a deadline, which leaves no time to wait for messages in flight.
+    is_hurried: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -207,10 +229,13 @@ impl Instance {
             state.handover = start.state.take().map(HandoverPayload::decode).unwrap_or_default();
         }
         let is_limited = AtomicBool::new(start.is_some());
+        let settings = start.as_ref().map_or(UNSUPERVISED, |start| (start.restart, start.grace));
 
         Arc::new(Self {
             name,
             usage: Usage::default(),
+            inherited_slots: AtomicUsize::default(),
+            settings: Mutex::new(settings),
             is_stopping: AtomicBool::new(false),
             runtime,
             counters,
@@ -239,9 +264,21 @@ impl Instance {
         self.start.as_ref()
     }
 
-    /// Returns the restart policy. Nothing restarts an unsupervised process.
+    /// Returns how long the stop hook may take.
+    pub(crate) fn grace(&self) -> Duration {
+        lock(&self.settings).1
+    }
+
     pub(crate) fn restart(&self) -> Restart {
-        self.start.as_ref().map_or(Restart::Temporary, |start| start.restart)
+        lock(&self.settings).0
+    }
+
+    pub(crate) fn revise(&self, restart: Restart, grace: Duration) {
+        *lock(&self.settings) = (restart, grace);
+    }
+
+    pub(crate) fn is_function(&self) -> bool {
+        lock(&self.state).code == UserCode::Function
     }
 
     pub(crate) fn child(&self) -> Option<(Scope, ChildId)> {
@@ -316,26 +353,34 @@ impl Instance {
     /// Records that the process has started, which cancels the deadline for the start. If the
     /// process was told to stop during the last poll of its start, its grace period applies.
     ///
-    /// Returns why the process refuses some of the messages that have moved with its child.
-    pub(crate) fn set_running(self: &Arc<Self>) -> Vec<CallFailure> {
+    /// The process gets the messages that have moved with its child, or that its `predecessor` on
+    /// this node has left. Returns why it refuses some of them.
+    pub(crate) fn set_running(self: &Arc<Self>, predecessor: Option<&Self>) -> Vec<CallFailure> {
+        let (failures, mut inherited) = predecessor.map(|it| it.bequeath(self)).unwrap_or_default();
         let mut state = lock(&self.state);
-        let mut refused = Vec::new();
         let is_first = state.phase == ProcessPhase::Starting;
         assert!(is_first, "a process starts once, and before it ends");
         state.phase = ProcessPhase::Running;
         state.saved_state = None;
+        state.failures = failures;
         let has_limit = state.must_stop || state.lease.0.is_some();
         self.is_limited.store(has_limit, Ordering::Release);
-        let moved = std::mem::take(&mut state.handover.messages).into_iter();
-        let moved = moved.map(|unread| Delivery::of_unread(unread, &self.kind));
-        let arrived = state.messages.len();
-        for message in moved.rev() {
-            match message {
-                Ok(delivery) => state.messages.push_front(delivery.since(self.runtime().now())),
+        state.replace_timers_by_start_messages();
+        let mut refused = Vec::new();
+        for unread in std::mem::take(&mut state.handover.messages) {
+            match Delivery::of_unread(unread, &self.kind) {
+                Ok(delivery) => inherited.push(delivery.since(self.runtime().now())),
                 Err(failure) => refused.push(failure),
             }
         }
-        if arrived < state.messages.len() {
+        if !inherited.is_empty() {
+            let slots = inherited.slots().min(INHERITED_MAILBOXES_MAX * self.mailbox_capacity);
+            self.inherited_slots.store(slots, Ordering::Relaxed);
+            // What the start has sent completes that start, so it comes first.
+            let arrived = state.messages.take().into_iter();
+            let (first, last): (Vec<_>, Vec<_>) =
+                arrived.partition(|it| it.sender == Sender::Start);
+            state.messages = first.into_iter().chain(inherited.take()).chain(last).collect();
             self.end_exemption(state);
         }
         refused
@@ -347,6 +392,17 @@ impl Instance {
         let mut state = lock(&self.state);
         state.end.get_or_insert(ProcessEvent::Exited { failure });
         self.notify(state);
+    }
+
+    /// Like [`Instance::end`] without a failure, but the child ends too.
+    pub(crate) fn end_with_child(&self) {
+        lock(&self.state).terminates_child = true;
+        self.end(None);
+    }
+
+    /// Returns `true` once after [`Instance::end_with_child`].
+    pub(crate) fn take_termination(&self) -> bool {
+        std::mem::take(&mut lock(&self.state).terminates_child)
     }
 
     /// Unlocks the state after an instruction to the process, and wakes all tasks that wait for
@@ -365,8 +421,11 @@ impl Instance {
         lock(&self.state).has_state = true;
     }
 
+    /// Saves what the node passes on if the process is cut off: `state`, and the present timers.
     pub(crate) fn save_state(&self, state: Option<Blob>) {
-        lock(&self.state).saved_state = state;
+        let mut own = lock(&self.state);
+        own.saved_state = state;
+        own.timers.iter_mut().for_each(|timers| timers.choose_carried());
     }
 
     pub(crate) fn take_initial_state(&self) -> Option<Blob> {

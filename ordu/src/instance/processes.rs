@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
 
-use ordu_core::internal::Sort as _;
-use ordu_core::{Name, Scope, Time};
+use ordu_core::internal::{Map, Sort as _};
+use ordu_core::{ChildId, Name, Scope, StartReason, Time};
 use papaya::HashMap;
 
 use crate::engine::view::NameKey;
@@ -28,6 +28,15 @@ pub(crate) struct Processes {
     by_name: HashMap<NameKey<Name>, Weak<Instance>>,
     /// The processes that have ended last. Messages to them can still be on their way.
     ended: Mutex<VecDeque<ProcessLabel>>,
+    restarting: Mutex<Restarting>,
+}
+
+/// The ended processes that take one-way messages for their successors on this node.
+#[derive(Default)]
+struct Restarting {
+    by_number: Map<u64, Arc<Instance>>,
+    /// The number of the latest one of each child.
+    by_child: Map<(Scope, ChildId), u64>,
 }
 
 impl Processes {
@@ -80,6 +89,37 @@ impl Processes {
                 queues.offer(QueueView { kind, key, length, waited });
             }
         }
+    }
+
+    pub(crate) fn insert_restarting(&self, instance: &Arc<Instance>) {
+        let mut restarting = lock(&self.restarting);
+        restarting.by_number.insert(instance.process.number, Arc::clone(instance));
+        restarting.by_child.extend(instance.child().map(|child| (child, instance.process.number)));
+    }
+
+    pub(crate) fn remove_restarting(&self, instance: &Instance) {
+        let mut restarting = lock(&self.restarting);
+        let number = instance.process.number;
+        restarting.by_number.remove(&number);
+        if let Some(child) = instance.child()
+            && restarting.by_child.get(&child) == Some(&number)
+        {
+            restarting.by_child.remove(&child);
+        }
+    }
+
+    pub(crate) fn restarting(&self, number: u64) -> Option<Arc<Instance>> {
+        lock(&self.restarting).by_number.get(&number).cloned()
+    }
+
+    /// Returns the last process that has run before `instance`, if that is its restart. A child
+    /// that has been elsewhere in between has another claim.
+    pub(crate) fn predecessor(&self, instance: &Instance) -> Option<Arc<Instance>> {
+        let start = instance.start().filter(|start| start.reason == StartReason::Restarted)?;
+        let restarting = lock(&self.restarting);
+        let last =
+            restarting.by_number.get(restarting.by_child.get(&(start.scope, start.child))?)?;
+        (last.start()?.claimed == start.claimed).then(|| Arc::clone(last))
     }
 
     pub(crate) fn remember_ended(&self, process: ProcessLabel) {

@@ -5,7 +5,6 @@
 //! caller, because a method can hang, or the call can be queued behind others with longer timeouts.
 //! So while calls are waiting, a task also **scans** the inbox shortly before the next deadline.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use ordu_core::{CallFailure, Time};
 use tokio::select;
 
 use crate::instance::delivery::{Delivery, ReplyCell};
+use crate::instance::queue::Queue;
 use crate::instance::{Instance, InstanceState, UserCode};
 use crate::util::locks::lock;
 use crate::util::panics::catch;
@@ -95,7 +95,7 @@ impl InstanceState {
         self.load.is_next_exempt |= !must_wait;
         let can_be_shed = must_wait && self.code != UserCode::Absent;
         let window = window_of(&delivery).filter(|_| can_be_shed);
-        self.messages.push_back(delivery);
+        self.messages.push(delivery);
         window.map(|window| scan_time(window, window.arrival))
     }
 }
@@ -106,6 +106,9 @@ impl Instance {
     pub(super) fn end_method(&self, state: &mut InstanceState) -> Option<Time> {
         let UserCode::Method(method) = state.code else { return None };
         state.code = UserCode::Idle;
+        if state.failures != 0 && state.end.is_none() {
+            state.failures = 0;
+        }
         let began = state.load.call_began.take()?;
         // If no message is waiting, read the clock only if that could correct a slow service time.
         if state.messages.is_empty() && state.load.typical_time(method, began) < SLOW_METHOD {
@@ -198,19 +201,19 @@ impl Instance {
         let mut state = lock(&self.state);
         let mut late = Vec::new();
         let mut next_scan: Option<Time> = None;
-        let mut kept = VecDeque::with_capacity(state.messages.len());
-        for delivery in std::mem::take(&mut state.messages) {
+        let mut kept = Queue::default();
+        for delivery in state.messages.take() {
             let is_exempt = kept.is_empty() && state.load.is_next_exempt;
             if let Some(window) = window_of(&delivery).filter(|_| !is_exempt) {
                 if window.latest_start(Duration::ZERO) <= now {
-                    state.senders.count_removal(kept.len(), self.low_mark());
+                    state.senders.count_removal(kept.slots(), &delivery, self.low_mark());
                     late.push(delivery);
                     continue;
                 }
                 let at = scan_time(window, now);
                 next_scan = Some(next_scan.map_or(at, |earlier| earlier.min(at)));
             }
-            kept.push_back(delivery);
+            kept.push(delivery);
         }
         state.messages = kept;
         state.load.scan_at = next_scan;

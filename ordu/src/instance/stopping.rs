@@ -2,15 +2,12 @@
 
 use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use ordu_core::internal::HandoverPayload;
 use ordu_core::{StopReason, Time};
 use tokio::select;
 
-use crate::instance::delivery::Delivery;
 use crate::instance::lease_guard::Expiry;
-use crate::instance::{Departure, Instance, InstanceState, ProcessPhase, UserCode};
+use crate::instance::{Departure, Instance, InstanceState, ProcessPhase};
 use crate::util::locks::lock;
 
 impl Instance {
@@ -32,12 +29,16 @@ impl Instance {
         if reason == StopReason::LeaseExpired {
             state.lease = Expiry::PASSED;
         }
-        state.senders.clear();
-        state.rejects_messages |= reason.rejects_messages();
+        if reason.rejects_messages() {
+            state.rejects_messages = true;
+            state.senders.clear();
+        }
+        state.is_restarting = matches!(reason, StopReason::Restarting | StopReason::Escalated);
         state.record_stop(&reason, self.runtime());
         let is_final = reason == StopReason::Leaving;
         let is_urgent = state.departure.is_some_and(|earlier| earlier.is_final == is_final);
-        let departure = Departure { is_final, is_urgent, ..state.departure.unwrap_or_default() };
+        let is_hurried = stop_by.is_some() || state.departure.is_some_and(|it| it.is_hurried);
+        let departure = Departure { is_final, is_urgent, is_hurried };
         state.departure = reason.is_planned_move().then_some(departure);
         if !state.must_stop {
             state.must_stop = true;
@@ -58,7 +59,6 @@ impl Instance {
             state.must_stop = false;
             state.has_seen_stop = false;
             state.rejects_calls = false;
-            state.rejects_messages = false;
             self.is_stopping.store(false, Ordering::Release);
         }
         may_stay
@@ -78,7 +78,6 @@ impl Instance {
     pub(crate) fn reject_calls(&self) {
         let mut state = lock(&self.state);
         state.rejects_calls = true;
-        state.senders.clear();
         self.is_stopping.store(true, Ordering::Release);
     }
 
@@ -94,8 +93,7 @@ impl Instance {
         let is_urgent = |state: &InstanceState| state.departure.is_none_or(|own| own.is_urgent);
         let leave = async {
             self.wait_for(|state| state.departure.filter(|departure| departure.is_final)).await;
-            let grace = self.start.as_ref().map_or(Duration::ZERO, |start| start.grace);
-            self.runtime().sleep_until(self.runtime().now() + grace).await;
+            self.runtime().sleep_until(self.runtime().now() + self.grace()).await;
         };
         select! {
             biased;
@@ -104,28 +102,28 @@ impl Instance {
         }
     }
 
-    /// Takes the next message of a moving process if the unread messages do not fit into its
-    /// handover payload, beside the saved state. From now on, the inbox accepts only messages that
-    /// fit.
-    pub(crate) fn take_excess_message(&self) -> Option<Delivery> {
-        let mut guard = lock(&self.state);
-        let state = &mut *guard;
-        let is_closed = state.is_closed(self.runtime());
-        let departure = state.departure.as_mut()?;
-        departure.handles_excess = false;
-        let saved = state.saved_state.as_ref().map_or(0, |saved| saved.len());
-        let unread = state.messages.iter().filter(|unread| unread.outlives_process());
-        let bytes = unread.map(|unread| HandoverPayload::bytes_of(unread.message.bytes())).sum();
-        departure.room = HandoverPayload::room_beside(saved).checked_sub(bytes);
-        if departure.room.is_some() || is_closed {
-            return None;
+    /// Ends the tasks and the timers of a moving process whose code has ended, but leaves its
+    /// mailbox open. Returns `false` if the process does not move, or has no time to wait.
+    pub(crate) fn begin_departure(&self) -> bool {
+        let mut state = lock(&self.state);
+        let may_wait = state.may_wait_for_messages() && !self.kind.is_of_layer();
+        if may_wait {
+            state.rejects_calls = true;
+            state.stop_by = Some(Time::ZERO);
+            state.has_overtime = false;
+            self.notify_of_stop(state);
         }
-        let next = state.messages.pop_front()?;
-        departure.handles_excess = next.outlives_process();
-        state.code = UserCode::Method(next.method.0);
-        state.rejects_messages = true;
+        may_wait
+    }
 
-        Some(next)
+    /// Waits until the node needs the end of a departing process at once.
+    pub(crate) async fn departure_is_urgent(&self) {
+        self.wait_for(|state| (!state.may_wait_for_messages()).then_some(())).await;
+    }
+
+    /// Waits until the node has told the process to stop, even if that has taken the reason.
+    pub(crate) async fn told_to_stop(&self) {
+        self.wait_for(|state| state.must_stop.then_some(())).await;
     }
 
     /// Waits until the process is told to stop. Does not take the reason from the inbox.
@@ -138,5 +136,11 @@ impl Instance {
         let reason = self.stop_requested().await;
         lock(&self.state).has_seen_stop = true;
         reason
+    }
+}
+
+impl InstanceState {
+    fn may_wait_for_messages(&self) -> bool {
+        self.phase == ProcessPhase::Running && self.departure.is_some_and(|own| !own.is_hurried)
     }
 }

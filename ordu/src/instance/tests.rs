@@ -40,7 +40,7 @@ fn deliver(instance: &Arc<Instance>, number: u8) -> Result<(), CallFailure> {
 fn running(mailbox_capacity: usize) -> Arc<Instance> {
     let instance = instance(&test_runtime(), mailbox_capacity, start());
     instance.declare_state();
-    instance.set_running();
+    instance.set_running(None);
     instance
 }
 
@@ -82,7 +82,7 @@ async fn stop_request_precedes_messages_but_not_merges() {
 async fn process_stopped_during_start_has_grace_period() {
     let instance = instance(&test_runtime(), 3, start());
     instance.stop(StopReason::Terminated, Some(at(5)));
-    instance.set_running();
+    instance.set_running(None);
     assert_eq!(next(&instance).await, Next::Stop(StopReason::Terminated));
     let guarded = instance.guarded(Box::pin(pending::<()>()));
     assert_eq!(tokio::time::timeout(60 * SECOND, guarded).await, Ok(None));
@@ -134,8 +134,9 @@ fn refusal_of_a_later_call_frees_no_capacity_for_a_sender() {
     let mut senders = WaitingSenders::default();
     let (cell, mut answer) = ReplyCell::local(Waiting::default());
     senders.push(3, 2, cell);
-    senders.count_removal(3, 2);
+    let call = Delivery::new(message("puppet", "m", &0), None);
+    senders.count_removal(3, &call, 2);
     assert!((&mut answer).now_or_never().is_none());
-    senders.count_removal(2, 2);
+    senders.count_removal(2, &call, 2);
     assert!(answer.now_or_never().is_some());
 }

@@ -1,14 +1,14 @@
 //! Credit-based flow control for the one-way messages to one process of a peer.
 //!
-//! Each message takes one credit. After a batch of messages, the sender asks the mailbox for
-//! capacity, and the response returns their credits. So a slow process delays only its own senders.
+//! Each message takes a credit for each of its slots. After a batch, the sender asks the mailbox
+//! for capacity, and the response returns the credits. So a slow process delays only its senders.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use ordu_core::ProcessId;
 use ordu_core::internal::Map;
-use ordu_core::internal::services::{CREDIT_BATCH, CREDITS};
+use ordu_core::internal::services::{CREDIT_BATCH, CREDITS, slots_of};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use crate::links::call_limit::CallLimit;
@@ -44,7 +44,7 @@ pub(crate) struct Credit {
     all: Credits,
     process: ProcessId,
     left: Semaphore,
-    /// The number of messages sent since the last request for capacity.
+    /// The number of credits spent since the last request for capacity.
     batch: AtomicUsize,
     is_full: Notify,
     calls: CallLimit,
@@ -56,13 +56,14 @@ impl Credit {
         &self.calls
     }
 
-    /// Waits for a credit, in the order of the senders. Returns `None` after [`Credit::close`].
-    pub(crate) async fn take(&self) -> Option<SemaphorePermit<'_>> {
-        self.left.acquire().await.ok()
+    /// Waits for the credits of `message`, in the order of the senders. Returns `None` after
+    /// [`Credit::close`].
+    pub(crate) async fn take(&self, message: &[u8]) -> Option<SemaphorePermit<'_>> {
+        self.left.acquire_many(slots_of(message) as u32).await.ok()
     }
 
-    pub(crate) fn try_take(&self) -> Option<SemaphorePermit<'_>> {
-        self.left.try_acquire().ok()
+    pub(crate) fn try_take(&self, message: &[u8]) -> Option<SemaphorePermit<'_>> {
+        self.left.try_acquire_many(slots_of(message) as u32).ok()
     }
 
     pub(crate) fn is_scarce(&self) -> bool {
@@ -71,9 +72,10 @@ impl Credit {
 
     /// Records a sent message. Returns whether it begins a batch, which the caller must end.
     pub(crate) fn spend(&self, credit: SemaphorePermit<'_>) -> bool {
+        let slots = credit.num_permits();
         credit.forget();
-        let before = self.batch.fetch_add(1, Ordering::AcqRel);
-        if before + 1 == CREDIT_BATCH {
+        let before = self.batch.fetch_add(slots, Ordering::AcqRel);
+        if (before + 1..=before + slots).contains(&CREDIT_BATCH) {
             self.is_full.notify_one();
         }
         before == 0
@@ -83,7 +85,7 @@ impl Credit {
         self.is_full.notified().await;
     }
 
-    /// Returns the number of messages in the batch.
+    /// Returns the number of credits in the batch.
     pub(crate) fn end_batch(&self) -> usize {
         self.batch.swap(0, Ordering::AcqRel)
     }

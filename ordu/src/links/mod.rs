@@ -9,13 +9,14 @@
 
 mod call_limit;
 pub(crate) mod credit;
+pub(crate) mod holds;
 pub(crate) mod interruptions;
 pub(crate) mod open_calls;
 pub(crate) mod sessions;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ use tokio::sync::oneshot;
 
 use crate::encoding::message::RemoteReply;
 use crate::links::credit::{Credit, Credits};
+use crate::links::holds::Holds;
 use crate::links::interruptions::{InterruptionListener, Interruptions};
 use crate::links::sessions::Sessions;
 use crate::telemetry::counters::{FrameCounter, Traffic};
@@ -43,7 +45,7 @@ use crate::util::locks::{lock, read, write};
 const HELD_BYTES_MAX: usize = 1 << 20;
 
 /// The size limit for the replies that wait for room in a session's queue. Beyond it, the peer
-/// learns that its call has an unknown outcome, and a call to an entity is retried.
+/// learns that its reply was dropped, and a call to an entity is retried.
 const WAITING_REPLY_BYTES_MAX: usize = 32 << 20;
 
 /// Replies up to this size may overtake those that wait.
@@ -61,6 +63,8 @@ pub(crate) struct Links {
     links: RwLock<Map<NodeId, Arc<Link>>>,
     interruptions: Arc<Interruptions>,
     dropped: AtomicU64,
+    holds: Holds,
+    is_leaving: AtomicBool,
 }
 
 impl Links {
@@ -78,6 +82,8 @@ impl Links {
             links: RwLock::default(),
             interruptions: Arc::default(),
             dropped: AtomicU64::default(),
+            holds: Holds::default(),
+            is_leaving: AtomicBool::default(),
         }
     }
 
@@ -87,6 +93,11 @@ impl Links {
 
     pub(crate) fn interruptions(&self) -> InterruptionListener {
         self.interruptions.listen()
+    }
+
+    /// Records that this node leaves, so that its leave can report the messages that it drops.
+    pub(crate) fn handle_leave(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn interrupt(&self) {
@@ -149,6 +160,7 @@ impl Links {
     pub(crate) fn handle_connected(&self, peer: &NodeId) {
         let link = self.get_or_add(peer);
         let mut state = lock(&link.state);
+        state.is_mute = false;
         let monitors = state.peer.handle_connected();
         link.send_all(&mut state, monitors);
         let is_interrupted = state.watch.handle_connected();
@@ -160,7 +172,10 @@ impl Links {
 
     pub(crate) fn handle_disconnected(&self, peer: &NodeId) {
         if let Some(link) = self.get(peer) {
-            self.record_dropped(peer, link.handle_disconnected());
+            let dropped = link.handle_disconnected();
+            self.record_dropped(peer, dropped);
+            lock(&link.state).has_lost_in_leave |=
+                0 < dropped && self.is_leaving.load(Ordering::Relaxed);
             if lock(&link.state).watch.handle_disconnected() {
                 self.interrupt();
             }
@@ -267,12 +282,14 @@ struct LinkState {
     waiting_reply_bytes: usize,
     /// The number of one-way messages in `bundle` or `held`.
     unsent: u64,
-    /// The total number of one-way messages that were still unsent when a session ended.
-    dropped: u64,
+    /// Whether a session has ended with unsent one-way messages since this node began to leave.
+    has_lost_in_leave: bool,
     member: PeerStatus,
     /// Whether a message waits while there is no session.
     awaits_session: bool,
     watch: LinkWatch,
+    /// Whether the peer has sent nothing since it failed to answer a request to hold in time.
+    is_mute: bool,
 }
 
 impl LinkState {
@@ -373,10 +390,10 @@ impl Link {
         lock(&self.state).peer.is_connected()
     }
 
-    /// Returns how many one-way messages this link has dropped, and how many still wait.
-    pub(crate) fn dropped_and_unsent(&self) -> (u64, u64) {
+    /// Returns whether each one-way message since the start of the leave has reached a session.
+    pub(crate) fn has_sent_all(&self) -> bool {
         let state = lock(&self.state);
-        (state.dropped, state.unsent)
+        !state.has_lost_in_leave && state.unsent == 0
     }
 
     pub(crate) fn credit(&self, process: &ProcessId) -> Arc<Credit> {
@@ -395,6 +412,7 @@ impl Link {
     /// must [flush](Link::flush).
     pub(crate) fn cast(&self, process: &ProcessId, message: &[u8]) -> Sent<bool> {
         let Some(mut state) = self.reachable(process)? else { return Ok(None) };
+        state.peer.check_hold(process)?;
         let is_first = state.bundle.is_empty();
         if state.held.is_empty() && state.bundle.push(process, message) {
             state.unsent += 1;
@@ -508,7 +526,7 @@ impl Link {
         let room = WAITING_REPLY_BYTES_MAX - state.waiting_reply_bytes;
         let result = result.and_then(|reply| match reply.len() <= room {
             true => Ok(Blob::from(reply)),
-            false => Err(CallFailure::Ended),
+            false => Err(CallFailure::ReplyDropped),
         });
         state.waiting_reply_bytes += result.as_ref().map_or(0, |reply| reply.len());
         state.waiting_replies.push_back((call, result));
@@ -577,7 +595,6 @@ impl Link {
         let mut state = lock(&self.state);
         let calls = state.peer.handle_disconnected();
         let unsent = mem::take(&mut state.unsent);
-        state.dropped += unsent;
         state.bundle = Bundle::default();
         state.held = VecDeque::new();
         state.held_bytes = 0;
@@ -612,6 +629,7 @@ impl Link {
     ) -> Result<Arrival<Waiter>, WireError> {
         self.received.add(frame.len());
         let mut state = lock(&self.state);
+        state.is_mute = false;
         let arrival = state.peer.handle_frame(me, frame)?;
         if let Arrival::Refuse(frame) = arrival {
             self.send_all(&mut state, [frame]);

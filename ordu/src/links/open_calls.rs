@@ -44,6 +44,10 @@ impl OpenCalls {
         }
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.initialized()
+    }
+
     /// Waits until new calls are refused.
     pub(crate) async fn closed(&self) {
         self.closed.wait().await;

@@ -81,7 +81,8 @@ impl Mailboxes for Inbound<'_> {
     ) -> Result<(), CallFailure> {
         let node = self.node;
         let last = self.last.take().filter(|last| last.id().number == number);
-        self.last = last.or_else(|| node.processes().get(number));
+        let processes = node.processes();
+        self.last = last.or_else(|| processes.get(number).or_else(|| processes.restarting(number)));
         let instance = self.last.as_ref().ok_or(CallFailure::NoProcess)?;
         let now = *self.now.get_or_insert_with(|| node.runtime().now());
         if instance.kind().is_of_layer()
@@ -110,7 +111,7 @@ impl Mailboxes for Inbound<'_> {
             // Credits limit these messages, so a filling mailbox needs no pause.
             ArrivalMode::OneWay => {
                 let credits = || CREDITS * node.links().count();
-                instance.deliver_beyond(delivery(None), credits).map(|_| false)
+                instance.deliver_one_way(delivery(None), &credits).map(|()| false)
             }
         };
         self.is_filling |= delivered.map_err(|rejected| {

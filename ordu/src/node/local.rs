@@ -2,19 +2,25 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ordu_core::transport::BoxFuture;
-use ordu_core::{CallFailure, Command, Input, Name, ProcessEvent, ProcessId, ProcessNote, Start};
+use ordu_core::{
+    CallFailure, Command, Input, Name, ProcessEvent, ProcessId, ProcessNote, Reply, Start,
+};
+use tokio::select;
 use tokio::sync::oneshot;
 
 use crate::engine::mail::{Mail, QueuedAnswer};
 use crate::instance::Instance;
-use crate::instance::delivery::Delivery;
 use crate::instance::ending::Ending;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, Watch};
+
+/// How often an ended process checks that its child still waits for a restart on this node.
+const RESTART_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// A process with the node on which it runs. It enters the process into the node's table, and
 /// reports its start and its end to the state machine.
@@ -69,13 +75,29 @@ impl LocalProcess {
     /// Runs `body`, the code of the process, and reports how the process ended.
     pub(crate) async fn run(self, body: BoxFuture<ProcessEvent>) {
         let outcome = self.instance.guarded(body).await;
-        let Ending { event, dropped, interrupted, watchers } =
+        // The box keeps the future of an idle process small.
+        Box::pin(self.end(outcome)).await;
+    }
+
+    async fn end(&self, outcome: Option<Result<ProcessEvent, String>>) {
+        // The request precedes the end of the process, or the child could restart.
+        drop(self.terminate_child());
+        if self.instance.begin_departure() {
+            self.await_messages_in_flight().await;
+        }
+        let Ending { event, dropped, ended_timers, awaits_restart, interrupted, watchers } =
             self.instance.finish(outcome, self.node.reporter().log_limiter());
         self.node.processes().remove_name(&self.instance);
         if let Some((what, cause)) = interrupted {
             self.report_drop(what, &cause, 1);
         }
-        self.report_unread(dropped as u64);
+        self.report_drop(Dropped::BoundTask, &"its process has ended", ended_timers as u64);
+        self.report_unread(dropped, "the process ended before it handled the message");
+        self.node.processes().remember_ended(self.instance.label());
+        if awaits_restart {
+            self.node.processes().insert_restarting(&self.instance);
+        }
+        self.count_failure(&event);
         let reason = event.end_reason().expect("the last event of a process is its end");
         if self.instance.has_written_through() {
             self.note(ProcessNote::WroteThrough);
@@ -86,10 +108,74 @@ impl LocalProcess {
             self.node.requests().inspect(|_| ()).await;
         }
         watchers.report(&reason);
+        if awaits_restart {
+            self.node.until_stopped(self.await_successor()).await;
+            self.node.processes().remove_restarting(&self.instance);
+            self.report_unread(self.instance.drop_legacy(), "its child has not restarted here");
+        }
+    }
+
+    /// Waits until no one-way message is on its way to or from this moving process, for at most the
+    /// failure timeout.
+    async fn await_messages_in_flight(&self) {
+        let node = self.node.clone();
+        let timeout = node.failure_timeout();
+        let deadline = node.runtime().now() + timeout;
+        let (batch, is_first) = node.links().add_hold(self.number());
+        if is_first {
+            let batch = Arc::clone(&batch);
+            let me = self.instance.id().member_id.key();
+            let task = async move { node.links().send_holds(me, batch, timeout).await };
+            self.node.runtime().spawn(Box::pin(task));
+        }
+        let arrived = async {
+            batch.done().await;
+            self.node.scheduler().until(deadline, self.instance.timers_settled()).await;
+        };
+        select! {
+            biased;
+            () = arrived => (),
+            () = self.instance.departure_is_urgent() => (),
+        }
+    }
+
+    /// Drops the messages that wait for a restart, if `event` is one failure too many.
+    fn count_failure(&self, event: &ProcessEvent) {
+        let keeper = match event {
+            ProcessEvent::Exited { failure: Some(_) } => Some(Arc::clone(&self.instance)),
+            ProcessEvent::StartFailed { .. } => self.node.processes().predecessor(&self.instance),
+            ProcessEvent::Exited { failure: None }
+            | ProcessEvent::Started
+            | ProcessEvent::Ignored
+            | ProcessEvent::Stopped { .. } => None,
+        };
+        let dropped = keeper.map_or(0, |keeper| keeper.count_failure());
+        self.report_unread(dropped, "its child has failed three times in a row");
+    }
+
+    /// Waits while this ended process keeps messages for a restart on this node, or while more can
+    /// arrive from peers that have not heard of its end.
+    async fn await_successor(&self) {
+        let Some(&Start { scope, child, claimed, .. }) = self.instance.start() else { return };
+        let runtime = self.node.runtime();
+        let known_by = runtime.now() + self.node.failure_timeout();
+        loop {
+            let is_needed = if self.instance.has_kept_messages() {
+                let claim = self.node.requests().inspect(move |it| it.claimed(scope, child));
+                claim.await.flatten() == Some(claimed)
+            } else {
+                runtime.now() < known_by
+            };
+            if !is_needed {
+                return;
+            }
+            runtime.sleep_until(runtime.now() + RESTART_CHECK_PERIOD).await;
+        }
     }
 
     pub(crate) async fn report_started(&self) {
-        for failure in self.instance.set_running() {
+        let predecessor = self.node.processes().predecessor(&self.instance);
+        for failure in self.instance.set_running(predecessor.as_deref()) {
             self.report_refused(failure);
         }
         if self.instance.drop_unmergeable() {
@@ -136,12 +222,15 @@ impl LocalProcess {
         self.node.reporter().record_refused_message(&self.instance.label(), failure);
     }
 
-    /// Reports the messages that the ended process has left, and keeps its label for later ones.
-    fn report_unread(&self, count: u64) {
-        let label = self.instance.label();
-        let cause = "the process ended before it handled the message";
-        self.node.reporter().record_unread_messages(&label, cause, count);
-        self.node.processes().remember_ended(label);
+    /// Reports `count` one-way messages that no process of the child will read.
+    fn report_unread(&self, count: usize, cause: &str) {
+        if 0 < count {
+            self.node.reporter().record_unread_messages(
+                &self.instance.label(),
+                cause,
+                count as u64,
+            );
+        }
     }
 
     /// Tells the node whether the process has merged the state that it was given.
@@ -156,23 +245,18 @@ impl LocalProcess {
         }
     }
 
-    /// Asks the node to terminate the child of this process, if it has one. The request precedes
-    /// the end of the process, and takes effect even though nobody awaits its reply.
-    pub(crate) fn terminate_child(&self) {
-        let Some((scope, child)) = self.instance.child() else { return };
+    /// Asks the node to terminate the child of this process, if the process has asked for that. The
+    /// request takes effect even if nobody awaits the reply, which does not wait for the end.
+    pub(crate) fn terminate_child(&self) -> Option<oneshot::Receiver<Reply>> {
+        let (scope, child) = self.instance.child().filter(|_| self.instance.take_termination())?;
+        let (answer, reply) = oneshot::channel();
         self.node.engine().post(Mail::Request {
             command: Command::Terminate { scope, child },
             deadline: self.node.runtime().now(),
             launch: None,
-            answer: QueuedAnswer::new(oneshot::channel().0),
+            answer: QueuedAnswer::new(answer),
         });
-    }
-
-    /// See [`Instance::take_excess_message`]. Each message also restarts the timeout of a leave.
-    pub(crate) fn take_excess_message(&self) -> Option<Delivery> {
-        let next = self.instance.take_excess_message()?;
-        self.node.engine().post(Mail::Input(Input::HoldLeave(true)));
-        Some(next)
+        Some(reply)
     }
 
     async fn report(&self, event: ProcessEvent) {

@@ -106,6 +106,7 @@ struct NodeParts {
     layer: LayerSlot,
     /// Guards the start of the task that retires shards.
     retirement: Once,
+    failure_timeout: Duration,
     setup: NodeSetup,
 }
 
@@ -213,6 +214,7 @@ impl Node {
             surveys: Surveys::default(),
             layer: LayerSlot::default(),
             retirement: Once::new(),
+            failure_timeout: config.failure_timeout,
             setup,
         };
         Self { parts: Arc::new(parts) }
@@ -320,6 +322,10 @@ impl Node {
         self.parts.setup.tcp.upgrade()
     }
 
+    pub(crate) fn failure_timeout(&self) -> Duration {
+        self.parts.failure_timeout
+    }
+
     pub(crate) fn mailbox_capacity(&self) -> usize {
         self.parts.setup.mailbox_capacity
     }
@@ -387,7 +393,9 @@ impl Node {
     /// shutting down. Use this for a readiness probe, and [`Node::health`] to find out why it is
     /// `false`.
     pub fn is_in_service(&self) -> bool {
-        self.is_ready() && self.view().is_staying(self.id()) && self.readiness_delay().is_none()
+        let is_staying =
+            !self.lifecycle().notices().is_given() && self.view().is_staying(self.id());
+        self.is_ready() && is_staying && self.readiness_delay().is_none()
     }
 
     pub(crate) async fn until_stopped(&self, work: impl Future) {

@@ -5,13 +5,10 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Aborted, abortable};
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::wire::PackedState;
-use ordu_core::{
-    CallError, ChildId, FencingToken, Name, ProcessId, StartReason, StopReason, Time, WallTime,
-};
+use ordu_core::{ChildId, FencingToken, Name, ProcessId, StartReason, StopReason, Time, WallTime};
 
 use crate::call::Call;
 use crate::call::route::Route;
@@ -25,14 +22,9 @@ use crate::node::local::LocalProcess;
 use crate::process::Child;
 use crate::process::handle::Handle;
 use crate::process::state::StateOwner;
+use crate::process::timers::{self, PERIOD_MIN, Timer};
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Observer, Reading};
-
-/// The minimum period of a timer, so that a timer cannot keep a thread busy.
-pub(super) const PERIOD_MIN: Duration = Duration::from_millis(1);
-
-/// How long the message of a timer waits for room in a mailbox.
-const TIMER_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// Gives a process access to its environment, its identity, its clocks and its node.
 ///
@@ -226,23 +218,31 @@ impl<P> Context<P> {
         self.local.spawn(Box::pin(task), Dropped::BoundTask);
     }
 
-    /// [Delivers](Call::deliver_at_most_once) `call` after `delay`. The timer ends with the
-    /// process, also in a move, so set it again in the start hook. To reach an entity on a timer,
+    /// [Delivers](Call::deliver_at_most_once) `call` after `delay`. To reach an entity on a timer,
     /// let the timer call a method of this process, and await the call to the entity there.
+    ///
+    /// A timer moves with its child, and fires once, later by the time that the move has taken. It
+    /// ends with the process in a crash or a restart, if you [hold its `Timer`](Timer), or if the
+    /// child is an `async fn`.
+    ///
+    /// The start hook runs again after each move, and so does `new` of a `stateless` child. A timer
+    /// that such a start sets replaces any that has moved here and has the same target, method and
+    /// arguments. It also replaces those that the previous start has set for the same target and
+    /// method. So the child gets each timer once.
     ///
     /// ```
     /// use std::time::Duration;
     ///
     /// use ordu::Context;
     ///
-    /// #[derive(Default)]
+    /// #[derive(serde::Serialize, serde::Deserialize)]
     /// struct Offer;
     ///
-    /// #[ordu::child(kind = "offer", stateless)]
+    /// #[ordu::child(kind = "offer")]
     /// impl Offer {
-    ///     #[ordu(start)]
-    ///     fn start(&mut self, cx: &mut Context<Self>) {
+    ///     fn new(cx: &mut Context<Self>) -> Self {
     ///         cx.send_after(Duration::from_secs(60), cx.handle().expire());
+    ///         Self
     ///     }
     ///
     ///     fn expire(&mut self, cx: &mut Context<Self>) {
@@ -251,35 +251,25 @@ impl<P> Context<P> {
     /// }
     /// ```
     pub fn send_after<R: Data>(&self, delay: Duration, call: Call<R>) -> Timer {
-        let expiry = self.sleep(delay);
-        self.spawn_timer(async move {
-            expiry.await;
-            call.timeout(TIMER_TIMEOUT).deliver_at_most_once().await
-        })
+        timers::set(&self.local, call.untyped(), delay, None)
     }
 
     /// Makes `call` once every `period`, for the first time after one period. A period is at least
-    /// 1 ms. The timer ends with the process.
+    /// 1 ms. The next call waits for the previous one, so a slow process skips calls.
     ///
-    /// The next call waits for the previous one, so a slow process skips calls. It also skips one
-    /// if its mailbox is full.
+    /// The timer moves with its child like that of [`send_after`](Self::send_after). If the next
+    /// process sets the same timer again, there is still one, and it keeps its rhythm. The periodic
+    /// timers that a start sets replace all that the previous start has set.
     pub fn send_every<R: Data>(&self, period: Duration, call: Call<R>) -> Timer {
-        self.spawn_timer(call.untyped().repeat(period.max(PERIOD_MIN), self.local.clone()))
+        let period = period.max(PERIOD_MIN);
+        timers::set(&self.local, call.untyped(), period, Some(period))
     }
 
-    fn spawn_timer(
-        &self,
-        timer: impl Future<Output = Result<(), CallError>> + Send + 'static,
-    ) -> Timer {
-        let (timer, handle) = abortable(timer);
-        let local = self.local.clone();
-        self.spawn(async move { report_timer(&local, timer.await) });
-        Timer(handle)
-    }
-
-    /// Ends the process normally after the current message. Unread calls fail as not handled, and
-    /// [`dropped_messages`](crate::inspect::Stats::dropped_messages) counts the other unread
-    /// messages. A process that is an `async fn` is not polled again.
+    /// Ends the process normally after the current message, and runs its stop hook with
+    /// [`StopReason::Finished`]. Unread calls fail as not handled. Unread one-way messages go to
+    /// the next process if the child restarts, and otherwise count as
+    /// [`dropped_messages`](crate::inspect::Stats::dropped_messages). A process that is an `async
+    /// fn` is not polled again.
     ///
     /// A child starts again from its arguments, unless its [restart policy](crate::Restart) is
     /// `Transient` or `Temporary`.
@@ -294,27 +284,21 @@ impl<P> Context<P> {
 
     /// Ends the process like [`stop`](Self::stop), and terminates its child, whatever the restart
     /// policy. Every other copy of the child stops too, as soon as its node hears of that. Use this
-    /// to close something on purpose, such as a room or a game.
+    /// to close something on purpose, such as a room or a game. The stop hook runs with
+    /// [`StopReason::Terminated`], after the nested children have stopped.
     ///
     /// This does not wait until another node knows of the end. If a crash of this node right
     /// afterwards must not bring the child back, let a caller await
     /// [`Handle::terminate`](crate::Handle::terminate) instead. A process that runs no child just
     /// stops.
     pub fn terminate(&self) {
-        self.local.terminate_child();
-        self.stop();
+        self.local.instance().end_with_child();
     }
 
-    /// Ends the process with a failure after the current message. A process that is an `async fn`
-    /// is not polled again.
+    /// Ends the process with a failure after the current message. As after a panic, the stop hook
+    /// does not run. A process that is an `async fn` is not polled again.
     pub fn fail(&self, reason: impl Into<String>) {
         self.local.instance().end(Some(reason.into()));
-    }
-}
-
-fn report_timer(local: &LocalProcess, outcome: Result<Result<(), CallError>, Aborted>) {
-    if let Ok(Err(error)) = outcome {
-        local.report_drop(Dropped::Message, &format!("a timer could not send it: {error}"), 1);
     }
 }
 
@@ -405,18 +389,5 @@ impl Clock {
 impl fmt::Debug for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Clock({})", self.now())
-    }
-}
-
-/// A timer of a process, from [`Context::send_after`] or [`Context::send_every`].
-///
-/// Dropping this value does not cancel the timer.
-#[derive(Clone, Debug)]
-pub struct Timer(AbortHandle);
-
-impl Timer {
-    /// Cancels the timer. A message that is already in the mailbox still arrives.
-    pub fn cancel(&self) {
-        self.0.abort();
     }
 }

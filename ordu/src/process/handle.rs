@@ -3,20 +3,21 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ordu_core::{
-    Blob, CausalToken, ChildError, ChildId, ChildSpec, Command, ProcessId, Scope, StartedChild,
-    wire,
+    Blob, CausalToken, ChildError, ChildId, ChildSpec, Command, NodeId, ProcessId, Replicas, Reply,
+    RequestError, Scope, StartedChild, WriteError, wire,
 };
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::call::own_end;
 use crate::call::recipient::{Recipient, To};
 use crate::call::route::Route;
-use crate::engine::requests::RequestResult;
 use crate::node::Node;
 use crate::node::decoder::decoding_node;
-use crate::node::operation::{CHILD_TIMEOUT, Operation};
+use crate::node::operation::{CHILD_TIMEOUT, MEMBER_TIMEOUT, Operation, TIMEOUT};
 
 /// A handle to a process of type `P` on any node.
 ///
@@ -25,7 +26,8 @@ use crate::node::operation::{CHILD_TIMEOUT, Operation};
 ///
 /// A handle to a child stays valid through restarts, moves and failovers. It is cheap to clone, and
 /// you can pass it in arguments and replies or keep it in a state. Dropping it does not affect the
-/// process.
+/// process. If it reaches a node before the news of its child does, its first use waits for that
+/// news.
 ///
 /// # Example
 ///
@@ -87,7 +89,8 @@ impl<P> Handle<P> {
     }
 
     /// Returns whether the `ensure` that returned this handle found an existing child with
-    /// different arguments. See [`replace_args`](crate::operations::StartChild::replace_args).
+    /// different arguments or settings. See
+    /// [`replace_args`](crate::operations::StartChild::replace_args).
     pub fn has_other_args(&self) -> bool {
         self.started.as_ref().is_some_and(|started| started.has_other_args)
     }
@@ -100,8 +103,44 @@ impl<P> Handle<P> {
 
     /// Restarts the child from its arguments, and resets its restart budget. Returns
     /// the id of the new process. Default timeout: 10 s.
+    ///
+    /// If a method asks for the restart of its own process, the result is [`ChildError::Deferred`],
+    /// and the child restarts once the method has returned.
     pub fn restart(&self) -> Operation<Result<ProcessId, ChildError>> {
-        self.request(|(scope, child)| Command::Restart { scope, child })
+        self.request(CHILD_TIMEOUT, |node, (scope, child), timeout| async move {
+            let command = Command::Restart { scope, child };
+            if !own_end::is_waiting(&node, (scope, child)) {
+                return node.requests().send(command, timeout).await;
+            }
+            request_without_waiting(&node, command).await.and(Err(ChildError::Deferred { child }))
+        })
+    }
+
+    /// Moves the child to `node` with its state, even if it is pinned or rebalancing is off.
+    /// Completes when it runs there, or at once if a method moves its own child. Default timeout:
+    /// 30 s, after which the move still goes ahead.
+    ///
+    /// The child prefers `node` from now on, so rebalancing does not take it away. Unlike
+    /// [`needs_node`](crate::operations::StartChild::needs_node), this does not keep it from
+    /// running elsewhere while `node` is down or drained. Rebalancing then brings it back.
+    pub fn move_to(&self, node: &NodeId) -> Operation<Result<CausalToken, ChildError>> {
+        self.prefer(Some(node.clone()))
+    }
+
+    /// Undoes [`move_to`](Self::move_to): the placement of the child chooses its node again.
+    /// Default timeout: 30 s.
+    pub fn clear_preferred_node(&self) -> Operation<Result<CausalToken, ChildError>> {
+        self.prefer(None)
+    }
+
+    fn prefer(&self, to: Option<NodeId>) -> Operation<Result<CausalToken, ChildError>> {
+        self.request(MEMBER_TIMEOUT, move |node, (scope, child), timeout| async move {
+            let command = Command::MoveChild { scope, child, to };
+            match own_end::is_waiting(&node, (scope, child)) {
+                true => request_without_waiting(&node, command).await,
+                false => node.requests().send(command, timeout).await,
+            }
+        })
     }
 
     /// Ends the child and discards its state, wherever it runs. Default timeout: 10 s.
@@ -119,24 +158,51 @@ impl<P> Handle<P> {
     /// sum of the grace periods of all levels.
     ///
     /// A node that has [caught up](Node::wait_for) with the returned token knows of the end.
+    ///
+    /// A method that ends its own child or an ancestor does not wait for that end, nor for another
+    /// node to store it. It has the grace period to return.
     pub fn terminate(&self) -> Operation<Result<CausalToken, ChildError>> {
-        self.request(|(scope, child)| Command::Terminate { scope, child })
-    }
-
-    fn request<T>(
-        &self,
-        command: fn((Scope, ChildId)) -> Command,
-    ) -> Operation<Result<T, ChildError>>
-    where
-        Result<T, ChildError>: RequestResult + 'static,
-    {
-        let route = Arc::clone(&self.route);
-        Operation::new((), CHILD_TIMEOUT, move |(), timeout| async move {
-            route.to().process(route.node())?;
-            let child = route.child().ok_or(ChildError::NoChild)?;
-            route.node().requests().send(command(child), timeout).await
+        self.request(CHILD_TIMEOUT, |node, (scope, child), timeout| async move {
+            let command = Command::Terminate { scope, child };
+            match own_end::is_waiting_with_nested(&node, (scope, child)) {
+                true => request_without_waiting(&node, command).await,
+                false => node.requests().send(command, timeout).await,
+            }
         })
     }
+
+    fn request<T: 'static, F>(
+        &self,
+        timeout: Duration,
+        send: impl FnOnce(Node, (Scope, ChildId), Duration) -> F + Send + 'static,
+    ) -> Operation<Result<T, ChildError>>
+    where
+        F: Future<Output = Result<T, ChildError>> + Send,
+    {
+        let route = Arc::clone(&self.route);
+        Operation::new((), timeout, move |(), timeout| async move {
+            let node = route.node();
+            let deadline = node.runtime().now() + timeout;
+            route.to().process(node)?;
+            let child = route.child().ok_or(ChildError::NoChild)?;
+            route.catch_up(deadline).await;
+            send(node.clone(), child, deadline.since(node.runtime().now())).await
+        })
+    }
+}
+
+/// Has the node carry out `command`, and returns the token of its writes without awaiting the
+/// result.
+async fn request_without_waiting(node: &Node, command: Command) -> Result<CausalToken, ChildError> {
+    if let Reply::Terminate(Err(error)) | Reply::Restart(Err(error)) | Reply::Move(Err(error)) =
+        node.requests().execute(command, None, Duration::ZERO).await?
+        && !matches!(error, ChildError::TimedOut { .. })
+    {
+        return Err(error);
+    }
+    let command = Command::Replicate { replicas: Replicas::One };
+    let token: Result<CausalToken, WriteError> = node.requests().send(command, TIMEOUT).await;
+    token.map_err(|_| RequestError::Interrupted.into())
 }
 
 impl<P> Clone for Handle<P> {
@@ -175,12 +241,12 @@ impl<P> Serialize for Handle<P> {
 
 impl<'de, P> Deserialize<'de> for Handle<P> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let advice = "a handle can only be decoded on a node; outside the cluster, store a `Recipient` \
-             instead";
+        let advice = "a handle can only be decoded on a node; outside the cluster, \
+             store a `Recipient` instead";
         let node = decoding_node().ok_or_else(|| D::Error::custom(advice))?;
         let (to, spec) = <(To, Option<Blob>)>::deserialize(deserializer)?;
         let spec = spec.map(|spec| unpack_spec(&spec)).transpose().map_err(D::Error::custom)?;
-        Ok(Self::new(Route::new(node, to, spec), None))
+        Ok(Self::new(Route::arrived(node, to, spec), None))
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod runner;
 pub(crate) mod spawn;
 pub(crate) mod state;
 pub(crate) mod supervisor;
+pub(crate) mod timers;
 
 use std::error::Error;
 use std::fmt;
@@ -116,7 +117,7 @@ pub trait Child: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
     ) -> impl Future<Output = Result<Self, StartError>> + Send;
 
     /// Runs at each start, with the created value or the received state. This is the place to fill
-    /// caches, to set timers, and to join groups.
+    /// caches, to start tasks, and to join groups.
     ///
     /// The start must finish within [`start_timeout`](crate::config::Config::start_timeout). If the
     /// child is told to stop before that, this future is dropped. Calls to the child wait
@@ -136,7 +137,9 @@ pub trait Child: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
         async { Ok(()) }
     }
 
-    /// Cleans up when the process is told to stop. Changes of the state are passed on.
+    /// Cleans up at each orderly end of the process: when it is told to stop, and after
+    /// [`Context::stop`] or [`Context::terminate`]. It does not run after a failure. Changes of the
+    /// state are passed on.
     ///
     /// This method must finish within the grace period of the child. In a planned move that period
     /// begins after the current message, and otherwise it includes that message.
@@ -173,21 +176,29 @@ pub struct NoArguments {}
     message = "this function cannot return `{Self}`",
     label = "return `{T}`, or `Result<{T}, ordu::StartError>`"
 )]
-pub trait IntoStart<T> {
+pub trait IntoStart<T, Way> {
     /// Adds the `Result` if it is missing.
     fn into_start(self) -> Result<T, StartError>;
 }
 
-impl<T> IntoStart<T> for T {
+impl<T> IntoStart<T, ()> for T {
     fn into_start(self) -> Result<T, StartError> {
         Ok(self)
     }
 }
 
 #[diagnostic::do_not_recommend]
-impl<T, E: Into<StartError>> IntoStart<T> for Result<T, E> {
+impl<T, E: Into<StartError>> IntoStart<T, StartError> for Result<T, E> {
     fn into_start(self) -> Result<T, StartError> {
         self.map_err(E::into)
+    }
+}
+
+/// Rust allows no `From` for this box beside the others. The parameter `Way` keeps the two apart.
+#[diagnostic::do_not_recommend]
+impl<T> IntoStart<T, Box<dyn Error>> for Result<T, Box<dyn Error>> {
+    fn into_start(self) -> Result<T, StartError> {
+        self.map_err(|error| StartError::with_causes(&*error))
     }
 }
 
@@ -210,7 +221,9 @@ impl<T: Default> WithoutNew for T {
 
 /// The reason why a process did not start, as text.
 ///
-/// Any error type converts into a `StartError`.
+/// `?` converts any error that is `Send` and `Sync` into a `StartError`, with all its causes. That
+/// includes `anyhow::Error`, `Box<dyn Error + Send + Sync>` and strings. `new` and the start hook
+/// can also return these errors themselves, or a `Box<dyn Error>`, which takes all others.
 pub struct StartError {
     reason: String,
     pub(crate) is_ignored: bool,
@@ -228,12 +241,16 @@ impl StartError {
     pub fn ignore() -> Self {
         Self { reason: "there is nothing to run".into(), is_ignored: true }
     }
+
+    fn with_causes(error: &dyn Error) -> Self {
+        let causes = successors(Some(error), |error| (*error).source());
+        Self::new(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+    }
 }
 
-impl<E: Error> From<E> for StartError {
+impl<'a, E: Into<Box<dyn Error + Send + Sync + 'a>>> From<E> for StartError {
     fn from(error: E) -> Self {
-        let causes = successors(Some(&error as &dyn Error), |error| (*error).source());
-        Self::new(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+        Self::with_causes(&*error.into())
     }
 }
 
@@ -289,5 +306,21 @@ mod tests {
         let cause = "x".parse::<u8>().unwrap_err();
         let error = StartError::from(NoDoor(cause));
         assert_eq!(error.to_string(), "no door: invalid digit found in string");
+    }
+
+    #[test]
+    fn usual_errors_convert_with_their_causes() {
+        fn text<Way>(result: impl IntoStart<(), Way>) -> String {
+            result.into_start().unwrap_err().to_string()
+        }
+
+        let no_door = || NoDoor("x".parse::<u8>().unwrap_err());
+        let texts = [
+            text(Err(anyhow::Error::new(no_door().0).context("no door"))),
+            text(Err(Box::<dyn Error + Send + Sync>::from(no_door()))),
+            text(Err(Box::<dyn Error>::from(no_door()))),
+            text(Err("no door: invalid digit found in string")),
+        ];
+        assert_eq!(texts, ["no door: invalid digit found in string"; 4]);
     }
 }

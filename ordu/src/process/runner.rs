@@ -6,7 +6,9 @@ use std::sync::Arc;
 use futures_util::future::Either;
 use ordu_core::internal::Map;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, ProcessEvent, ProcessNote, Restart, StopReason, Time};
+use ordu_core::{
+    Blob, CallFailure, ChildError, ProcessEvent, ProcessNote, Reply, Restart, StopReason, Time,
+};
 use tokio::select;
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
@@ -16,7 +18,8 @@ use crate::encoding::arguments::Source;
 use crate::encoding::codec::Codec;
 use crate::encoding::message::GAP_METHOD;
 use crate::instance::current::{Caller, Waiting, run_as};
-use crate::instance::delivery::{Delivery, ReplyCell};
+use crate::instance::delivery::{Delivery, ReplyCell, Sender};
+use crate::instance::ending::FINISHED;
 use crate::instance::inspection::shown_state;
 use crate::instance::kind::Kind;
 use crate::instance::{Incoming, Instance, UserCode};
@@ -25,7 +28,7 @@ use crate::node::local::LocalProcess;
 use crate::process::context::Context;
 use crate::process::gaps::report_gaps;
 use crate::process::state::StateOwner;
-use crate::process::{Actor, Child, StartError, Termination};
+use crate::process::{Actor, Child, StartError, Termination, timers};
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, TurnSeed, Watch, Work};
 use crate::telemetry::spans;
@@ -97,6 +100,7 @@ async fn run_process<P: Child>(local: LocalProcess, args: Blob) -> ProcessEvent 
     instance.accept_questions();
     instance.set_code(UserCode::Idle);
     local.report_started().await;
+    timers::wake(&local);
     if has_gap_hook {
         report_gaps(&local);
     }
@@ -133,11 +137,18 @@ impl<'a, P: Child> Runner<'a, P> {
         let instance = local.instance();
         let state = instance.take_initial_state();
         let watch = watch_child(local, &args, state.as_ref());
+        timers::restore(local);
         let mut process = Contained::new(match state {
             Some(state) => {
                 cx.unpack(&state).map_err(|error| undecodable(&cx, "the state", &error))?
             }
-            None => P::create(decode_args(&cx, &args)?, &mut cx).await?,
+            None => {
+                let process = P::create(decode_args(&cx, &args)?, &mut cx).await?;
+                if P::STATE.is_some() {
+                    instance.keep_timers_of_creation();
+                }
+                process
+            }
         });
         let span = turn_span(instance, "#start", None);
         spans::around(span.as_deref(), Box::pin(process.start(&mut cx))).await?;
@@ -157,7 +168,10 @@ impl<'a, P: Child> Runner<'a, P> {
                 Some(postponed) => next_or_stop(instance, postponed).await,
             };
             match next {
-                Ok(Incoming::Message(delivery)) => self.handle(delivery).await,
+                Ok(Incoming::Message(delivery)) => match delivery.sender {
+                    Sender::Other | Sender::Own => self.handle(delivery).await,
+                    Sender::Start | Sender::Timer(_) => Box::pin(self.handle_timed(delivery)).await,
+                },
                 Ok(Incoming::Question(question)) => {
                     question.answer(shown_state(|| self.process.inspect()))
                 }
@@ -174,6 +188,9 @@ impl<'a, P: Child> Runner<'a, P> {
                     }
                 },
                 Err(end) => {
+                    if end == FINISHED {
+                        Box::pin(self.finish()).await?;
+                    }
                     if instance.is_moving() {
                         self.save_state()?;
                     }
@@ -202,7 +219,18 @@ impl<'a, P: Child> Runner<'a, P> {
         answer.is_merged = self.cx.merge(&mut self.process, loser);
     }
 
-    async fn handle(&mut self, Delivery { message, method, mut reply, since, is_own }: Delivery) {
+    /// Handles a message of the start or of a timer.
+    async fn handle_timed(&mut self, mut delivery: Delivery) {
+        let instance = self.local.instance();
+        let Some(repeats) = instance.begin_timed_method(delivery.sender) else { return };
+        if let (Sender::Timer(id), true) = (delivery.sender, repeats) {
+            delivery.reply = Some(timers::await_tick(self.local, id));
+        }
+        self.handle(delivery).await;
+        instance.end_timed_method();
+    }
+
+    async fn handle(&mut self, Delivery { message, method, mut reply, since, sender }: Delivery) {
         let instance = self.local.instance();
         let handler = &P::METHODS[method.0];
         let watch = self.local.node().watch(|| {
@@ -244,7 +272,8 @@ impl<'a, P: Child> Runner<'a, P> {
             }
             Err(error) => return self.refuse(handler.name, &error, reply),
         };
-        let is_for_caller = !is_own && !handler.name.is_empty() && handler.name != GAP_METHOD;
+        let is_for_caller =
+            sender == Sender::Other && !handler.name.is_empty() && handler.name != GAP_METHOD;
         // A process that can merge loses nothing, whichever copy wins.
         let has_served = is_for_caller && !handler.keeps_state && !can_merge::<P>();
         if has_served && instance.record_served(since.unwrap_or_default()) {
@@ -283,28 +312,47 @@ impl<'a, P: Child> Runner<'a, P> {
         if matches!(reason, StopReason::Leaving | StopReason::Moving | StopReason::Conflict(_)) {
             // The process reads no more messages, so callers must wait for its successor.
             self.local.instance().reject_calls();
-            let mut saved = self.save_state();
-            while saved.is_ok()
-                && let Some(delivery) = self.local.take_excess_message()
-            {
-                self.handle(delivery).await;
-                saved = self.save_state();
-            }
+            let saved = self.save_state();
             if saved.is_err() && self.local.instance().stay() {
                 self.local.note(ProcessNote::Stays);
                 return Ok(None);
             }
             saved?;
         }
-        self.local.instance().begin_cleanup();
-        self.local.instance().set_code(UserCode::Stop);
-        let caller = Caller::new(self.local.instance().id(), None);
-        let span = turn_span(self.local.instance(), "#stop", None);
-        let hook = Box::pin(self.process.stop(reason, &mut self.cx));
-        run_as(caller, spans::around(span.as_deref(), hook).as_mut()).await;
+        self.run_stop_hook(reason).await;
         let state = self.cx.pack(&self.process, false)?;
         self.watch.note(|| Fact::State(state.clone()));
+        self.local.instance().save_state(state.clone());
         Ok(Some(ProcessEvent::Stopped { state, is_state_lost: false }))
+    }
+
+    /// Cleans up after the process has decided to end.
+    async fn finish(&mut self) -> Result<(), EncodingError> {
+        let instance = self.local.instance();
+        instance.reject_calls();
+        let mut reason = StopReason::Finished;
+        if let Some(reply) = self.local.terminate_child() {
+            reason = StopReason::Terminated;
+            // If the node has accepted the request, it stops the nested children first.
+            if let Ok(Reply::Terminate(Err(ChildError::TimedOut { .. }))) = reply.await {
+                instance.told_to_stop().await;
+            }
+        }
+        if instance.is_moving() {
+            self.save_state()?;
+        }
+        self.run_stop_hook(reason).await;
+        Ok(())
+    }
+
+    async fn run_stop_hook(&mut self, reason: StopReason) {
+        let instance = self.local.instance();
+        instance.begin_cleanup();
+        instance.set_code(UserCode::Stop);
+        let caller = Caller::new(instance.id(), None);
+        let span = turn_span(instance, "#stop", None);
+        let hook = Box::pin(self.process.stop(reason, &mut self.cx));
+        run_as(caller, spans::around(span.as_deref(), hook).as_mut()).await;
     }
 
     /// Saves the state that the node passes on if the process does not return from its stop.
@@ -384,8 +432,8 @@ async fn next_or_stop(
 /// Starts the grace period of a permanent function as soon as it is told to stop. Such a function
 /// never finishes, so a planned move has nothing to wait for. Never completes.
 async fn limit_permanent_function(instance: &Instance) -> ProcessEvent {
+    instance.stop_requested().await;
     if instance.restart() == Restart::Permanent {
-        instance.stop_requested().await;
         instance.begin_cleanup();
     }
     pending().await

@@ -227,11 +227,11 @@ pub enum Problem {
         /// The last failure of the first child.
         reason: String,
     },
-    /// An `ensure` on this node found an existing child with different arguments. The warning names
-    /// the latest such child, and is cleared when that child's arguments change or it ends.
+    /// An `ensure` on this node found an existing child with different arguments or settings. The
+    /// warning names the latest such child, and is cleared when that child is changed or ends.
     #[error(
-        "child {name} of supervisor {supervisor:?} has different arguments from those passed to \
-         `ensure` on this node; add `replace_args()` if it should get the new ones"
+        "child {name} of supervisor {supervisor:?} has different arguments or settings from those \
+         passed to `ensure` on this node; add `replace_args()` if it should get the new ones"
     )]
     OtherArguments {
         /// The name of the supervisor.

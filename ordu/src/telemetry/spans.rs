@@ -128,7 +128,9 @@ const fn name_of(command: &Command) -> &'static str {
     match command {
         Command::Start { .. } => "start_child",
         Command::Restart { .. } => "restart_child",
-        Command::ReplaceArgs { .. } => "replace_args",
+        Command::ReplaceArgs { .. } | Command::ReplaceSpec { .. } => "replace_args",
+        Command::MoveChild { .. } => "move_child",
+        Command::CatchUpWithPeers => "catch_up",
         Command::Replicate { .. } => "replicate",
         Command::Release { .. } => "release",
         Command::ChangeVoters { .. } => "change_voters",

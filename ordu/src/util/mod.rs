@@ -4,5 +4,7 @@ pub(crate) mod blocking;
 pub(crate) mod locks;
 pub(crate) mod panics;
 pub(crate) mod scheduler;
+#[cfg(any(unix, windows))]
+pub(crate) mod signals;
 pub(crate) mod striped;
 pub(crate) mod text;

@@ -5,5 +5,8 @@ mod kept_states;
 mod lifecycle;
 mod placements;
 mod planned_moves;
+mod settings;
 mod starts_and_ends;
+mod stop_hooks;
 mod succession;
+mod timers;

@@ -49,7 +49,7 @@ async fn callers_on_all_nodes_learn_why_a_call_fails() {
 
         let changed = caller.handle::<Changed>(&process);
         let error = changed.text("many".into()).await.unwrap_err();
-        let CallError::Failed { process: at, failure } = &error else { panic!("{error}") };
+        let CallError::Failed { process: at, failure, .. } = &error else { panic!("{error}") };
         assert!(*at == process && matches!(failure, CallFailure::Malformed { .. }), "{error}");
         let error = changed.host().await.unwrap_err();
         assert!(matches!(error, CallError::MalformedReply { .. }), "{error}");
@@ -132,7 +132,7 @@ impl Relay {
     async fn pass(&self, next: Vec<ProcessId>, cx: &mut Context<Self>) -> Option<ProcessId> {
         let (process, rest) = next.split_last()?;
         match cx.node().handle::<Self>(process).pass(rest.to_vec()).await {
-            Err(CallError::WouldDeadlock { process }) => Some(process),
+            Err(CallError::WouldDeadlock { process, .. }) => Some(process),
             result => result.unwrap(),
         }
     }
@@ -168,8 +168,11 @@ async fn process_refuses_messages_for_another_kind() {
     let child = node.supervisor().ensure::<Relay>("relay", ()).await.unwrap();
     let kind = "relay".to_owned();
     let expected = "counter".to_owned();
-    let error =
-        CallFailure::OtherKind { kind, expected }.at(child.as_handle().process_id().unwrap());
+    let error = CallError::Failed {
+        process: child.as_handle().process_id().unwrap(),
+        name: "relay".try_into().ok(),
+        failure: CallFailure::OtherKind { kind, expected },
+    };
     for mistaken in [node.handle::<Counter>(&child), node.supervisor().get::<Counter>("relay")] {
         assert_eq!(mistaken.add(1).await, Err(error.clone()));
         assert_eq!(mistaken.add(1).send_at_most_once().await, Err(error.clone()));

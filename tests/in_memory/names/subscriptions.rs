@@ -64,8 +64,14 @@ async fn slow_reader_wrong_type_and_crash_are_gaps() {
     assert_eq!(later.next().await, None);
 }
 
+/// A move waits for the values in flight, but only for the failure timeout.
 #[tokio::test(start_paused = true)]
 async fn value_that_is_overtaken_in_a_move_follows_a_gap() {
+    assert_eq!(ticks_around_a_move(Duration::from_secs(1)).await, [Ok(1), Ok(2)]);
+    assert_eq!(ticks_around_a_move(Duration::from_secs(4)).await, [Ok(2), Err(Gap), Ok(1)]);
+}
+
+async fn ticks_around_a_move(delay: Duration) -> Vec<Result<u64, Gap>> {
     let rig = Rig::new();
     let [a, b] = rig.pair(|node| node.child::<Ticker>(())).await;
     let reader = started(rig.node("c").seeds(["a"])).await;
@@ -73,14 +79,14 @@ async fn value_that_is_overtaken_in_a_move_follows_a_gap() {
     let ticker = a.supervisor().ensure::<Ticker>("ticker", ()).await.unwrap();
     let host = if ticker.as_handle().process_id().unwrap().node() == a.id() { &a } else { &b };
     let mut ticks = reader.groups().subscribe::<u64>("ticks").await.unwrap();
-    rig.hub().delay(host.id(), reader.id(), Duration::from_secs(1));
+    rig.hub().delay_bulk(host.id(), reader.id(), delay);
     ticker.tick().await.unwrap();
     let (drained, second) = tokio::join!(host.admin().drain(host.id()), async {
         tokio::time::sleep(Duration::from_millis(500)).await;
         ticker.tick().await
     });
     assert!(drained.is_ok() && second.is_ok());
-    assert_eq!(read(&mut ticks).await, [Ok(2), Err(Gap), Ok(1)]);
+    read(&mut ticks).await
 }
 
 /// No later publication reveals this loss.

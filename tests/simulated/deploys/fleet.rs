@@ -211,7 +211,15 @@ impl Fleet {
         wait_until("the last calls", || with_record(|record| record.open_calls == 0)).await;
         // The last publications are on their way.
         sleep(Duration::from_secs(1)).await;
-        with_record(|record| record.check_listeners());
+        let deadline = now() + CONVERGENCE_TIMEOUT;
+        while with_record(|record| record.post.missing()).is_some() && now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        with_record(|record| {
+            let missing = record.post.missing();
+            record.require(missing.is_none(), || format!("{missing:?} has not arrived"));
+            record.check_listeners();
+        });
         for host in self.hosts() {
             let node = self.node(host);
             let members = BTreeSet::from_iter(node.members().into_iter().map(|it| it.node));

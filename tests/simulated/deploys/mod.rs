@@ -1,11 +1,14 @@
-//! Planned changes fail no call, stop a child only to move it, and leave one cluster.
+//! Planned changes fail no call, stop a child only to move it, and leave one cluster. Each timer
+//! fires once, and each one-way message arrives once and in order.
 //!
 //! Each run draws the settings that users really choose, and then restarts, replaces, adds, removes
 //! and drains nodes while an [application](office) is in use. No run of this profile has a fault.
 
+mod diary;
 mod fleet;
 mod office;
 mod outages;
+mod post;
 mod record;
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! An application that is written as the guide teaches: `ensure` before each call, from outside and
-//! from methods, with names, metadata and a group.
+//! from methods, with names, metadata, a group, one-way messages and timers.
 
 use std::error::Error;
 use std::time::Duration;
@@ -10,35 +10,36 @@ use ordu::{CallError, Context, Node, NodeBuilder, StopReason, Supervisor};
 use ordu_sim::Host;
 use serde::{Deserialize, Serialize};
 
+use super::diary::{self, Diary};
 use super::record::with_record;
 use crate::harness::{below, up_to};
 
 pub(super) const SUPERVISOR: &str = "office";
 const GROUP: &str = "news";
-/// The number of accounts, of clerks, and of listeners. Most nodes then run one of each.
+/// The number of children of each kind. Most nodes then run one of each.
 const EACH: u64 = 6;
 
-type BoxError = Box<dyn Error + Send + Sync>;
+pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 
 pub(super) fn add_kinds(builder: NodeBuilder) -> NodeBuilder {
-    builder.child::<Account>(()).child::<Clerk>(()).child::<Listener>(())
+    builder.child::<Account>(()).child::<Clerk>(()).child::<Listener>(()).child::<Diary>(())
 }
 
-fn supervisor(node: &Node) -> Supervisor {
+pub(super) fn supervisor(node: &Node) -> Supervisor {
     node.supervisor_named(SUPERVISOR).expect("each node declares it")
 }
 
-fn any(kind: &str) -> String {
+pub(super) fn any(kind: &str) -> String {
     format!("{kind}/{}", below(EACH))
 }
 
-fn record_start<P>(cx: &Context<P>) {
+pub(super) fn record_start<P>(cx: &Context<P>) {
     let host = Host::of(cx.node().id()).expect("it is a host");
     let child = cx.child_id().expect("it is a child");
     with_record(|record| record.handle_start(child, host, cx.start_reason()));
 }
 
-fn record_stop<P>(reason: &StopReason, cx: &Context<P>) {
+pub(super) fn record_stop<P>(reason: &StopReason, cx: &Context<P>) {
     with_record(|record| record.handle_stop(cx.child_id().expect("it is a child"), reason));
 }
 
@@ -164,13 +165,14 @@ pub(super) async fn open(node: &Node) {
         supervisor.ensure::<Account>(format!("account/{number}"), ()).keep_trying().await.unwrap();
         supervisor.ensure::<Clerk>(format!("clerk/{number}"), ()).await.unwrap();
         supervisor.ensure::<Listener>(format!("listener/{number}"), ()).await.unwrap();
+        supervisor.ensure::<Diary>(format!("diary/{number}"), ()).await.unwrap();
     }
 }
 
 /// Starts the users of one node. As behind a load balancer, they come once the node is in service,
 /// and stay until it refuses them.
 pub(super) fn start_users(node: &Node, host: Host) {
-    for user in [User::Customer, User::Visitor, User::Reporter] {
+    for user in [User::Customer, User::Visitor, User::Reporter, User::Writer] {
         let node = node.clone();
         madsim::task::spawn(async move {
             while !node.is_in_service() {
@@ -186,10 +188,12 @@ enum User {
     Customer,
     Visitor,
     Reporter,
+    Writer,
 }
 
 impl User {
     async fn run(self, node: &Node, host: Host) {
+        let writer = with_record(|record| record.post.add_sender());
         loop {
             sleep(up_to(if matches!(self, Self::Reporter) { 200 } else { 600 })).await;
             if !with_record(|record| record.is_in_use()) {
@@ -200,6 +204,7 @@ impl User {
                 Self::Customer => deposit(node).await,
                 Self::Visitor => ask_clerk(node).await,
                 Self::Reporter => publish(node).await,
+                Self::Writer => diary::write(node, writer).await,
             };
             drop(open_call);
             let Err(error) = result else { continue };

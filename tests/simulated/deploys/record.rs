@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ordu::{ChildId, StartReason, StopReason};
 use ordu_sim::Host;
 
+use super::post::Post;
+
 thread_local! {
     /// Each simulation has its own thread, so this belongs to one simulation.
     static RECORD: RefCell<Record> = RefCell::default();
@@ -24,6 +26,7 @@ pub(super) struct Record {
     pub(super) open_calls: usize,
     /// The sum that each account has confirmed.
     pub(super) balances: BTreeMap<String, u64>,
+    pub(super) post: Post,
     /// Each child that has ever started, with the machine that runs it now.
     children: BTreeMap<ChildId, Option<Host>>,
     leaving: BTreeSet<Host>,

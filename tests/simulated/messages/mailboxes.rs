@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use ordu::error::{CallFailure, LeaveError};
+use ordu::error::CallFailure;
 use ordu::{CallError, Context, Node, Restart, StopReason};
 use ordu_sim::internal::spawn;
 use ordu_sim::{Cluster, Host, Medium, N1, N2, Simulation};
@@ -35,7 +35,7 @@ impl Slow {
 
     async fn end(&self, cx: &mut Context<Self>) {
         cx.sleep(MESSAGE_TIME).await;
-        cx.stop();
+        cx.terminate();
     }
 
     #[ordu(merge)]
@@ -157,19 +157,14 @@ fn confirmed_message_to_an_ending_child_is_counted() {
         for message in [slow.end(), slow.add(1, String::new())] {
             message.deliver_at_most_once().await.unwrap();
         }
-        cluster.sleep(Duration::from_secs(1)).await;
+        cluster.sleep(Duration::from_secs(2)).await;
         assert_eq!(cluster.node(host).stats().dropped_messages, 1);
     });
 }
 
 /// Lets the node of a child with a state leave, while it receives 700 kB for each of `sleeps`. The
-/// messages follow the leave by `delay`. Checks that `lost` messages are dropped.
-async fn leave_with_large_messages(
-    cluster: Cluster,
-    sleeps: Vec<u64>,
-    delay: Option<Duration>,
-    lost: u64,
-) {
+/// messages follow the leave by `delay`. Together they exceed the limit of a state in rebalancing.
+async fn leave_with_large_messages(cluster: Cluster, sleeps: Vec<u64>, delay: Option<Duration>) {
     let (source, target) = start_slow(&cluster).await;
     let old = cluster.node(source);
     let new = cluster.node(target);
@@ -178,10 +173,9 @@ async fn leave_with_large_messages(
     let send = async {
         madsim::time::sleep(delay.unwrap_or_default()).await;
         for seconds in sleeps {
-            let message = slow.sleep(seconds, "x".repeat(700_000));
-            // A refused message is neither handled nor dropped.
-            drop(message.fail_fast().send_at_most_once().await);
+            slow.sleep(seconds, "x".repeat(700_000)).send_at_most_once().await.expect("it fits");
         }
+        slow.add(8, String::new()).send_at_most_once().await.expect("it fits");
     };
     let left = if delay.is_some() {
         tokio::join!(old.leave().into_future(), send).0
@@ -190,30 +184,20 @@ async fn leave_with_large_messages(
         old.leave().await
     };
     let list = slow_from(&new).list();
-    assert_eq!(list.timeout(Duration::from_secs(100)).await, Ok(vec![7]));
-    assert_eq!(old.stats().dropped_messages + new.stats().dropped_messages, lost);
-    assert_eq!(left.err(), (0 < lost).then_some(LeaveError::StateLost { children: 1 }));
+    assert_eq!(list.timeout(Duration::from_secs(200)).await, Ok(vec![7, 8]));
+    assert_eq!((left, old.stats().dropped_messages + new.stats().dropped_messages), (Ok(()), 0));
 }
 
-/// The excess takes longer than the grace period, and than the timeout of the leave.
+/// The messages take longer than the grace period, and than the timeout of the leave.
 #[test]
-fn slow_excess_messages_lose_nothing() {
-    script(two_nodes(), 1, |cluster| leave_with_large_messages(cluster, vec![3; 36], None, 0));
+fn slow_large_messages_move_with_their_child() {
+    script(two_nodes(), 1, |cluster| leave_with_large_messages(cluster, vec![3; 36], None));
 }
 
 #[test]
-fn stopping_child_refuses_messages_that_do_not_fit() {
+fn stopping_child_takes_large_messages_along() {
     let delay = Some(Duration::from_millis(500));
-    script(two_nodes(), 1, move |cluster| {
-        leave_with_large_messages(cluster, vec![0; 30], delay, 0)
-    });
-}
-
-/// The first message is handled, the second one hangs, and 23 fit beside the state.
-#[test]
-fn hanging_excess_message_does_not_cost_the_state() {
-    let sleeps = || [vec![2, 1_000], vec![0; 28]].concat();
-    script(two_nodes(), 1, move |cluster| leave_with_large_messages(cluster, sleeps(), None, 6));
+    script(two_nodes(), 1, move |cluster| leave_with_large_messages(cluster, vec![0; 30], delay));
 }
 
 /// The frozen node returns while the replacement is in a message of four seconds.

@@ -182,7 +182,7 @@ pub enum ChildError {
     /// The deadline passed. The request may still take effect, so repeat it to find out. Until a
     /// terminate request has succeeded, the child can keep running, or start again, on nodes that
     /// have not heard of it.
-    #[error("child {child} did not stop or restart in time")]
+    #[error("child {child} did not stop, restart or move in time")]
     TimedOut {
         /// The child that the request names.
         child: ChildId,
@@ -190,6 +190,29 @@ pub enum ChildError {
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
+    /// The child cannot move to a node that is no member, is down or leaving, or runs no children.
+    #[error("{node} is no worker that is up")]
+    UnknownNode {
+        /// The node that the request names.
+        node: NodeId,
+    },
+    /// The child cannot move to the node. Nothing was changed.
+    #[error("child {child} cannot move to {node}, which {exclusion}")]
+    Ineligible {
+        /// The child that the request names.
+        child: ChildId,
+        /// The node that the request names.
+        node: NodeId,
+        /// Why that node cannot run the child.
+        exclusion: Exclusion,
+    },
+    /// The restart was accepted, but has no new process yet, because the present one waits for the
+    /// caller. It takes place when that method has returned. Don't repeat the request.
+    #[error("child {child} restarts once the method that has asked for it returns")]
+    Deferred {
+        /// The child that the request names.
+        child: ChildId,
+    },
 }
 
 impl StartChildError {

@@ -292,6 +292,7 @@ impl Side {
             }
             Arrival::Nothing | Arrival::OutOfOrder => (),
             Arrival::Refuse(_)
+            | Arrival::Hold(_)
             | Arrival::Bundle { .. }
             | Arrival::Group { .. }
             | Arrival::Misaddressed { .. } => {

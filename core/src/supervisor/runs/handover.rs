@@ -39,6 +39,7 @@ use crate::supervisor::child::Child;
 use crate::supervisor::fetches::{Abort, abort};
 use crate::supervisor::handover::Handover;
 use crate::supervisor::instances::RunPhase;
+use crate::supervisor::kept_states::is_a_loss;
 use crate::supervisor::runs::Runs;
 use crate::supervisor::runs::usage::displaces;
 use crate::supervisor::{Children, Context};
@@ -87,9 +88,8 @@ impl Runs {
     /// Reports as lost all states that this node has not handed over when it exits.
     pub(crate) fn discard_states(&mut self, context: &mut Context<'_>) {
         for (key, number) in self.kept.iter().collect::<Vec<_>>() {
-            self.kept.report_loss(context, key, number, StateLoss::Interrupted);
+            self.kept.discard(context, key, number, StateLoss::Interrupted);
         }
-        self.kept.clear();
         self.report_unmoved(context);
     }
 
@@ -97,7 +97,8 @@ impl Runs {
     pub(super) fn report_unmoved(&mut self, context: &mut Context<'_>) {
         for (number, instance) in self.instances.iter() {
             let is_needed = context.is_leaving || instance.runs_active_generation(context.children);
-            if instance.own_state.is_some() || instance.phase.has_process() && is_needed {
+            let has_state = instance.own_state.as_ref().is_some_and(is_a_loss);
+            if has_state || instance.phase.has_process() && is_needed {
                 self.kept.report_loss(context, instance.key, number, StateLoss::Interrupted);
             }
         }
@@ -222,6 +223,9 @@ impl Runs {
             }
             return;
         }
+        // A process without a state has handed over its timers or its messages.
+        let mut open = context.children.child(&key).into_iter().flat_map(Child::open_states);
+        let must_reload = open.any(|it| it.id() == id && it.entry.has_written_through);
         instance.include(context.children, id);
         if !is_merged {
             let reason = StateLoss::NotMerged;
@@ -229,6 +233,9 @@ impl Runs {
             context.effects.push_back(Effect::event(event));
         }
         self.write_claim(context, number);
+        if must_reload {
+            self.reload(context, number);
+        }
     }
 
     fn end_fetch(&mut self, context: &mut Context<'_>, key: ChildKey, number: u64) {

@@ -21,12 +21,14 @@ use crate::quorum::Quorums;
 use crate::resolution::Origin;
 use crate::spec::{ChildOutcome, FencingToken};
 use crate::supervisor::Context;
+use crate::supervisor::child::Child;
 use crate::supervisor::fetches::Fetches;
 use crate::supervisor::handover::Handover;
 use crate::supervisor::holders::Holds;
 use crate::supervisor::instances::{AfterStop, FAILING_MIN, Instance, Instances, RunPhase};
 use crate::supervisor::kept_states::KeptStates;
 use crate::supervisor::leave_timer::LeaveTimer;
+use crate::supervisor::nested_graces::NestedGraces;
 use crate::supervisor::start_failures::StartFailures;
 use crate::types::{Backoff, ChildKey, Map, ThinList, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, Key, RankInputs};
@@ -45,6 +47,7 @@ pub(crate) struct Runs {
     /// still run.
     previous_processes: Map<ChildKey, u64>,
     leave_timer: LeaveTimer,
+    nested_graces: NestedGraces,
     start_failures: StartFailures,
     /// See [`Node::apart_since`](crate::Node::apart_since).
     apart_since: Option<Time>,
@@ -80,6 +83,10 @@ impl Runs {
         &mut self.start_failures
     }
 
+    pub(super) fn forget_nested_graces(&mut self) {
+        self.nested_graces = NestedGraces::default();
+    }
+
     pub(crate) fn leave_timer(&self) -> &LeaveTimer {
         &self.leave_timer
     }
@@ -112,6 +119,10 @@ impl Runs {
             if is_exclusive { (0, 0) } else { succession.takeovers_and_moves() };
         let number = context.next_number();
         let origin = Some(Origin { stamp: generation.stamp(), id: key.1 });
+        if let Some(preference) = creation.preference() {
+            // This claim is later than the operator's move, wherever it is.
+            context.clock.handle_stamp(preference.stamp);
+        }
         let stamp = context.clock.stamp();
         let precedence = spec.precedence.clone();
         // `begin_run` replaces this fencing token by a higher one.
@@ -154,6 +165,22 @@ impl Runs {
             instance.continue_use(&last.entry);
         }
         self.begin_run(context, number, instance);
+    }
+
+    /// Gives the process `number` the settings that a request has changed.
+    pub(super) fn revise(&mut self, context: &mut Context<'_>, number: u64, child: &Child) {
+        let own = &self.instances[number].spec;
+        let revised = child.generations.revised(&own.kind);
+        let revised = revised.filter(|it| !it.settings().has_settings_of(own));
+        let Some(spec) = revised.map(|it| own.revised_by(it.spec())) else { return };
+        let (restart, grace) = (spec.restart, spec.grace);
+        let instance = self.instances.edit(number);
+        if (restart, grace) != (instance.spec.restart, instance.spec.grace)
+            && instance.phase.has_process()
+        {
+            context.effects.push_back(Effect::Emit(Output::Revise { number, restart, grace }));
+        }
+        instance.spec = spec;
     }
 
     /// Starts the process `number`, once it has its claim and any lease that it needs. If the child

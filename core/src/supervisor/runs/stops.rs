@@ -17,9 +17,11 @@ use crate::supervisor::Context;
 use crate::supervisor::fetches::Fetches;
 use crate::supervisor::holders::Holds;
 use crate::supervisor::instances::{AfterStop, Instance, RunPhase, StopLimit};
+use crate::supervisor::kept_states::is_a_loss;
 use crate::supervisor::runs::{Runs, end_of_run};
 use crate::types::{Blob, ChildKey, Scope, Time};
 use crate::wire::entry::{DeletionReason, Key};
+use crate::wire::handover_payload::HandoverPayload;
 
 impl Runs {
     pub(super) fn stop(
@@ -101,7 +103,7 @@ impl Runs {
         if !is_leave_pressing && contested.is_empty() {
             return;
         }
-        let is_overdue = is_leave_pressing && self.leave_timer.is_overdue(context.now);
+        let is_overdue = is_leave_pressing && self.leave_timer.must_cut_off(context.now);
         let reason = if context.is_leaving { StopReason::Leaving } else { StopReason::Moving };
         for number in self.instances.not_running().clone() {
             let is_contested =
@@ -168,7 +170,7 @@ impl Runs {
     /// Stops the process `number` permanently, after all its nested children have stopped.
     ///
     /// The node waits for the nested children only up to a time limit. The limit is the failure
-    /// timeout plus one grace period per nesting level, the longest of that level. The failure
+    /// timeout plus one grace period per nesting level, on the slowest path. The failure
     /// timeout gives other nodes time to learn that the nested children must stop.
     pub(in crate::supervisor) fn stop_nested_first(
         &mut self,
@@ -178,7 +180,7 @@ impl Runs {
     ) {
         let Some(instance) = self.instances.get(number) else { return };
         if instance.deferred_stop.is_none() {
-            let grace = context.children.grace_of_nested(instance.key);
+            let grace = self.nested_graces.below(context.children, instance.key);
             let mut wait = context.config.failure_timeout.saturating_add(grace);
             if reason == StopReason::Leaving {
                 // The parent has already waited for half of the leave's timeout. A busy nested
@@ -403,7 +405,7 @@ impl Runs {
                 self.kept.report_loss(context, key, number, StateLoss::Interrupted);
             }
         } else if loss != Some(StateLoss::ChildEnded)
-            && self.take_final_state(context, number, event).is_some()
+            && self.take_final_state(context, number, event).as_ref().is_some_and(is_a_loss)
         {
             // An active child has a suspended end, to which this process has yielded.
             self.kept.report_loss(context, key, number, loss.unwrap_or(StateLoss::ChildEnded));
@@ -453,7 +455,9 @@ impl Runs {
         let may_stay = reason == DeletionReason::Moved && !context.is_leaving && is_active;
         let move_limit = self.instances[number].move_limit.filter(|_| may_stay);
         match self.take_final_state(context, number, event) {
-            Some(state) if move_limit.is_some_and(|max| max < state.len()) => {
+            Some(state)
+                if move_limit.is_some_and(|max| max < HandoverPayload::state_bytes(&state)) =>
+            {
                 return self.undo_move(context, number, state);
             }
             Some(state) => {
@@ -476,7 +480,7 @@ impl Runs {
     /// Restarts the stopped process `number` on this node from `state`, which is too large to move.
     fn undo_move(&mut self, context: &mut Context<'_>, number: u64, state: Blob) {
         let instance = self.instances.edit(number);
-        self.oversized.insert(instance.key, state.len());
+        self.oversized.insert(instance.key, HandoverPayload::state_bytes(&state));
         instance.own_state = Some(state);
         self.await_restart(context, number, Time::ZERO);
     }
@@ -500,7 +504,7 @@ impl Runs {
         let goes_on = reason != DeletionReason::Ended && !has_winner;
         if goes_on && end.is_none() && (instance.claim.has_started || has_state) {
             self.kept.hand_over(context, number, instance, reason);
-        } else if has_state {
+        } else if instance.own_state.as_ref().is_some_and(is_a_loss) {
             self.kept.report_loss(context, key, number, end.unwrap_or(StateLoss::Interrupted));
         }
         context.effects.push_back(Effect::delete(&Key::Claim(key.0, key.1), reason));

@@ -195,6 +195,7 @@ fn shared_entries() -> Vec<(Key, Blob)> {
                 parent_generation: Some(GENERATION),
                 mode: Mode::Exclusive,
                 outlived: STAMP,
+                preference: Some(Preference { node: NodeId::new("b").unwrap(), stamp: STAMP }),
             },
         ),
         sample(
@@ -251,7 +252,7 @@ fn each_variant_has_a_golden_entry() {
     samples.add_variants("eviction", bytes::<EvictionEntry>);
     samples.add_variants("cordon", bytes::<Cordon>);
     samples.add_variants("deletion", |reason: &DeletionReason| vec![*reason as u8]);
-    samples.assert_golden("protocol-2/entry-variants.txt");
+    samples.assert_golden("protocol-3/entry-variants.txt");
 }
 
 #[test]

@@ -75,7 +75,6 @@ async fn run_node(name: &str) -> Result<()> {
         .entity::<Document>(())
         .start()
         .await?;
-    let leave = node.leave_on_signal()?;
     tracing::info!(
         "open http://{} for node {name}, process {}",
         address(index),
@@ -94,12 +93,8 @@ async fn run_node(name: &str) -> Result<()> {
         );
     // Each keystroke is a small message, which must not wait for the next one.
     let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
-    let server = axum::serve(listener, app).with_graceful_shutdown(async move {
-        node.wait_stopped().await;
-    });
-    let (left, served) = tokio::join!(leave, server);
-    left?;
-    Ok(served?)
+    let server = axum::serve(listener, app).with_graceful_shutdown(node.leaving());
+    Ok(node.serve_until_signal(server).await?)
 }
 
 async fn connect(

@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use axum::extract::ws::{CloseFrame, Message as Frame, WebSocket};
 use futures_util::future::OptionFuture;
 use ordu::collections::PositionError;
 use ordu::groups::{GroupEvent, Presence};
+use ordu::operations::Leaving;
 use ordu::{Blob, LogSubscriber, Node, ProcessId, SubscribeError};
 use serde::{Deserialize, Serialize};
 use yrs::sync::awareness::AwarenessUpdateEntry;
@@ -56,19 +57,27 @@ struct Session<'a> {
 }
 
 pub(crate) async fn serve(node: Node, name: String, mut socket: WebSocket) {
-    let Err(error) = Session::run(node, name, &mut socket).await else { return };
+    // The node waits for this socket before it leaves.
+    let mut leaving = node.leaving();
+    let Err(error) = Session::run(node, name, &mut socket, &mut leaving).await else { return };
     tracing::info!("closing a socket: {error}");
     let is_permanent = error.downcast_ref().is_some_and(ordu::EntityError::is_permanent);
     let code = if is_permanent || error.is::<Refusal>() { REFUSED } else { TRY_AGAIN };
     let reason = String::from_iter(error.to_string().chars().filter(char::is_ascii).take(120));
     drop(socket.send(Frame::Close(Some(CloseFrame { code, reason: reason.into() }))).await);
+    drop(leaving);
     // Unread messages would reset the connection, and the client would miss the reason.
     let drain = async { while let Some(Ok(_)) = socket.recv().await {} };
     drop(tokio::time::timeout(TIMEOUT, drain).await);
 }
 
 impl<'a> Session<'a> {
-    async fn run(node: Node, name: String, socket: &'a mut WebSocket) -> Result<()> {
+    async fn run(
+        node: Node,
+        name: String,
+        socket: &'a mut WebSocket,
+        leaving: &mut Leaving,
+    ) -> Result<()> {
         let mut session = Self {
             room: node.groups().subscribe(name.as_str()).with_presence(None).await?,
             document: node.entity::<Document>(name.as_str()),
@@ -97,6 +106,7 @@ impl<'a> Session<'a> {
                         session.handle_event(event).await?;
                     }
                 }
+                () = &mut *leaving => bail!("the server is stopping"),
                 frame = session.socket.recv() => match frame.transpose()? {
                     Some(Frame::Binary(bytes)) => session.handle_message(&bytes).await?,
                     Some(_) => (),

@@ -102,7 +102,7 @@ async fn watch(
     let last: Option<Position> =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
     let parts = node.entity::<Answer>(key).parts().after(last);
-    Sse::new(parts.map(to_event)).keep_alive(KeepAlive::default())
+    Sse::new(parts.map(to_event).take_until(node.leaving())).keep_alive(KeepAlive::default())
 }
 
 fn to_event(entry: Result<(Position, Part), SubscribeError>) -> Result<Event, BoxError> {
@@ -123,11 +123,12 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let app = Router::new()
         .route("/answers/{key}", get(watch).put(ask))
         .layer(DefaultBodyLimit::max(64 * 1_024))
-        .with_state(node);
+        .with_state(node.clone());
     let address = std::env::var("ADDRESS").unwrap_or("127.0.0.1:8080".into());
     let listener = TcpListener::bind(address).await?;
     println!("listening on {}", listener.local_addr()?);
-    Ok(axum::serve(listener, app).await?)
+    let server = axum::serve(listener, app).with_graceful_shutdown(node.leaving());
+    Ok(node.serve_until_signal(server).await?)
 }
 
 /// Stands in for a language model. It repeats the prompt, word by word.

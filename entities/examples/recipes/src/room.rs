@@ -54,7 +54,8 @@ async fn watch(
     Path(room): Path<String>,
     headers: HeaderMap,
 ) -> impl IntoResponse {
-    Sse::new(follow(&node, &room, &headers).map(to_event)).keep_alive(KeepAlive::default())
+    let events = follow(&node, &room, &headers).map(to_event);
+    Sse::new(events.take_until(node.leaving())).keep_alive(KeepAlive::default())
 }
 
 fn follow(node: &Node, room: &str, headers: &HeaderMap) -> LogSubscriber<String> {
@@ -80,11 +81,12 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let app = Router::new()
         .route("/rooms/{room}", get(watch).post(post))
         .layer(DefaultBodyLimit::max(64 * 1_024))
-        .with_state(node);
+        .with_state(node.clone());
     let address = std::env::var("ADDRESS").unwrap_or("127.0.0.1:8080".into());
     let listener = TcpListener::bind(address).await?;
     println!("listening on {}", listener.local_addr()?);
-    Ok(axum::serve(listener, app).await?)
+    let server = axum::serve(listener, app).with_graceful_shutdown(node.leaving());
+    Ok(node.serve_until_signal(server).await?)
 }
 
 #[cfg(test)]

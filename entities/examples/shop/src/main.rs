@@ -82,7 +82,6 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         Err(_) => builder.store(own_disk),
     };
     let node = builder.start().await?;
-    let leave = node.leave_on_signal()?;
 
     let address = listener.local_addr()?;
     let mut app = routes::router(node.clone());
@@ -92,10 +91,6 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         let console = Console::new(node.clone()).without_token(AccessLevel::Operator);
         app = app.nest_service("/ordu", console.router()?);
     }
-    let server = axum::serve(listener, app).with_graceful_shutdown(async move {
-        node.wait_stopped().await;
-    });
-    let (left, served) = tokio::join!(leave, server);
-    left?;
-    Ok(served?)
+    let server = axum::serve(listener, app).with_graceful_shutdown(node.leaving());
+    Ok(node.serve_until_signal(server).await?)
 }

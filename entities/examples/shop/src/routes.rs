@@ -6,7 +6,7 @@ use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::routing::{get, post};
 use axum::{BoxError, Json, Router};
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use ordu::error::{NotRunCause, RequestError};
 use ordu::{
     CallError, EntityCall, EntityError, LogSubscriber, Name, Node, Position, SubscribeError,
@@ -45,8 +45,9 @@ async fn add(
     with_key(node.entity::<Cart>(key).add(article), &headers).await.map(Json).map_err(failure)
 }
 
-/// Sends the whole cart, and then each change. An error ends the stream. A browser's `EventSource`
-/// then connects again with the id of its last event, to any process, and misses nothing.
+/// Sends the whole cart, and then each change. An error or a shutdown ends the stream. A browser's
+/// `EventSource` then connects again with the id of its last event, to any process, and misses
+/// nothing.
 async fn watch(
     State(node): State<Node>,
     Path(key): Path<String>,
@@ -56,7 +57,7 @@ async fn watch(
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
     let changes = last.map(|last: Position| cart.changes().after(last));
     let events = stream::try_unfold(changes, move |changes| next_event(cart.clone(), changes));
-    Sse::new(events).keep_alive(KeepAlive::default())
+    Sse::new(events.take_until(node.leaving())).keep_alive(KeepAlive::default())
 }
 
 type Changes = Option<LogSubscriber<Items>>;

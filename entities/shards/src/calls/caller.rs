@@ -122,9 +122,10 @@ impl Retries {
             Err(
                 CallError::NotFound | CallError::Failed { failure: CallFailure::NoProcess, .. },
             ) => self.handle_response(now, Response::NotOwner),
-            Err(CallError::Failed { failure: CallFailure::Ended, .. }) => {
-                self.handle_response(now, Response::Interrupted)
-            }
+            Err(CallError::Failed {
+                failure: CallFailure::Ended | CallFailure::ReplyDropped,
+                ..
+            }) => self.handle_response(now, Response::Interrupted),
             Err(CallError::Failed { failure: CallFailure::Overloaded, .. }) => {
                 self.handle_response(now, Response::MailboxFull)
             }

@@ -16,6 +16,7 @@ use ordu_core::{
 
 use crate::api::admin::drain::DrainError;
 use crate::api::credentials::{SetCredentialsError, replace_credentials};
+use crate::call::own_end;
 use crate::engine::mail::Mail;
 use crate::node::Node;
 use crate::node::operation::{MEMBER_TIMEOUT, Operation, QueryError, TIMEOUT, Write, operation};
@@ -95,12 +96,18 @@ impl Admin {
     ///
     /// The operation completes when this node knows that the member has left. It returns an error
     /// if the member reports a lost state. A member that is down, goes down or is evicted at once
-    /// hands over nothing, as in a crash, and that is not reported as an error.
+    /// hands over nothing, as in a crash, and that is not reported as an error. A method of a
+    /// process on `node` does not wait, because the member has to wait for that method.
     pub fn evict(&self, node: &NodeId) -> Evict {
         let this = self.node.clone();
         let node = node.clone();
         Evict::new(false, MEMBER_TIMEOUT, |at_once, timeout| async move {
-            this.requests().send(Command::Evict { node, at_once }, timeout).await
+            let is_own_end = own_end::is_waiting_on(&this, &node);
+            let timeout = if is_own_end { Duration::ZERO } else { timeout };
+            match this.requests().send(Command::Evict { node, at_once }, timeout).await {
+                Err(EvictError::TimedOut { .. }) if is_own_end => Ok(()),
+                result => result,
+            }
         })
     }
 
@@ -311,7 +318,8 @@ impl Admin {
     /// The command `ordu plan --without` shows the moves in advance, [`Admin::cordons`]
     /// shows the progress, and [`Admin::uncordon`] cancels the drain.
     ///
-    /// Returns an error if the member loses a state, or stops before it is empty.
+    /// Returns an error if the member loses a state, or stops before it is empty. A method of a
+    /// process on `node` only begins the drain, because the drain has to wait for that method.
     ///
     /// # Cancel safety
     ///
@@ -330,6 +338,9 @@ impl Admin {
             };
             let first = incarnation_if_up();
             this.set_cordon(&node, Some(Cordon::Drained)).timeout(timeout).await?;
+            if own_end::is_waiting_on(&this.node, &node) {
+                return Ok(());
+            }
             loop {
                 // A child that another node has just placed on the member needs time to show up.
                 runtime.sleep_until(deadline.min(runtime.now() + DRAIN_POLL_INTERVAL)).await;

@@ -9,8 +9,8 @@ use ordu_core::internal::{Map, Set};
 use ordu_core::transport::SendError;
 use ordu_core::wire::encode_frame;
 use ordu_core::{
-    Blob, ChildId, Envelope, Event, ExitReason, Input, MemberId, NodeId, Output, ProcessEvent,
-    ProcessId, ProcessNote, Reply, Start, StateLoss, StopReason, Time, ViewChange,
+    Blob, ChildId, Envelope, Event, ExitReason, Input, MemberId, MemberStatus, NodeId, Output,
+    ProcessEvent, ProcessId, ProcessNote, Reply, Start, StateLoss, StopReason, Time, ViewChange,
 };
 use tokio::sync::oneshot;
 use tracing::Span;
@@ -209,6 +209,9 @@ impl Effects {
                     self.inputs.push(Input::Merged { number, is_merged });
                 }
             }
+            Output::Revise { number, restart, grace } => {
+                self.node.processes().get(number).inspect(|it| it.revise(restart, grace));
+            }
             Output::Keep { child, state } => self.count_moving_messages(child, &state),
             Output::Reply { request_id, reply } => self.reply(request_id, reply),
             Output::View(change) => self.apply(change),
@@ -320,6 +323,13 @@ impl Effects {
         // there.
         self.node.view().apply(change.clone());
         self.node.links().handle_member(node, view.as_ref());
+        // This also covers an eviction, for which nobody calls `Node::leave`.
+        if node == self.node.id()
+            && view.as_ref().is_some_and(|it| it.status == MemberStatus::Leaving)
+        {
+            self.node.lifecycle().notices().give();
+            self.node.links().handle_leave();
+        }
     }
 
     fn publish_event(&mut self, now: Time, event: Event) {

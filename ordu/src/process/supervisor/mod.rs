@@ -1,6 +1,6 @@
 //! Supervisors: starting, finding and terminating children.
 
-mod arguments;
+mod revision;
 mod start;
 
 use ordu_core::placement::MovePlan;
@@ -11,6 +11,7 @@ use ordu_core::{
 use serde::Serialize;
 
 use crate::call::recipient::To;
+use crate::call::route::Route;
 use crate::node::Node;
 use crate::node::operation::{CHILD_TIMEOUT, Operation, QueryError, operation, query};
 use crate::process::Child;
@@ -56,9 +57,10 @@ impl Supervisor {
     /// The name identifies the child, so any number of nodes can call this concurrently, or retry
     /// it after an error. If the existing child is of another kind, the operation fails.
     ///
-    /// An existing child keeps its settings. It also keeps its arguments, unless you ask for
-    /// [`replace_args`](StartChild::replace_args). If they differ from `args`, the node logs a
-    /// warning and shows it in its health, and [`Handle::has_other_args`] returns `true`.
+    /// An existing child keeps its arguments and its settings, unless you ask for
+    /// [`replace_args`](StartChild::replace_args). If they differ from `args`, or from a setting
+    /// that this call states, the node logs a warning and shows it in its health, and
+    /// [`Handle::has_other_args`] returns `true`.
     ///
     /// If the child has ended, a call through the returned handle creates it again.
     pub fn ensure<P: Child>(
@@ -73,7 +75,7 @@ impl Supervisor {
     pub fn start<P: Child>(&self, args: P::Args) -> StartChild<P::Handle> {
         let start = StartChild::new::<P>(self.clone(), P::KIND, &args);
         // A function cannot continue elsewhere from where it was, so rebalancing leaves it alone.
-        if P::FUNCTION.is_some() { start.pinned() } else { start }
+        if P::FUNCTION.is_some() { start.pinned_by_default() } else { start }
     }
 
     /// Starts a child of a kind that has no type, such as a shard.
@@ -99,7 +101,7 @@ impl Supervisor {
 
     /// Returns a handle without methods to the child with this id. [`Node::handle`] adds its type.
     pub fn child(&self, child: ChildId) -> Handle {
-        Handle::to(&self.node, To::Child(self.scope, child))
+        Handle::new(Route::arrived(self.node.clone(), To::Child(self.scope, child), None), None)
     }
 
     /// Returns the id, the kind and the process of the child `name`, if this node knows it.

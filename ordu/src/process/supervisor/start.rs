@@ -19,7 +19,8 @@ use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::encoding::encode;
 use crate::process::handle::Handle;
-use crate::process::supervisor::{Supervisor, arguments};
+use crate::process::supervisor::Supervisor;
+use crate::process::supervisor::revision::{self, Setting, Wanted};
 
 /// This exceeds the default `start_timeout`, so that a start that hangs on one node can still
 /// succeed on the next.
@@ -40,6 +41,7 @@ pub struct StartChild<H> {
     supervisor: Supervisor,
     /// The start reports the first invalid setting.
     spec: Result<ChildSpec, RequestError>,
+    stated: Vec<Setting>,
     timeout: Duration,
     keeps_trying: bool,
     replaces_args: bool,
@@ -56,6 +58,7 @@ impl<H> StartChild<H> {
         Self {
             supervisor,
             spec,
+            stated: Vec::new(),
             timeout: START_TIMEOUT,
             keeps_trying: false,
             replaces_args: false,
@@ -68,6 +71,11 @@ impl<H> StartChild<H> {
             Ok(name) => self.with(|spec| spec.name = Some(name)),
             Err(error) => Self { spec: Err(error.into()), ..self },
         }
+    }
+
+    /// Makes the child pinned unless the caller says otherwise.
+    pub(super) fn pinned_by_default(self) -> Self {
+        self.with(|spec| spec.pinned = true)
     }
 
     /// Sets the maximum time to wait until the child runs. Default: 12 s.
@@ -88,14 +96,19 @@ impl<H> StartChild<H> {
         Self { keeps_trying: true, ..self }
     }
 
-    /// If the child exists, replaces its arguments with the given ones, for example after a release
-    /// has changed a host name. This also works for a child that keeps failing.
+    /// If the child exists, replaces its arguments, and the settings that this call states. Use it
+    /// after a release has changed a host name, or added a requirement. This also works for a child
+    /// that keeps failing.
     ///
-    /// The running process is not affected. The new arguments apply whenever the child next starts
-    /// from its arguments, on any node; [`Handle::restart`] makes that happen now. A process that
-    /// moves with its state does not read its arguments again.
+    /// The new arguments apply whenever the child next starts from its arguments, on any node;
+    /// [`Handle::restart`] makes that happen now. A process that moves with its state does not read
+    /// its arguments again.
     ///
-    /// The operation waits until all members that are up have the new arguments. If several nodes
+    /// The new settings apply at once, and the others stay as they are. The requirements of this
+    /// call replace all earlier ones. If its node does not meet them, the child moves with its
+    /// state, as soon as another node does. Its parent and its precedence never change.
+    ///
+    /// The operation waits until all members that are up have the changes. If several nodes
     /// replace them, the last one wins, so a rollback restores the old ones in the same way.
     pub fn replace_args(self) -> Self {
         Self { replaces_args: true, ..self }
@@ -103,14 +116,14 @@ impl<H> StartChild<H> {
 
     /// Sets the restart policy. Default: [`Restart::Permanent`], which always restarts the child.
     pub fn restart(self, restart: Restart) -> Self {
-        self.with(|spec| spec.restart = restart)
+        self.with(|spec| spec.restart = restart).stating(|own, to| to.restart = own.restart)
     }
 
     /// Sets the grace period: how long the child may take to stop before it is stopped by force.
     /// Default: 5 s. A planned move first waits for the current method, or for a function that is
     /// not permanent, however long that takes. Only the timeout of a leave limits that wait.
     pub fn grace(self, grace: Duration) -> Self {
-        self.with(|spec| spec.grace = grace)
+        self.with(|spec| spec.grace = grace).stating(|own, to| to.grace = own.grace)
     }
 
     /// Sets up to 64 bytes that the cluster's conflict rule can compare. The bytes cannot be
@@ -128,6 +141,7 @@ impl<H> StartChild<H> {
     /// different nodes.
     pub fn placement_key(self, key: impl Into<Blob>) -> Self {
         self.with(|spec| spec.placement_key = Some(key.into()))
+            .stating(|own, to| to.placement_key.clone_from(&own.placement_key))
     }
 
     /// Sets how a node is chosen among those that can run the child. Default: [`Placement::Ring`].
@@ -152,6 +166,7 @@ impl<H> StartChild<H> {
     /// ```
     pub fn placement(self, placement: Placement) -> Self {
         self.with(|spec| spec.placement = placement)
+            .stating(|own, to| to.placement.clone_from(&own.placement))
     }
 
     /// Restricts the child to nodes with this label, see
@@ -169,20 +184,26 @@ impl<H> StartChild<H> {
     /// Restricts the child to nodes that meet `need`. If there are several requirements, the node
     /// must meet all of them.
     pub fn needs(self, need: Requirement) -> Self {
-        self.with(|spec| spec.needs.push(need))
+        self.with(|spec| spec.needs.push(need)).stating(copy_needs)
+    }
+
+    /// States that the child has no requirements, which is the default. With
+    /// [`replace_args`](Self::replace_args), this removes those of an existing child.
+    pub fn needs_nothing(self) -> Self {
+        self.with(|spec| spec.needs.clear()).stating(copy_needs)
     }
 
     /// Excludes the child from rebalancing: it stays on its node even if it belongs on another node
     /// after members have joined. See [`NodeBuilder::rebalance`](crate::NodeBuilder::rebalance).
     pub fn pinned(self) -> Self {
-        self.with(|spec| spec.pinned = true)
+        self.with(|spec| spec.pinned = true).stating(|own, to| to.pinned = own.pinned)
     }
 
     /// Lets rebalancing move a function, which is [pinned](Self::pinned) by default. Use it for a
     /// function that returns after [`Context::stopped`](crate::Context::stopped), or that is
     /// permanent and may be dropped at any `await`. It starts from its arguments on the next node.
     pub fn movable(self) -> Self {
-        self.with(|spec| spec.pinned = false)
+        self.with(|spec| spec.pinned = false).stating(|own, to| to.pinned = own.pinned)
     }
 
     /// Sets the restart budget: how often the child may fail before a node gives up the child, and
@@ -190,7 +211,15 @@ impl<H> StartChild<H> {
     /// operator ends it. By default a child has no budget: it is retried forever with a backoff of
     /// up to [`max_backoff`](crate::config::Config::max_backoff), and its node's health shows it.
     pub fn budget(self, budget: Budget) -> Self {
-        self.with(|spec| spec.budget = Some(budget))
+        self.with(|spec| spec.budget = Some(budget)).stating(|own, to| to.budget = own.budget)
+    }
+
+    /// States that the child has no budget, and so does not [escalate](Self::escalates), which is
+    /// the default. With [`replace_args`](Self::replace_args), this removes the budget of an
+    /// existing child.
+    pub fn without_budget(self) -> Self {
+        self.with(|spec| (spec.budget, spec.escalates) = (None, false))
+            .stating(|own, to| (to.budget, to.escalates) = (own.budget, own.escalates))
     }
 
     /// Makes the child a nested child of `parent`, which must have the same supervisor. The nested
@@ -201,7 +230,7 @@ impl<H> StartChild<H> {
     /// as their parent. If the process starts nested children by
     /// [`Supervisor::ensure`](crate::Supervisor::ensure), it finds them by name after a restart.
     pub fn parent(self, parent: ChildId) -> Self {
-        self.with(|spec| spec.parent = Some(parent))
+        self.with(|spec| spec.parent = Some(parent)).stating(|own, to| to.parent = own.parent)
     }
 
     /// Treats the quarantine of the child as a failure of its parent. The parent is stopped
@@ -214,6 +243,12 @@ impl<H> StartChild<H> {
             spec.escalates = true;
             spec.budget.get_or_insert_default();
         })
+        .stating(|own, to| (to.budget, to.escalates) = (to.budget.or(own.budget), own.escalates))
+    }
+
+    fn stating(mut self, setting: Setting) -> Self {
+        self.stated.push(setting);
+        self
     }
 
     fn with(mut self, change: impl FnOnce(&mut ChildSpec)) -> Self {
@@ -224,16 +259,27 @@ impl<H> StartChild<H> {
     }
 }
 
+/// The order of the requirements is no difference.
+fn copy_needs(own: &ChildSpec, to: &mut ChildSpec) {
+    let covers = |one: &ChildSpec, other: &ChildSpec| {
+        other.needs.iter().all(|need| one.needs.contains(need))
+    };
+    if !covers(own, to) || !covers(to, own) {
+        to.needs.clone_from(&own.needs);
+    }
+}
+
 impl<H: 'static> IntoFuture for StartChild<H> {
     type Output = Result<H, StartChildError>;
     type IntoFuture = BoxFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { supervisor, spec, timeout, keeps_trying, replaces_args, handle } = self;
+        let Self { supervisor, spec, stated, timeout, keeps_trying, replaces_args, handle } = self;
+        let wanted = spec.map(|spec| Wanted { spec, stated });
         let started = if keeps_trying {
-            start_with_retries(supervisor, spec, timeout, replaces_args)
+            start_with_retries(supervisor, wanted, timeout, replaces_args)
         } else {
-            start(supervisor, spec, timeout, replaces_args)
+            start(supervisor, wanted, timeout, replaces_args)
         };
         Box::pin(started.map_ok(move |(route, started)| handle(route, started)))
     }
@@ -244,23 +290,23 @@ type Reached = (Arc<Route>, Option<StartedChild>);
 
 fn start(
     supervisor: Supervisor,
-    spec: Result<ChildSpec, RequestError>,
+    wanted: Result<Wanted, RequestError>,
     timeout: Duration,
     replaces_args: bool,
 ) -> BoxFuture<Result<Reached, StartChildError>> {
     Box::pin(async move {
-        let spec = spec?;
+        let wanted = wanted?;
         let Supervisor { node, scope } = supervisor.clone();
         let deadline = node.runtime().now() + timeout;
         // This comes first, because the child may be unable to start from its old arguments.
         if replaces_args {
-            arguments::replace(&supervisor, &spec, deadline).await?;
+            revision::replace(&supervisor, &wanted, deadline).await?;
         }
         let timeout = deadline.since(node.runtime().now());
-        let named = spec.name.clone().map(|name| (name, Arc::new(spec.clone())));
+        let spec = wanted.spec.clone();
         let started: Result<StartedChild, StartChildError> =
             node.requests().send(Command::Start { scope, spec }, timeout).await;
-        let Some((name, spec)) = named else {
+        let Some(name) = wanted.spec.name.clone() else {
             let started = started?;
             return Ok((Route::new(node, To::Child(scope, started.child), None), Some(started)));
         };
@@ -274,29 +320,29 @@ fn start(
         if let Some(started) = started.as_mut().filter(|started| started.found) {
             if replaces_args {
                 // Another node may have created the child in the meantime.
-                arguments::replace(&supervisor, &spec, deadline).await?;
-                started.has_other_args = false;
-            } else if started.has_other_args {
+                revision::replace(&supervisor, &wanted, deadline).await?;
+            }
+            if started.has_other_args {
                 started.has_other_args =
-                    arguments::report_difference(&supervisor, started.child, &spec).await;
+                    revision::report_difference(&supervisor, started.child, &wanted).await;
             }
         }
-        Ok((Route::new(node, To::NamedChild(scope, name), Some(spec)), started))
+        Ok((Route::new(node, To::NamedChild(scope, name), Some(Arc::new(wanted.spec))), started))
     })
 }
 
 fn start_with_retries(
     supervisor: Supervisor,
-    spec: Result<ChildSpec, RequestError>,
+    wanted: Result<Wanted, RequestError>,
     timeout: Duration,
     replaces_args: bool,
 ) -> BoxFuture<Result<Reached, StartChildError>> {
     Box::pin(async move {
-        let spec = spec?;
+        let wanted = wanted?;
         let node = &supervisor.node;
         loop {
-            match start(supervisor.clone(), Ok(spec.clone()), timeout, replaces_args).await {
-                Err(error) if may_retry(&error, &spec) => {}
+            match start(supervisor.clone(), Ok(wanted.clone()), timeout, replaces_args).await {
+                Err(error) if may_retry(&error, &wanted.spec) => {}
                 result => return result,
             }
             let next_attempt = node.runtime().now() + RETRY_BACKOFF;

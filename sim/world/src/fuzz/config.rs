@@ -209,6 +209,7 @@ impl Pair {
                     | Output::Stop { .. }
                     | Output::Merge { .. }
                     | Output::Keep { .. }
+                    | Output::Revise { .. }
                     | Output::Reply { .. } => panic!("unexpected output {output:?}"),
                     _ => {}
                 }

@@ -343,7 +343,11 @@ impl FuzzCluster {
                 }
             }
             Output::Event(Event::Joined { .. }) => self.run.joined += 1,
-            Output::Merge { .. } | Output::Keep { .. } | Output::View(_) | Output::Event(_) => {}
+            Output::Merge { .. }
+            | Output::Keep { .. }
+            | Output::Revise { .. }
+            | Output::View(_)
+            | Output::Event(_) => {}
         }
     }
 

@@ -84,10 +84,7 @@ impl ChildAdmin {
         let scope = scope();
         let (child, spec) = match self {
             Self::Once { child, kind } => (child, named(kind, &format!("child-{child}"))),
-            Self::InZone { child, kind, zone } => {
-                let need = Requirement::Label { key: ZONE.to_owned(), value: zone.to_string() };
-                (child, ChildSpec { needs: vec![need], ..spec(kind) })
-            }
+            Self::InZone { child, kind, zone } => (child, in_zone(kind, *zone)),
             Self::Placed { child, kind, placement } => {
                 let placement = placement.clone();
                 let placement_key = Some(Blob::from("kin"));
@@ -113,6 +110,17 @@ impl ChildAdmin {
                 let args = Blob::from("0".repeat(*zeros).as_str());
                 return Some((Command::ReplaceArgs { scope, child, kind: kind.clone(), args }, 0));
             }
+            Self::RequireZone { child, kind, zone } => {
+                let spec = ChildSpec { budget: budget_of(*child), ..in_zone(kind, *zone) };
+                return Some((
+                    Command::ReplaceSpec { scope, child: known.child(*child)?, spec },
+                    0,
+                ));
+            }
+            Self::Move { child, to } => {
+                let to = to.map(Host::id);
+                return Some((Command::MoveChild { scope, child: known.child(*child)?, to }, 0));
+            }
             Self::Release { child } => {
                 return Some((Command::Release { scope, child: known.child(*child)? }, 0));
             }
@@ -121,6 +129,11 @@ impl ChildAdmin {
         let spec = ChildSpec { budget, ..spec };
         Some((Command::Start { scope, spec }, *child))
     }
+}
+
+fn in_zone(kind: &str, zone: u16) -> ChildSpec {
+    let need = Requirement::Label { key: ZONE.to_owned(), value: zone.to_string() };
+    ChildSpec { needs: vec![need], ..spec(kind) }
 }
 
 /// Returns whether `holder` is one of the children that get their names and groups from outside.
@@ -151,6 +164,7 @@ impl OperatorRequest {
             Self::Join(node) => Command::Join { nodes: vec![(node.id(), node.address())] },
             Self::Replicate(replicas) => Command::Replicate { replicas: *replicas },
             Self::CatchUp => Command::CatchUp { token: known.last_token()? },
+            Self::CatchUpWithPeers => Command::CatchUpWithPeers,
             Self::AwaitMajority => Command::AwaitMajority,
             Self::Converged => Command::Converged,
         })

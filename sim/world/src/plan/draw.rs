@@ -9,7 +9,7 @@ use ordu_core::internal::Random;
 use ordu_core::quorum::Quorum;
 use ordu_core::{Replicas, Restart, Role};
 use ordu_sim::internal::{
-    Ending, Fate, Tuning, around_zero, happens, host_below, log_uniform, one_of, some_hosts,
+    Ending, Fate, Tuning, ZONES, around_zero, happens, host_below, log_uniform, one_of, some_hosts,
 };
 use ordu_sim::plan::Fault;
 use ordu_sim::{Host, N2, N3, Network};
@@ -312,11 +312,14 @@ impl PlanBuilder<'_> {
         let host = self.draw_host();
         let admin = |request| Step::request(at_ms, host, ClientRequest::ChildAdmin(request));
         let zeros = 1 + self.random.below(3) as usize;
-        self.steps.push(match self.random.below(5) {
+        let zone = host.number() % ZONES;
+        self.steps.push(match self.random.below(8) {
             0 => admin(ChildAdmin::Restart { child }),
             1 => admin(ChildAdmin::ReplaceArgs { child, kind: kind.to_owned(), zeros }),
             2 => Step::fault(at_ms, WorldFault::CrashChild(child)),
             3 => Step::fault(at_ms, WorldFault::FinishChild(child)),
+            4 => admin(ChildAdmin::RequireZone { child, kind: kind.to_owned(), zone }),
+            5 | 6 => admin(ChildAdmin::Move { child, to: (zeros > 1).then_some(host) }),
             _ => Step::request(at_ms, host, ClientRequest::Terminate { child }),
         });
         self.steps.push(Step::request(moves_ms + 19_000, host, ClientRequest::Terminate { child }));

@@ -374,6 +374,22 @@ pub enum ChildAdmin {
         /// The new arguments are so many zeros, so a counter still starts at 0.
         zeros: usize,
     },
+    /// Makes a running child require a zone.
+    RequireZone {
+        /// The child's number in the plan.
+        child: u32,
+        /// The kind of its model process.
+        kind: String,
+        /// The number of the zone.
+        zone: u16,
+    },
+    /// Moves a child to the node of a machine.
+    Move {
+        /// The child's number in the plan.
+        child: u32,
+        /// `None` leaves the choice to the child's placement again.
+        to: Option<Host>,
+    },
     /// Releases a child from quarantine.
     Release {
         /// The child's number in the plan.
@@ -405,6 +421,8 @@ pub enum OperatorRequest {
     Replicate(Replicas),
     /// Waits until the node has the last write that any node has confirmed.
     CatchUp,
+    /// Waits for all that the connected members have written.
+    CatchUpWithPeers,
     /// Waits until a majority of the members is up.
     AwaitMajority,
     /// Waits until the cluster has converged.

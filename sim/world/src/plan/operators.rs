@@ -61,7 +61,8 @@ fn draw_pair(
     random: &mut Random,
 ) -> (OperatorRequest, OperatorRequest) {
     use OperatorRequest::{
-        AwaitMajority, CatchUp, Converged, Evict, Join, PauseMoves, Replicate, Rollout, SetMembers,
+        AwaitMajority, CatchUp, CatchUpWithPeers, Converged, Evict, Join, PauseMoves, Replicate,
+        Rollout, SetMembers,
     };
     match mutation {
         Mutation::Evict => (Evict { node, at_once: happens(500, random) }, Join(node)),
@@ -77,7 +78,8 @@ fn draw_pair(
         Mutation::Rollout => (Rollout(Some(one_of(&[0, 50, 100], random))), Rollout(None)),
         Mutation::Wait => {
             let replicate = Replicate(draw_replicas(random));
-            (one_of(&[replicate, CatchUp], random), one_of(&[AwaitMajority, Converged], random))
+            let first = one_of(&[replicate, CatchUp, CatchUpWithPeers], random);
+            (first, one_of(&[AwaitMajority, Converged], random))
         }
     }
 }

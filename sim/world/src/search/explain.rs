@@ -145,6 +145,7 @@ impl DiagramWriter {
             | Mutation::Unregister { name, .. }
             | Mutation::Update { name, .. } => self.is_name(name),
             Mutation::RestartChild { child, .. } => self.is_child(*child),
+            Mutation::Nothing => false,
             Mutation::JoinGroup { .. } | Mutation::LeaveGroup { .. } => false,
         };
         about.then(|| format!("{forward:?}"))

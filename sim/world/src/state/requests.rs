@@ -188,6 +188,7 @@ pub(crate) fn is_answer(command: &Command, reply: &Reply) -> bool {
             | Command::LeaveGroup { .. }
             | Command::WriteMeta { .. }
             | Command::ReplaceArgs { .. }
+            | Command::ReplaceSpec { .. }
             | Command::Replicate { .. }
             | Command::SetCordon { .. }
             | Command::SetRollout { .. }
@@ -197,7 +198,8 @@ pub(crate) fn is_answer(command: &Command, reply: &Reply) -> bool {
         | (Command::Evict { .. }, Reply::Evict(_))
         | (Command::Join { .. }, Reply::Join(_))
         | (Command::Leave, Reply::Leave(_))
-        | (Command::CatchUp { .. }, Reply::CatchUp(_))
+        | (Command::MoveChild { .. }, Reply::Move(_))
+        | (Command::CatchUp { .. } | Command::CatchUpWithPeers, Reply::CatchUp(_))
         | (Command::Converged, Reply::Converged(_)) => true,
         (_, _) => false,
     }

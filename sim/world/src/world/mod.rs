@@ -431,7 +431,7 @@ impl World {
                 self.state.host_mut(host).exit(reason);
                 self.end_node(host, false);
             }
-            Output::Renew { .. } | Output::Keep { .. } => {}
+            Output::Renew { .. } | Output::Keep { .. } | Output::Revise { .. } => {}
         }
     }
 

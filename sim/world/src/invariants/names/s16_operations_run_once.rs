@@ -43,7 +43,7 @@ fn took_effect(mutation: &Mutation, change: &ViewChange, context: &NodeContext<'
         Mutation::LeaveGroup { scope, group, number } => {
             metadata_of(scope, group, number) == Some(None)
         }
-        Mutation::RestartChild { .. } => false,
+        Mutation::RestartChild { .. } | Mutation::Nothing => false,
     }
 }
 
