@@ -244,8 +244,11 @@ impl Answers<'_> {
             return Some(Err(ChildError::Unknown { child: key.1 }));
         };
         let process = child.process(&self.0.config.rule);
-        if to.is_some() && to != process.as_ref().map(ProcessId::node) {
-            return None;
+        if let Some(to) = to
+            && Some(to) != process.as_ref().map(ProcessId::node)
+        {
+            let is_gone = self.0.candidates.nodes().all(|candidate| candidate != to);
+            return is_gone.then(|| Err(ChildError::UnknownNode { node: to.clone() }));
         }
         let spec = Key::Spec(key.0, key.1, child.generations.current()?.generation());
         let journals = self.0.me.into_iter().chain(process.as_ref().map(|it| &it.member_id));

@@ -266,10 +266,21 @@ impl Call<()> {
         (self.route, self.message, self.fails_fast)
     }
 
-    /// Makes the call of a periodic timer, which does not count in the metrics of calls.
-    pub(crate) async fn call_for_timer(mut self) -> Result<(), CallError> {
+    /// Makes the call of the periodic timer `id` of `owner`, which does not count in the metrics of
+    /// calls. If the owner moves between two attempts, its next process makes the call.
+    pub(crate) async fn call_for_timer(
+        mut self,
+        owner: &Instance,
+        id: TimerId,
+    ) -> Result<(), CallError> {
         let options = self.options(Some(AnswerWhen::Handled));
-        self.transmit_encoded(&options).await.map(drop)
+        let attempt = CallOptions { fails_fast: true, ..self.options(options.until) };
+        while let Err(error) = self.transmit_encoded(&attempt).await {
+            owner.set_tick_owed(id, error.is_safe_to_retry());
+            self.route.backoff_before_retry(error, &options).await?;
+            owner.set_tick_owed(id, false);
+        }
+        Ok(())
     }
 
     /// Delivers the message of the timer `id` of `owner`. Tells the owner of each attempt, so that

@@ -23,8 +23,13 @@ fn waiting_processes(node: &Node) -> Vec<PathEntry> {
 
 /// Returns whether the process of `child` waits for the current task.
 pub(crate) fn is_waiting(node: &Node, child: (Scope, ChildId)) -> bool {
-    let process = node.view().process(child);
-    process.is_some_and(|process| waiting_processes(node).contains(&entry(&process)))
+    let process = node.view().process(child).as_ref().map(entry);
+    // The view has no process until the start has ended.
+    let is_local = |(key, number): PathEntry| {
+        let instance = node.processes().get(number).filter(|_| key == node.identity().key());
+        instance.is_some_and(|instance| instance.child() == Some(child))
+    };
+    waiting_processes(node).into_iter().any(|waiting| Some(waiting) == process || is_local(waiting))
 }
 
 /// Like [`is_waiting`], but a nested child on this node counts too, because it stops first.

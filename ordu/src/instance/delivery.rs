@@ -53,10 +53,10 @@ impl Delivery {
         Self { message, method: (0, 0), reply, since: None, sender: Sender::Other }
     }
 
-    /// Returns how much of a mailbox the message takes.
+    /// Returns how much of a mailbox the message takes. That of a timer was in memory already.
     #[inline]
     pub(super) fn slots(&self) -> usize {
-        slots_of(self.message.bytes())
+        if let Sender::Timer(_) = self.sender { 0 } else { slots_of(self.message.bytes()) }
     }
 
     /// Sets when the message began to wait, which saves a reading of the clock.

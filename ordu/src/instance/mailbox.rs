@@ -233,7 +233,10 @@ impl Instance {
         }
         let incoming = if let Some(loser) = state.loser_states.pop_front() {
             Incoming::Merge(loser)
-        } else if let Some(reason) = state.stop.take() {
+        } else if state.stop.is_some()
+            && !self.reads_backlog(state)
+            && let Some(reason) = state.stop.take()
+        {
             state.has_seen_stop = true;
             Incoming::Stop(reason)
         } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {

@@ -51,6 +51,7 @@ use crate::instance::lease_guard::Expiry;
 use crate::instance::queue::Queue;
 use crate::instance::restart::{INHERITED_MAILBOXES_MAX, Legacy};
 use crate::instance::shedding::Load;
+use crate::instance::stopping::Backlog;
 use crate::instance::timers::Timers;
 use crate::instance::usage::Usage;
 use crate::instance::watchers::Watchers;
@@ -126,6 +127,10 @@ struct InstanceState {
     stop: Option<StopReason>,
     /// Whether the process was told to stop.
     must_stop: bool,
+    /// What the process reads before it takes `stop`.
+    backlog: Option<Backlog>,
+    /// Whether any request to stop was for the end of the child.
+    is_terminated: bool,
     /// Whether the last request to stop was for a restart on this node.
     is_restarting: bool,
     /// Whether the code of the process has learned that it must stop. Until then, a normal end
@@ -367,8 +372,11 @@ impl Instance {
         self.is_limited.store(has_limit, Ordering::Release);
         state.replace_timers_by_start_messages();
         let mut refused = Vec::new();
-        for unread in std::mem::take(&mut state.handover.messages) {
-            match Delivery::of_unread(unread, &self.kind) {
+        let of_start = state.timers.as_mut().map(|timers| timers.fire_unread(&self.kind));
+        let others = std::mem::take(&mut state.handover.messages).into_iter();
+        let others = others.map(|unread| Delivery::of_unread(unread, &self.kind));
+        for unread in of_start.into_iter().flatten().chain(others) {
+            match unread {
                 Ok(delivery) => inherited.push(delivery.since(self.runtime().now())),
                 Err(failure) => refused.push(failure),
             }
@@ -379,7 +387,7 @@ impl Instance {
             // What the start has sent completes that start, so it comes first.
             let arrived = state.messages.take().into_iter();
             let (first, last): (Vec<_>, Vec<_>) =
-                arrived.partition(|it| it.sender == Sender::Start);
+                arrived.partition(|it| it.sender != Sender::Other);
             state.messages = first.into_iter().chain(inherited.take()).chain(last).collect();
             self.end_exemption(state);
         }

@@ -10,12 +10,18 @@ use crate::instance::lease_guard::Expiry;
 use crate::instance::{Departure, Instance, InstanceState, ProcessPhase};
 use crate::util::locks::lock;
 
+/// The messages that were in the mailbox when a process with nowhere to go was told to stop.
+pub(super) struct Backlog {
+    messages: usize,
+    until: Time,
+}
+
 impl Instance {
     /// Tells the process to stop, and drops it at `stop_by`. In a planned move, that is `None`.
     ///
     /// A process that has not started yet has no state to save, so it is dropped at once. If this
-    /// method is called repeatedly, the first reason applies, and later calls can only set or
-    /// shorten the grace period.
+    /// method is called repeatedly, the first reason applies, unless the child is terminated. Later
+    /// calls can only set or shorten the grace period.
     ///
     /// If another process may have taken over the child or a name, the process receives no further
     /// messages. If the lease under which the process runs has expired, the process is not polled
@@ -40,12 +46,40 @@ impl Instance {
         let is_hurried = stop_by.is_some() || state.departure.is_some_and(|it| it.is_hurried);
         let departure = Departure { is_final, is_urgent, is_hurried };
         state.departure = reason.is_planned_move().then_some(departure);
-        if !state.must_stop {
+        state.backlog = None;
+        state.is_terminated |= reason == StopReason::Terminated;
+        if !state.must_stop || state.stop.is_some() && reason == StopReason::Terminated {
             state.must_stop = true;
             state.stop = Some(reason);
         }
         state.stop_by = state.stop_by.into_iter().chain(stop_by).min();
         self.notify_of_stop(state);
+    }
+
+    /// Puts the request to stop for a leave back, behind the unread messages. The process reads
+    /// them for at most a grace period, or until the next request. Returns `false` if it cannot.
+    pub(crate) fn stop_after_backlog(&self) -> bool {
+        let until = self.runtime().now() + self.grace();
+        let mut state = lock(&self.state);
+        let has_time = state.departure.is_some_and(|own| !own.is_urgent && !own.is_hurried);
+        if has_time {
+            state.backlog = Some(Backlog { messages: state.messages.len(), until });
+            state.stop = Some(StopReason::Leaving);
+        }
+        has_time
+    }
+
+    /// Returns whether the request to stop has to wait for one more message.
+    #[cold]
+    pub(super) fn reads_backlog(&self, state: &mut InstanceState) -> bool {
+        let Some(backlog) = &mut state.backlog else { return false };
+        let has_more = 0 < backlog.messages && !state.messages.is_empty();
+        backlog.messages = backlog.messages.saturating_sub(1);
+        has_more && self.runtime().now() < backlog.until
+    }
+
+    pub(crate) fn is_terminated(&self) -> bool {
+        lock(&self.state).is_terminated
     }
 
     /// Takes back the request to stop, if that is only for a voluntary move. Returns whether it is.

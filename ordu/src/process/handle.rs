@@ -123,6 +123,8 @@ impl<P> Handle<P> {
     /// The child prefers `node` from now on, so rebalancing does not take it away. Unlike
     /// [`needs_node`](crate::operations::StartChild::needs_node), this does not keep it from
     /// running elsewhere while `node` is down or drained. Rebalancing then brings it back.
+    ///
+    /// As in a drain, a `Temporary` child without a state ends, because it must not run twice.
     pub fn move_to(&self, node: &NodeId) -> Operation<Result<CausalToken, ChildError>> {
         self.prefer(Some(node.clone()))
     }

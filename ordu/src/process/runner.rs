@@ -7,7 +7,8 @@ use futures_util::future::Either;
 use ordu_core::internal::Map;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
-    Blob, CallFailure, ChildError, ProcessEvent, ProcessNote, Reply, Restart, StopReason, Time,
+    Blob, CallFailure, ChildError, MemberStatus, ProcessEvent, ProcessNote, Reply, Restart,
+    StopReason, Time,
 };
 use tokio::select;
 use tokio::sync::watch;
@@ -160,6 +161,7 @@ impl<'a, P: Child> Runner<'a, P> {
         let instance = self.local.instance();
         // Yields the reason of a planned move, once the move may go ahead.
         let mut postponed: Option<BoxFuture<StopReason>> = None;
+        let mut has_read_backlog = false;
         loop {
             self.cx.check_misread(&self.process);
             self.watch.note(|| Fact::State(self.cx.pack(&self.process, false).unwrap_or_default()));
@@ -176,6 +178,15 @@ impl<'a, P: Child> Runner<'a, P> {
                     question.answer(shown_state(|| self.process.inspect()))
                 }
                 Ok(Incoming::Merge(loser)) => self.merge(&loser),
+                // No later process would read the messages.
+                Ok(Incoming::Stop(StopReason::Leaving))
+                    if !has_read_backlog
+                        && postponed.is_none()
+                        && is_last_node(self.local)
+                        && instance.stop_after_backlog() =>
+                {
+                    has_read_backlog = true;
+                }
                 Ok(Incoming::Stop(reason)) => match &self.open_replies {
                     Some(open) if reason.is_planned_move() && postponed.is_none() => {
                         postponed = Some(postpone_move(instance, open.clone(), reason));
@@ -188,10 +199,10 @@ impl<'a, P: Child> Runner<'a, P> {
                     }
                 },
                 Err(end) => {
+                    // A finished child has cleaned up, and can only start from its arguments.
                     if end == FINISHED {
-                        Box::pin(self.finish()).await?;
-                    }
-                    if instance.is_moving() {
+                        Box::pin(self.finish()).await;
+                    } else if instance.is_moving() {
                         self.save_state()?;
                     }
                     return Ok(end);
@@ -327,7 +338,7 @@ impl<'a, P: Child> Runner<'a, P> {
     }
 
     /// Cleans up after the process has decided to end.
-    async fn finish(&mut self) -> Result<(), EncodingError> {
+    async fn finish(&mut self) {
         let instance = self.local.instance();
         instance.reject_calls();
         let mut reason = StopReason::Finished;
@@ -338,15 +349,12 @@ impl<'a, P: Child> Runner<'a, P> {
                 instance.told_to_stop().await;
             }
         }
-        if instance.is_moving() {
-            self.save_state()?;
-        }
         self.run_stop_hook(reason).await;
-        Ok(())
     }
 
     async fn run_stop_hook(&mut self, reason: StopReason) {
         let instance = self.local.instance();
+        let reason = if instance.is_terminated() { StopReason::Terminated } else { reason };
         instance.begin_cleanup();
         instance.set_code(UserCode::Stop);
         let caller = Caller::new(instance.id(), None);
@@ -362,6 +370,16 @@ impl<'a, P: Child> Runner<'a, P> {
         self.local.instance().save_state(state.clone().unwrap_or_default());
         state.map(drop)
     }
+}
+
+/// Returns whether all members that have the kind of the process are leaving or down.
+fn is_last_node(local: &LocalProcess) -> bool {
+    let kind = local.instance().kind().name();
+    let tables = local.node().view().read();
+    !tables.members.values().any(|member| {
+        let stays = !matches!(member.status, MemberStatus::Leaving | MemberStatus::Down);
+        stays && member.node != *local.node().id() && member.fitness_for(kind).is_some()
+    })
 }
 
 fn can_merge<P: Child>() -> bool {

@@ -34,7 +34,8 @@ const TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 pub struct Timer(Arc<TimerHandle>);
 
 impl Timer {
-    /// Cancels the timer. A message that is already in the mailbox still arrives.
+    /// Cancels the timer. If it is for the process itself, its method does not run, even if the
+    /// timer has just fired. A message that is in the mailbox of another process still arrives.
     pub fn cancel(&self) {
         self.0.cancel();
     }
@@ -164,7 +165,7 @@ fn deliver(local: &LocalProcess, id: TimerId, call: Call<()>) {
 fn tick(local: &LocalProcess, id: TimerId, call: Call<()>) {
     let own = local.clone();
     let task = async move {
-        if let Err(error) = call.call_for_timer().await {
+        if let Err(error) = call.call_for_timer(own.instance(), id).await {
             own.report_drop(Dropped::Tick, &error, 1);
         }
         end_tick(&own, id);

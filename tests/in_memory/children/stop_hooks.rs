@@ -39,6 +39,8 @@ enum Wish {
     AwaitDrain,
     AwaitEviction,
     Hang,
+    Dawdle,
+    StopSlowly,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -66,9 +68,21 @@ impl Session {
             Wish::AwaitDrain => node.admin().drain(node.id()).await.unwrap(),
             Wish::AwaitEviction => node.admin().evict(node.id()).await.unwrap(),
             Wish::Hang => pending().await,
+            Wish::Dawdle => sleep(SECOND).await,
+            Wish::StopSlowly => {
+                sleep(SECOND).await;
+                cx.stop();
+            }
         }
         self.wishes += 1;
         self.wishes
+    }
+
+    #[ordu(start)]
+    async fn start(&mut self, cx: &mut Context<Self>) {
+        if cx.name().is_some_and(|name| name.to_string() == "homesick") {
+            cx.handle().as_handle().move_to(&ordu::NodeId::new("b").unwrap()).await.unwrap();
+        }
     }
 
     async fn ask(&mut self, other: SessionHandle, wish: Wish) -> u32 {
@@ -202,6 +216,72 @@ async fn stuck_nested_child_does_not_extend_a_leave() {
         assert!(matches!(a.leave().await, Err(LeaveError::StateLost { .. })));
         assert!(began.elapsed() <= 30 * SECOND, "{:?}", began.elapsed());
         assert_eq!(log.take(), ["game Leaving 0"]);
+    }
+}
+
+/// Returns a permanent child on `a` that is busy with `wish`.
+async fn busy_session(network: &Network, wish: Wish) -> (SessionHandle, [Node; 2], Log) {
+    let log = Log::default();
+    let nodes = network.cluster(["a", "b"], |it| it.child::<Session>(log.clone())).await;
+    let ann = nodes[1].supervisor().ensure::<Session>("ann", ()).await.unwrap();
+    ann.as_handle().move_to(nodes[0].id()).await.unwrap();
+    ann.wish(wish).deliver_at_most_once().await.unwrap();
+    sleep(SECOND / 10).await;
+    log.take();
+    (ann, nodes, log)
+}
+
+#[tokio::test(start_paused = true)]
+async fn hook_learns_of_a_termination_that_overtakes_a_move() {
+    let network = Network::new();
+    let (ann, [_a, b], log) = busy_session(&network, Wish::Dawdle).await;
+    drop(tokio::join!(ann.as_handle().move_to(b.id()), async {
+        sleep(SECOND / 2).await;
+        ann.as_handle().terminate().await.unwrap();
+    }));
+    assert_eq!(log.take(), ["ann Terminated 1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn child_that_finishes_during_a_move_starts_from_its_arguments() {
+    let network = Network::new();
+    let (ann, [a, _b], log) = busy_session(&network, Wish::StopSlowly).await;
+    assert_eq!(a.leave().await, Ok(()));
+    assert_eq!((ann.wishes().await, log.take()), (Ok(0), vec!["ann Finished 1".into()]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_fails_as_soon_as_its_target_leaves() {
+    let network = Network::new();
+    let (ann, [_a, b], _) = busy_session(&network, Wish::Dawdle).await;
+    let (moved, _) = tokio::join!(ann.as_handle().move_to(b.id()).timeout(2 * SECOND), async {
+        sleep(SECOND / 2).await;
+        b.leave().await
+    });
+    assert!(matches!(moved, Err(ChildError::UnknownNode { .. })), "{moved:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_does_not_wait_for_its_own_move() {
+    let network = Network::new();
+    let [a, b] = network.cluster(["a", "b"], |it| it.child::<Session>(Log::default())).await;
+    let start = a.supervisor().ensure::<Session>("homesick", ()).timeout(SECOND);
+    let child = start.await.unwrap();
+    pass(2).await;
+    assert_eq!(child.as_handle().process_id().unwrap().node(), b.id());
+}
+
+#[tokio::test(start_paused = true)]
+async fn child_on_the_last_node_reads_its_mailbox_for_a_grace_period() {
+    for (sent, read) in [(3, 3), (20, 6)] {
+        let (node, log) = one_node().await;
+        let ann = session(&node, "ann", None).await;
+        for _ in 0..sent {
+            ann.wish(Wish::Dawdle).send_at_most_once().await.unwrap();
+        }
+        sleep(SECOND / 2).await;
+        drop(node.leave().await);
+        assert_eq!(log.take(), [format!("ann Leaving {read}")]);
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu::test::Network;
-use ordu::{Context, Node, NodeBuilder, StartReason, Timer};
+use ordu::{Context, Node, NodeBuilder, StartReason, StopReason, Timer};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -41,6 +41,11 @@ enum Habit {
     /// Polls with another method after its first move, as a new release might.
     OtherMethod,
     Held,
+    /// `new` sends itself messages for the same methods as the start.
+    BacklogOfNew,
+    /// Only the first start sends itself messages.
+    BacklogOfStart,
+    SlowStop,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -53,7 +58,13 @@ struct Alarm {
 
 #[ordu::child(kind = "alarm", env = Rings)]
 impl Alarm {
-    fn new(habit: Habit, cx: &mut Context<Self>) -> Self {
+    async fn new(habit: Habit, cx: &mut Context<Self>) -> Self {
+        if let Habit::BacklogOfNew = habit {
+            let own = cx.handle();
+            own.repeat(own.clone(), 40 * SECOND).send_at_most_once().await.unwrap();
+            own.dawdle(20 * SECOND).send_at_most_once().await.unwrap();
+            own.ring("job".into()).send_at_most_once().await.unwrap();
+        }
         cx.send_after(70 * SECOND, cx.handle().ring("of new".into()));
         Self { habit, ..Self::default() }
     }
@@ -64,7 +75,7 @@ impl Alarm {
         let own = cx.handle();
         let is_first = cx.start_reason() == StartReason::Fresh;
         match self.habit {
-            Habit::Nothing => (),
+            Habit::Nothing | Habit::SlowStop => (),
             Habit::Deadline => {
                 cx.send_after(40 * SECOND, own.expire(self.starts));
                 is_first.then(|| cx.send_after(50 * SECOND, own.ring("first".into())));
@@ -75,6 +86,22 @@ impl Alarm {
             Habit::OtherMethod if is_first => drop(cx.send_every(30 * SECOND, own.expire(0))),
             Habit::OtherMethod => drop(cx.send_every(30 * SECOND, own.ring("tick".into()))),
             Habit::Held => self.held = Some(cx.send_after(40 * SECOND, own.ring("held".into()))),
+            Habit::BacklogOfNew => {
+                own.ring("hello".into()).send_at_most_once().await.unwrap();
+                cx.send_every(30 * SECOND, own.expire(0));
+            }
+            Habit::BacklogOfStart if is_first => {
+                own.dawdle(20 * SECOND).send_at_most_once().await.unwrap();
+                own.ring("first".into()).send_at_most_once().await.unwrap();
+            }
+            Habit::BacklogOfStart => (),
+        }
+    }
+
+    #[ordu(stop)]
+    async fn stop(&mut self, _reason: StopReason) {
+        if let Habit::SlowStop = self.habit {
+            sleep(4 * SECOND).await;
         }
     }
 
@@ -93,6 +120,21 @@ impl Alarm {
 
     fn set(&mut self, to: AlarmHandle, delay: Duration, cx: &mut Context<Self>) {
         cx.send_after(delay, to.ring("set".into()));
+    }
+
+    fn repeat(&mut self, to: AlarmHandle, period: Duration, cx: &mut Context<Self>) {
+        cx.send_every(period, to.ring("repeat".into()));
+    }
+
+    fn retry_tick(&mut self, cx: &mut Context<Self>) {
+        cx.send_after(10 * SECOND, cx.handle().ring("tick".into()));
+    }
+
+    /// Sends itself a message after more timers have fired than its mailbox has room for.
+    async fn flood(&mut self, cx: &mut Context<Self>) -> bool {
+        (0..3_000).for_each(|_| self.set(cx.handle(), SECOND, cx));
+        sleep(2 * SECOND).await;
+        cx.handle().cancel().send_at_most_once().await.is_ok()
     }
 
     fn hold(&mut self, cx: &mut Context<Self>) {
@@ -258,4 +300,74 @@ async fn restart_ends_the_timers() {
     alarm.as_handle().restart().await.unwrap();
     pass(90).await;
     assert_eq!((rings.of("set"), rings.of("of new")), (Vec::<u64>::new(), vec![80]));
+}
+
+async fn one_alarm(network: &Network, habit: Habit) -> (AlarmHandle, [Node; 2], Rings) {
+    let (nodes, rings) = two_nodes(network).await;
+    (nodes[0].supervisor().ensure::<Alarm>("alarm", habit).await.unwrap(), nodes, rings)
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_replaces_nothing_that_new_has_sent() {
+    let network = Network::new();
+    let (alarm, nodes, rings) = one_alarm(&network, Habit::BacklogOfNew).await;
+    pass(1).await;
+    move_away(alarm.as_handle(), &nodes).await;
+    pass(70).await;
+    assert_eq!((rings.of("job"), rings.of("hello")), (vec![20], vec![20]));
+    assert_eq!(rings.of("repeat"), [40, 80]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_messages_of_a_start_keep_their_place() {
+    let network = Network::new();
+    let (alarm, nodes, rings) = one_alarm(&network, Habit::BacklogOfStart).await;
+    alarm.ring("second".into()).deliver_at_most_once().await.unwrap();
+    move_away(alarm.as_handle(), &nodes).await;
+    pass(1).await;
+    assert_eq!(*rings.1.lock().unwrap(), [("first".into(), 20), ("second".into(), 20)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn periodic_timer_does_not_replace_a_retry_of_its_call() {
+    let network = Network::new();
+    let (alarm, nodes, rings) = one_alarm(&network, Habit::Periodic).await;
+    alarm.retry_tick().await.unwrap();
+    move_away(alarm.as_handle(), &nodes).await;
+    pass(40).await;
+    assert_eq!(rings.of("tick"), [10, 30]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_timer_is_skipped_in_the_mailbox() {
+    let network = Network::new();
+    let (alarm, _nodes, rings) = one_alarm(&network, Habit::Held).await;
+    alarm.dawdle(45 * SECOND).deliver_at_most_once().await.unwrap();
+    alarm.cancel().deliver_at_most_once().await.unwrap();
+    pass(60).await;
+    assert_eq!(rings.of("held"), [0; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn fired_timers_take_no_room_in_the_mailbox() {
+    let network = Network::new();
+    let (alarm, _nodes, rings) = one_alarm(&network, Habit::Nothing).await;
+    assert_eq!(alarm.flood().await, Ok(true));
+    pass(1).await;
+    assert_eq!(rings.of("set").len(), 3_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tick_that_waits_for_a_moving_child_moves_with_its_owner() {
+    let network = Network::new();
+    let (owner, nodes, rings) = one_alarm(&network, Habit::Nothing).await;
+    let busy = nodes[0].supervisor().ensure::<Alarm>("busy", Habit::SlowStop).await.unwrap();
+    owner.repeat(busy.clone(), 20 * SECOND).await.unwrap();
+    pass(18).await;
+    tokio::join!(move_away(busy.as_handle(), &nodes), async {
+        pass(3).await;
+        move_away(owner.as_handle(), &nodes).await;
+    });
+    pass(5).await;
+    assert_eq!(rings.of("repeat"), [22]);
 }

@@ -191,6 +191,7 @@ pub enum ChildError {
     #[error(transparent)]
     Request(#[from] RequestError),
     /// The child cannot move to a node that is no member, is down or leaving, or runs no children.
+    /// If the node has gone during the move, the child still prefers it.
     #[error("{node} is no worker that is up")]
     UnknownNode {
         /// The node that the request names.

@@ -18,6 +18,7 @@ use tokio::select;
 use crate::encoding::message::Message;
 use crate::instance::delivery::{Delivery, Sender, TimerId};
 use crate::instance::gate::Receiver;
+use crate::instance::kind::Kind;
 use crate::instance::timers::replacement::Carried;
 use crate::instance::{Instance, InstanceState, ProcessPhase, UserCode};
 use crate::util::locks::lock;
@@ -82,6 +83,8 @@ pub(super) struct Timers {
     waiting: Set<(Time, TimerId)>,
     last_id: TimerId,
     carried: Carried,
+    /// The carried timers of the previous start that were due, and are for the process itself.
+    unread: Vec<TimerId>,
     cause: Cause,
     has_task: bool,
     /// The number of timers in [`Stage::Sending`].
@@ -150,6 +153,26 @@ impl Timers {
         }
     }
 
+    /// Returns the message of a timer for the process itself. Ends the timer if `kind` refuses it.
+    fn message_of(&mut self, id: TimerId, kind: &Kind) -> Result<Delivery, CallFailure> {
+        let message = Message::Encoded(self.by_id[&id].message.clone());
+        let method = kind.accept(&message).inspect_err(|_| drop(self.remove(id)))?;
+        Ok(Delivery { method, sender: Sender::Timer(id), ..Delivery::new(message, None) })
+    }
+
+    /// Fires the timers that stand for unread messages of the previous start. They must come before
+    /// the other messages that have moved, which the process has sent later.
+    pub(super) fn fire_unread(&mut self, kind: &Kind) -> Vec<Result<Delivery, CallFailure>> {
+        let mut fired = Vec::new();
+        for id in std::mem::take(&mut self.unread) {
+            let Some(timer) = self.by_id.get_mut(&id) else { continue };
+            timer.stage = Stage::Fired;
+            self.waiting.remove(&(timer.due, id));
+            fired.push(self.message_of(id, kind));
+        }
+        fired
+    }
+
     /// Decides which timers go with the state. Call this while the value of the process exists,
     /// because that can hold a handle. Nobody could cancel such a timer on the next node.
     pub(super) fn choose_carried(&mut self) {
@@ -170,7 +193,7 @@ impl Timers {
         let carry = |timer: Timer| CarriedTimer {
             target: timer.target.and_then(|target| target.address),
             message: Blob::from(&*timer.message),
-            delay: timer.due.since(now),
+            delay: if timer.stage == Stage::Fired { Duration::ZERO } else { timer.due.since(now) },
             period: timer.period,
             is_of_start: timer.is_of_start,
         };
@@ -217,13 +240,21 @@ impl Instance {
         let timer = Timer { is_of_start, ..timer };
         let id = timers.next_id();
         timers.carried.insert(id, &timer);
+        if is_of_start && timer.target.is_none() && timer.due <= self.runtime().now() {
+            timers.unread.push(id);
+        }
         timers.insert(id, timer);
     }
 
-    /// Records that no later start will set the present timers again, because they are from `new`,
-    /// and the child moves with its state.
+    /// Records that no later start will repeat the present timers and messages, because they are
+    /// from `new`, and the child moves with its state.
     pub(crate) fn keep_timers_of_creation(&self) {
         let mut state = lock(&self.state);
+        let disown = |delivery: Delivery| match delivery.sender {
+            Sender::Start => Delivery { sender: Sender::Own, ..delivery },
+            Sender::Other | Sender::Own | Sender::Timer(_) => delivery,
+        };
+        state.messages = state.messages.take().into_iter().map(disown).collect();
         let timers = state.timers.iter_mut().flat_map(|timers| timers.by_id.values_mut());
         timers.for_each(|timer| timer.is_of_start = false);
     }
@@ -241,15 +272,7 @@ impl TimerHandle {
 
     pub(crate) fn cancel(&self) {
         let Some(instance) = self.instance.upgrade() else { return };
-        instance.with_timers(|timers| {
-            let timer = timers.by_id.get_mut(&self.id)?;
-            if timer.stage == Stage::Fired && timer.target.is_none() {
-                // Its message is in the mailbox, and still arrives.
-                timer.period = None;
-                return None;
-            }
-            timers.remove(self.id)
-        });
+        instance.give_up_timer(self.id);
     }
 }
 
@@ -300,22 +323,15 @@ impl Instance {
         timers.waiting.remove(&(due, id));
         let timer = timers.by_id.get_mut(&id).expect("a waiting timer is in the table");
         timer.stage = Stage::Fired;
-        let message = timer.message.clone();
         if let Some(target) = timer.target.clone() {
+            let message = timer.message.clone();
             let repeats = timer.begin_tick();
             return Some(Ok(Some(Due::Send { id, target, message, repeats })));
         }
-        let message = Message::Encoded(message);
-        let method = match self.kind.accept(&message) {
-            Ok(method) => method,
-            Err(failure) => {
-                timers.remove(id);
-                return Some(Ok(Some(Due::Refused(failure))));
-            }
+        match timers.message_of(id, &self.kind) {
+            Ok(delivery) => state.enqueue(delivery.since(now)),
+            Err(failure) => return Some(Ok(Some(Due::Refused(failure)))),
         };
-        // The message only changes its place in memory, so it needs no room in the mailbox.
-        let sender = Sender::Timer(id);
-        state.enqueue(Delivery { method, sender, ..Delivery::new(message, None) }.since(now));
         let reader = state.reader.take();
         drop(state);
         reader.into_iter().for_each(std::task::Waker::wake);
@@ -323,7 +339,7 @@ impl Instance {
     }
 
     /// Records that the process begins the method for a message of its start or of a timer. Returns
-    /// whether that is a periodic timer, or `None` if the timer was replaced after it had fired.
+    /// whether that is a periodic timer, or `None` if the timer has ended after it had fired.
     pub(crate) fn begin_timed_method(&self, sender: Sender) -> Option<bool> {
         let mut state = lock(&self.state);
         let timers = state.timers.get_or_insert_default();
@@ -344,6 +360,12 @@ impl Instance {
 
     pub(crate) fn end_timed_method(&self) {
         lock(&self.state).timers.iter_mut().for_each(|timers| timers.cause = Cause::Other);
+    }
+
+    /// Records whether it is certain that no process has got the current call of a periodic timer.
+    pub(crate) fn set_tick_owed(&self, id: TimerId, is_owed: bool) {
+        let stage = if is_owed { Stage::Fired } else { Stage::Ticking };
+        self.with_timers(|timers| timers.by_id.get_mut(&id).map(|timer| timer.stage = stage));
     }
 
     /// Lets a periodic timer wait again after its call. Returns how many periods it has skipped.
@@ -381,7 +403,7 @@ impl Instance {
         self.instructed.notify_waiters();
     }
 
-    /// Removes a timer whose message cannot be delivered.
+    /// Removes a timer. If its message is in the mailbox of this process, that is skipped.
     pub(crate) fn give_up_timer(&self, id: TimerId) {
         self.with_timers(|timers| timers.remove(id));
     }

@@ -15,7 +15,8 @@ use crate::instance::timers::Timer;
 /// What a carried timer can have in common with one that replaces it.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 enum Likeness {
-    /// The same target, method and arguments.
+    /// The same target, method and arguments, and neither repeats. So a poller does not replace a
+    /// retry of its method, nor does a first poll replace the poller.
     Call(u64),
     /// The same call, and both repeat. Nobody wants that twice, whoever has set it.
     RepeatedCall(u64),
@@ -38,7 +39,6 @@ pub(super) struct Carried {
 impl Carried {
     pub(super) fn insert(&mut self, id: TimerId, timer: &Timer) {
         let call = timer.call_hash();
-        self.by_likeness.get_or_default(Likeness::Call(call)).push(id);
         for likeness in timer.likenesses(call) {
             self.by_likeness.get_or_default(likeness).push(id);
         }
@@ -59,7 +59,7 @@ impl Carried {
             new.due = due;
         }
         let likenesses = match is_starting {
-            true => Vec::from_iter(new.likenesses(call).chain([Likeness::Call(call)])),
+            true => Vec::from_iter(new.likenesses(call)),
             false => vec![Likeness::RepeatedCall(call)],
         };
         likenesses
@@ -74,7 +74,7 @@ impl Timer {
     fn likenesses(&self, call: u64) -> impl Iterator<Item = Likeness> {
         let repeats = self.period.is_some();
         let likenesses = [
-            repeats.then_some(Likeness::RepeatedCall(call)),
+            Some(if repeats { Likeness::RepeatedCall(call) } else { Likeness::Call(call) }),
             self.is_of_start.then(|| Likeness::MethodOfStart(self.method_hash())),
             (self.is_of_start && repeats).then_some(Likeness::RepeatedOfStart),
         ];

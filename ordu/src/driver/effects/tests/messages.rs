@@ -10,6 +10,9 @@ async fn unread_message_is_counted_however_the_process_ends() {
         harness.send(Do::Add(1));
         sleep(SECOND).await;
         harness.stop(StopReason::Terminated).await;
+        // After an end of its own accord, the message waits for a restart until the node stops.
+        harness.node.engine().close();
+        sleep(SECOND).await;
         assert_eq!(harness.node.dropped_messages(), 1);
     }
 }
