@@ -5,7 +5,6 @@
 //! started first stops last: the kinds take turns, in the reverse order of their oldest children.
 //! All leaving members derive the same turn from the same journals, so they need no messages.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::supervisor::child::Child;
@@ -18,23 +17,22 @@ pub(super) struct ShutdownOrder {
     turn: Option<Set<ChildKey>>,
     /// The members that have not acknowledged this node's leave; `None` until that is known.
     unaware: Option<Vec<NodeId>>,
-    /// The kind whose turn would be the first. `None` until it is needed.
-    youngest_kind: Option<String>,
+    /// Whether children of more than one kind exist. `None` until it is needed.
+    has_kinds: Option<bool>,
 }
 
 impl ShutdownOrder {
     /// Returns whether the child `key` of this leaving node must keep running for now.
     pub(super) fn must_wait(&mut self, context: &Context<'_>, key: ChildKey) -> bool {
-        let Some(child) = context.children.child(&key) else { return false };
-        let Some(settings) = child.settings() else { return false };
+        let child = context.children.child(&key).filter(|child| child.settings().is_some());
+        let Some(child) = child else { return false };
         // A member may have begun to leave at the same moment. That news would precede its
-        // acknowledgement. The youngest kind would stop first in that case too.
+        // acknowledgement. A single kind has no order to keep.
         let unaware = self.unaware.as_deref();
         if let Some(owner) = child.owner(key.1, context.candidate_set) {
-            let youngest =
-                self.youngest_kind.get_or_insert_with(|| youngest_kind(context.children));
-            return settings.kind.as_str() != youngest
-                && unaware.is_none_or(|unaware| unaware.contains(owner));
+            let has_kinds = || 1 < Ranks::new(context.children).of_kinds.len();
+            return unaware.is_none_or(|unaware| unaware.contains(owner))
+                && *self.has_kinds.get_or_insert_with(has_kinds);
         }
         if unaware.is_none_or(|unaware| !unaware.is_empty()) {
             return true;
@@ -62,13 +60,6 @@ impl ShutdownOrder {
         turn.remove(&key);
         Some(self.turn.take_if(|turn| turn.is_empty()).is_some())
     }
-}
-
-/// Returns the kind whose oldest child is the youngest. Takes O(n) time for n children.
-fn youngest_kind(children: &Children) -> String {
-    let ranks = Ranks::new(children);
-    let youngest = ranks.of_kinds.iter().max_by_key(|(_, stamp)| **stamp);
-    youngest.map(|(kind, _)| String::from(*kind)).unwrap_or_default()
 }
 
 /// Returns the stranded children with the latest rank. Takes O(n log n) time for n children.
