@@ -1,5 +1,5 @@
-//! S33. The hash ring places a child on its first candidate that can run it. Any other strategy may
-//! choose any such candidate.
+//! S33. A child starts on the node to which an operator has moved it, if that can run it. Otherwise
+//! the hash ring places it on its first candidate that can, and any other strategy on any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +50,11 @@ impl RingDecidesPlacement {
         let is_choosy = spec.budget.is_some()
             || self.ring.members().any(|(node, _)| is_suitable(node) && !gave_up.contains(&node));
         let can_run = |node: &&NodeId| is_suitable(node) && !(is_choosy && gave_up.contains(node));
+        let preferred = context.node.explain(start.scope, start.child).ok()?.preferred_node;
+        let mut members = self.ring.members().map(|(node, _)| node);
+        if let Some(node) = members.find(|node| Some(*node) == preferred.as_ref()).filter(can_run) {
+            return Some(node.clone());
+        }
         if !spec.placement.is_ring() {
             // The choice of a strategy is not checked, only that the node can run the child.
             let members = self.ring.members().map(|(node, _)| node);
