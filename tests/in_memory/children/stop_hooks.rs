@@ -80,7 +80,7 @@ impl Session {
 
     #[ordu(start)]
     async fn start(&mut self, cx: &mut Context<Self>) {
-        if cx.name().is_some_and(|name| name.to_string() == "homesick") {
+        if cx.name().is_some_and(|name| name.as_bytes() == b"homesick") {
             cx.handle().as_handle().move_to(&ordu::NodeId::new("b").unwrap()).await.unwrap();
         }
     }
