@@ -108,6 +108,7 @@ impl Message {
     }
 
     /// Returns no bytes for a moved message. Only calls are moved.
+    #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Moved(..) => &[],

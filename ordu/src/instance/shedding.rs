@@ -88,7 +88,8 @@ fn scan_time(window: CallWindow, now: Time) -> Time {
 
 impl InstanceState {
     /// Appends a message. Returns when a scan must look at it, if it is a call that has to wait.
-    #[inline]
+    // A call would copy each message once more.
+    #[inline(always)]
     pub(super) fn enqueue(&mut self, delivery: Delivery) -> Option<Time> {
         let is_busy = matches!(self.code, UserCode::Method(_) | UserCode::Stop);
         let must_wait = is_busy || !self.messages.is_empty();
