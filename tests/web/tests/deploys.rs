@@ -2,6 +2,7 @@
 
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
+#![allow(clippy::print_stdout, reason = "the script that runs the tests reads these lines")]
 #![allow(clippy::disallowed_methods, reason = "real processes and sockets take real time")]
 
 use std::net::{SocketAddr, TcpListener};
