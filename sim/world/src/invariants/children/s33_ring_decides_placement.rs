@@ -1,5 +1,5 @@
-//! S33. A child starts on the node to which an operator has moved it, if that can run it. Otherwise
-//! the hash ring places it on its first candidate that can, and any other strategy on any of them.
+//! S33. A child starts on the node that rebalancing names for it, if any. Otherwise the hash ring
+//! places it on its first candidate that can run it, and any other strategy on any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
