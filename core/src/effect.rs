@@ -20,6 +20,8 @@ pub(crate) enum Effect {
     Put { key: Blob, value: Blob },
     /// Delete an entry of this node's journal. The reason is stored with the tombstone.
     Delete { key: Blob, reason: DeletionReason },
+    /// Write all that this node knows to have ended to its journal, if anything is missing there.
+    WriteRanges,
     /// Send a message to one incarnation of a node. Later incarnations ignore the message.
     SendToIncarnation { to: MemberId, message: Message },
     /// Ask the member `from` for a chunk of a state. The request names this node's last write.

@@ -119,6 +119,8 @@ pub mod admin {
     pub use crate::process::supervisor::PlanMoves;
 }
 
+pub use ordu_transport_tcp::hosts;
+
 /// The details behind health, metrics and the console's views.
 pub mod inspect {
     pub use ordu_core::resolution::Precedence;

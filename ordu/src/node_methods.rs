@@ -129,11 +129,12 @@ impl Node {
 
     /// Waits until the node is ready: a member of the cluster, with a copy of the state that the
     /// other members had when it joined. Reads on a ready node include all names, children and
-    /// metadata of this state. Default timeout: 60 s, which is longer than the default of
+    /// metadata of this state. Default timeout: 90 s, which is longer than the wait for silent
+    /// seeds, and the default of
     /// [`Config::min_members_wait`](crate::config::Config::min_members_wait).
     ///
     /// Operations wait automatically until the node is ready, up to their timeout. Reads of the
-    /// local view do not wait. If no seed answers within the failure timeout, the node creates a
+    /// local view do not wait. If the node finds no member, it creates a
     /// new cluster, and continues to dial its seeds ([`Node::is_alone`],
     /// [`NodeBuilder::may_create_cluster`](crate::NodeBuilder::may_create_cluster)).
     ///
@@ -155,7 +156,7 @@ impl Node {
     /// requests.
     pub fn wait_ready(&self) -> Operation<Result<(), WaitError>> {
         let node = self.clone();
-        Operation::new((), Duration::from_secs(60), |(), timeout| async move {
+        Operation::new((), Duration::from_secs(90), |(), timeout| async move {
             let runtime = node.runtime();
             let deadline = node.runtime().now() + timeout;
             while let Phase::Ready { .. } = node.lifecycle().joined_by(deadline).await

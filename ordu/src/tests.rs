@@ -75,7 +75,7 @@ fn golden_values_are_decoded_and_encoded_again() {
         encode(&decode_on::<T>(&node(), bytes).unwrap()).unwrap()
     }
     let stored = read_golden("values-1.txt");
-    for (bytes, sort) in stored.into_iter().chain(read_golden("protocol-3/values.txt")) {
+    for (bytes, sort) in stored.into_iter().chain(read_golden("protocol-4/values.txt")) {
         let again = match &*sort {
             "scalars" => again::<(i32, u128, f64, char, Blob, IpAddr, Duration)>,
             "options" => again::<(Vec<Option<Option<()>>>, Result<Jar, ()>)>,
@@ -117,7 +117,7 @@ fn messages_and_states_match_their_golden_file() {
     let clock =
         ordu_core::wire::encode(&(CLOCK_NUMBER, ClockReading::new(WallTime::from_millis(9))));
     let samples = [&call[..], &publication, &state, &handover, &questions, &store, &clock, &hold];
-    assert_golden("protocol-3/messages.txt", &samples.map(Vec::from));
+    assert_golden("protocol-4/messages.txt", &samples.map(Vec::from));
 
     assert_eq!(HandoverPayload::decode(handover.clone()).encode(), Some(handover));
     assert_eq!(codec.unpack(&node(), &state).unwrap().0.coins, 7);
@@ -219,7 +219,7 @@ fn requests_to_shards_match_their_golden_file() {
     ];
     let requests = actions.into_iter().chain(reports).chain(steps).map(request).chain(others);
     let samples = requests.map(|request| frame(&request));
-    assert_golden("protocol-3/shard-requests.txt", &Vec::from_iter(samples));
+    assert_golden("protocol-4/shard-requests.txt", &Vec::from_iter(samples));
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn edits_and_reports_match_their_golden_file() {
     };
     let samples =
         [encode(&edits), encode(&verdicts), encode(&place), encode(&(REPORT_NUMBER, report))];
-    assert_golden("protocol-3/operators.txt", &samples.map(Result::unwrap));
+    assert_golden("protocol-4/operators.txt", &samples.map(Result::unwrap));
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn responses_of_shards_match_their_golden_file() {
     let responses = others.into_iter().chain(causes.map(Response::RolledBack));
     let samples =
         responses.map(|response| frame(&ShardReply { response, seen: SEEN, entity_time: SECOND }));
-    assert_golden("protocol-3/shard-responses.txt", &Vec::from_iter(samples));
+    assert_golden("protocol-4/shard-responses.txt", &Vec::from_iter(samples));
 }
 
 #[test]
@@ -376,7 +376,7 @@ fn each_variant_has_a_golden_message() {
     samples.add_variants("version scan", |scan: &VersionScan| scan.to_message("jar").to_vec());
     let caller = entity_entry("jar", &Name::new("7").unwrap());
     samples.add("entity in the path of a call", &ordu_core::wire::encode(&caller));
-    samples.assert_golden("protocol-3/variants.txt");
+    samples.assert_golden("protocol-4/variants.txt");
 }
 
 #[test]
@@ -385,7 +385,7 @@ fn golden_lists_keep_their_bytes() {
     samples.add_variants("page of keys", bytes::<KeysPage>);
     samples.add_variants("awaited reads", bytes::<Vec<Target>>);
     samples.add_variants("mailbox", bytes::<MailboxLoad>);
-    samples.assert_golden("protocol-3/lists.txt");
+    samples.assert_golden("protocol-4/lists.txt");
 }
 
 /// States, entries, timers and stored messages can contain these values.

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hickory_resolver::proto::op::{Message, ResponseCode};
-use hickory_resolver::proto::rr::Record;
+use hickory_resolver::proto::rr::{Record, RecordType};
 use ordu::config::{Discovery, DnsSeeds};
 use ordu::{Node, NodeBuilder, Secret};
 use tokio::net::{TcpListener, UdpSocket};
@@ -40,10 +40,17 @@ struct NameServer {
     asked: Arc<Mutex<u64>>,
 }
 
+/// Returns the response code for a type of query, or `None` to drop the query.
+type Fault = fn(RecordType) -> Option<ResponseCode>;
+
 const NAME: &str = "shop.test.";
 
 impl NameServer {
     async fn start(ips: &[IpAddr]) -> Self {
+        Self::with_fault(ips, |_| Some(ResponseCode::NoError)).await
+    }
+
+    async fn with_fault(ips: &[IpAddr], fault: Fault) -> Self {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = socket.local_addr().unwrap();
         let ips = Arc::new(Mutex::new(ips.to_vec()));
@@ -54,7 +61,8 @@ impl NameServer {
             let mut question = [0; 512];
             loop {
                 let Ok((length, from)) = socket.recv_from(&mut question).await else { continue };
-                let answer = answer(&question[..length], &known.lock().unwrap());
+                let answer = answer(&question[..length], &known.lock().unwrap(), fault);
+                let Some(answer) = answer else { continue };
                 *count.lock().unwrap() += 1;
                 socket.send_to(&answer, from).await.unwrap();
             }
@@ -71,11 +79,14 @@ impl NameServer {
     }
 }
 
-fn answer(question: &[u8], ips: &[IpAddr]) -> Vec<u8> {
+fn answer(question: &[u8], ips: &[IpAddr], fault: Fault) -> Option<Vec<u8>> {
     const HOUR_S: u32 = 3_600;
     let mut message = Message::from_vec(question).unwrap().into_response();
     let query = message.queries[0].clone();
-    if query.name.to_lowercase().to_string() == NAME && !ips.is_empty() {
+    message.metadata.response_code = fault(query.query_type)?;
+    if message.metadata.response_code != ResponseCode::NoError {
+        // An error has no records.
+    } else if query.name.to_lowercase().to_string() == NAME && !ips.is_empty() {
         let all = ips.iter().map(|&ip| Record::from_rdata(query.name.clone(), HOUR_S, ip.into()));
         message.add_answers(all.filter(|record: &Record| record.record_type() == query.query_type));
     } else {
@@ -83,7 +94,7 @@ fn answer(question: &[u8], ips: &[IpAddr]) -> Vec<u8> {
     }
     message.metadata.authoritative = true;
     message.metadata.recursion_available = true;
-    message.to_vec().unwrap()
+    message.to_vec().ok()
 }
 
 fn loopback(last: u8) -> IpAddr {
@@ -139,4 +150,30 @@ async fn ipv4_and_ipv6_addresses_are_sorted() {
         ips.reverse();
         server.set(&ips);
     }
+}
+
+/// The resolver gives up on a query only after 9 s.
+#[tokio::test]
+async fn lost_or_failed_ipv6_answer_does_not_hold_up_the_lookup() {
+    let lost: Fault = |of| (of == RecordType::A).then_some(ResponseCode::NoError);
+    let failed: Fault =
+        |of| Some(if of == RecordType::A { ResponseCode::NoError } else { ResponseCode::ServFail });
+    for fault in [lost, failed] {
+        let seeds = NameServer::with_fault(&[loopback(1)], fault).await.seeds(4000);
+        let found = tokio::time::timeout(Duration::from_secs(8), seeds.discover()).await;
+        assert_eq!(found.unwrap().unwrap()[0].as_str(), "127.0.0.1:4000");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_name_lets_a_node_create_a_cluster_and_a_failing_server_does_not() {
+    let start = async |fault: Fault| {
+        let seeds = NameServer::with_fault(&[], fault).await.seeds(4000);
+        let node = describe("a", (Ipv4Addr::LOCALHOST, 0).into()).discover(seeds);
+        node.failure_timeout(Duration::from_secs(1)).start().await.unwrap()
+    };
+    let waiting = start(|_| Some(ResponseCode::ServFail)).await;
+    let creating = start(|_| Some(ResponseCode::NXDomain)).await;
+    creating.wait_ready().timeout(TIMEOUT).await.unwrap();
+    assert!(waiting.wait_ready().timeout(Duration::from_secs(1)).await.is_err());
 }

@@ -7,7 +7,7 @@ use ordu_tests::{cargo, root};
 
 /// All dependencies of `ordu-core`. An addition to this list is a design decision.
 const CORE_TREE: &str = "async-trait bincode blake2 block-buffer cmov crypto-common ctutils digest \
-    hashbrown hybrid-array serde serde_core siphasher thiserror typenum unty xxhash-rust";
+    hashbrown hybrid-array rangemap serde serde_core siphasher thiserror typenum unty xxhash-rust";
 
 /// Procedural macros and their dependencies. They run in the compiler, not in a node.
 const COMPILE_TIME: &str = "proc-macro2 quote serde_derive syn thiserror-impl unicode-ident";

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use async_trait::async_trait;
-use ordu_core::transport::{Lane, SendError, Transport, TransportEvent};
+use ordu_core::transport::{Lane, ResolveError, SendError, Transport, TransportEvent};
 use ordu_core::{Address, Blob, NodeId};
 
 /// A transport that drops frames to and from the peers that its [`FaultControl`] cuts off.
@@ -68,6 +68,14 @@ impl FaultControl {
 impl<T: Transport> Transport for Faulty<T> {
     fn local_address(&self) -> Address {
         self.inner.local_address()
+    }
+
+    fn has_stable_address(&self) -> bool {
+        self.inner.has_stable_address()
+    }
+
+    async fn resolve(&self, address: &Address) -> Result<Vec<Address>, ResolveError> {
+        self.inner.resolve(address).await
     }
 
     fn dial(&self, address: &Address) {

@@ -162,6 +162,11 @@ impl Network {
         endpoints.find(|(_, end)| !end.is_closed && end.address == *address)
     }
 
+    /// Returns whether any transport has ever listened at `address`.
+    pub(crate) fn has_used(&self, address: &Address) -> bool {
+        self.last_nodes.contains_key(address)
+    }
+
     /// Adds a transport and returns its id.
     pub(crate) fn insert(
         &mut self,

@@ -36,6 +36,8 @@ pub struct Mem {
     runtime: Arc<dyn Runtime>,
     address: Address,
     id: u64,
+    /// Whether another transport has had the address before.
+    is_restart: bool,
     /// Notified when the next event of the transport changes.
     wake: Arc<Notify>,
 }
@@ -53,10 +55,11 @@ impl Mem {
         if network.listener(&address).is_some() {
             return Err(BindError::AddrInUse { address });
         }
+        let is_restart = network.has_used(&address);
         let greeting = Greeting::new(cluster, node);
         let wake = Arc::new(Notify::new());
         let id = network.insert(address.clone(), greeting, Arc::clone(&runtime), Arc::clone(&wake));
-        Ok(Self { hub: hub.clone(), runtime, address, id, wake })
+        Ok(Self { hub: hub.clone(), runtime, address, id, is_restart, wake })
     }
 }
 
@@ -64,6 +67,10 @@ impl Mem {
 impl Transport for Mem {
     fn local_address(&self) -> Address {
         self.address.clone()
+    }
+
+    fn has_stable_address(&self) -> bool {
+        self.is_restart
     }
 
     fn dial(&self, address: &Address) {

@@ -8,6 +8,7 @@ use ordu_core::internal::connection::{Admission, ConnectError, Handshake, Peer, 
 
 use crate::first;
 use crate::greet;
+use crate::hosts::{is_one_host, race};
 use crate::net::{Net, within};
 use crate::session::Session;
 use crate::shared::{Delivery, Shared};
@@ -52,17 +53,30 @@ impl<N: Net> Dial<N> {
 
     /// Tries once to connect. Succeeds if a session with the node exists, even if the session uses
     /// another connection.
+    ///
+    /// The lookup of a name has no time limit of its own, because the system may first have to give
+    /// up on a dead name server.
     async fn attempt(&self) -> Result<(), ConnectError> {
-        let Self { shared, address, .. } = self;
-        let net = &*shared.net;
-        let limit = shared.limits.handshake;
-        let stream = within(net, limit, net.connect(address.as_str())).await;
+        let net = &*self.shared.net;
+        let targets = net.resolve(self.address.as_str()).await?;
+        if let [target] = &targets[..] {
+            return self.connect(target).await;
+        }
+        let connect = |index: usize| self.connect(&targets[index]);
+        let sleep = |duration| net.sleep_until(net.now() + duration);
+        race(targets.len(), connect, sleep).await.map_err(|errors| decisive_error(errors, &targets))
+    }
+
+    async fn connect(&self, target: &str) -> Result<(), ConnectError> {
+        let net = &*self.shared.net;
+        let limit = self.shared.limits.handshake;
+        let stream = within(net, limit, net.connect(target)).await;
         let stream = stream.unwrap_or(Err(io::ErrorKind::TimedOut.into()))?;
-        within(net, limit, self.greet(stream)).await.unwrap_or(Err(ConnectError::TimedOut))
+        within(net, limit, self.greet(stream, target)).await.unwrap_or(Err(ConnectError::TimedOut))
     }
 
     /// Performs the handshake on `stream`, and starts a session if the peer admits the connection.
-    async fn greet(&self, mut stream: N::Stream) -> Result<(), ConnectError> {
+    async fn greet(&self, mut stream: N::Stream, target: &str) -> Result<(), ConnectError> {
         let Self { shared, address, .. } = self;
         let mut handshake = Handshake::dialer(shared.identity(), shared.entropy());
         let peer = greet::introduce(&mut stream, &mut handshake).await?;
@@ -79,8 +93,10 @@ impl<N: Net> Dial<N> {
         if let Admission::New { replaced } = admission {
             replaced.inspect(|replaced| replaced.end.raise());
             drop(state);
-            let advertised = verdict.address.filter(|advertised| advertised != address);
-            let addresses = [address.clone()].into_iter().chain(advertised).collect();
+            // The second connection needs no further lookup.
+            let reached = Address::new(target).unwrap_or_else(|_| address.clone());
+            let advertised = verdict.address.filter(|advertised| *advertised != reached);
+            let addresses = [reached].into_iter().chain(advertised).collect();
             first::start(session, shared, (stream, handshake), addresses, running);
         }
         Ok(())
@@ -93,6 +109,22 @@ impl<N: Net> Dial<N> {
             state.dials.remove(&self.address);
         }
     }
+}
+
+/// Returns the error that tells most about a name with the addresses `targets`.
+fn decisive_error(errors: Vec<ConnectError>, targets: &[String]) -> ConnectError {
+    let is_refused = |error: &ConnectError| matches!(error, ConnectError::Refused);
+    let is_complete = errors.len() == targets.len();
+    let found = if is_one_host(targets) {
+        // Any answer is that of the host, which may have no route in the other IP version.
+        let is_silence = |error: &ConnectError| matches!(error, ConnectError::Broken(_));
+        errors.into_iter().max_by_key(|it| (it.ends_dial(), !is_silence(it), !is_refused(it)))
+    } else {
+        // This node may be one of the hosts. The name is vacant only if all others refuse.
+        let other = errors.into_iter().find(|error| !is_refused(error) && !error.ends_dial());
+        other.or(is_complete.then_some(ConnectError::Refused))
+    };
+    found.unwrap_or_else(|| io::Error::from(io::ErrorKind::TimedOut).into())
 }
 
 /// A guard for a handshake that is waiting for the peer's verdict. Dropping it locks the

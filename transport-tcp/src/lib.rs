@@ -25,6 +25,8 @@ mod connection;
 mod dial;
 mod first;
 mod greet;
+#[doc(hidden)]
+pub mod hosts;
 mod net;
 mod permits;
 mod progress;

@@ -29,6 +29,16 @@ pub trait Net: Runtime {
         listener: &Self::Listener,
     ) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
 
+    /// Returns the IP addresses with ports that `address` stands for. The transport then tries all
+    /// of them. By default, returns `address` itself, which leaves the name to [`Net::connect`].
+    ///
+    /// # Errors
+    ///
+    /// The kind must be [`io::ErrorKind::NotFound`] if, and only if, the host does not exist.
+    fn resolve(&self, address: &str) -> impl Future<Output = io::Result<Vec<String>>> + Send {
+        std::future::ready(Ok(vec![address.to_owned()]))
+    }
+
     /// Connects to `address`, which is a host name or an IP address, with a port.
     fn connect(&self, address: &str) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 

@@ -17,6 +17,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
+use crate::hosts;
 use crate::net::Net;
 
 /// The runtime and the sockets of tokio. Clones share the runtime and the clock.
@@ -157,6 +158,18 @@ impl Net for TokioNet {
             tracing::debug!(%address, error = error.to_string(), "cannot set the options of a connection");
         }
         Ok((stream, address))
+    }
+
+    async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
+        if address.parse::<SocketAddr>().is_ok() {
+            return Ok(vec![address.to_owned()]);
+        }
+        let parts =
+            address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+        // No node can ever listen at such an address.
+        let (host, port) =
+            parts.ok_or(io::Error::new(io::ErrorKind::NotFound, "it has no port"))?;
+        Ok(hosts::lookup(host, port).await?.iter().map(SocketAddr::to_string).collect())
     }
 
     async fn connect(&self, address: &str) -> io::Result<TcpStream> {

@@ -8,13 +8,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ordu_core::internal::connection::{Identity, Keyring, Notice};
 use ordu_core::limits::FRAME_BYTES_MAX;
-use ordu_core::transport::{Lane, SendError, Transport, TransportEvent};
+use ordu_core::transport::{Lane, ResolveError, SendError, Transport, TransportEvent};
 use ordu_core::wire::{Greeting, Plane, plane_of};
 use ordu_core::{Address, Blob, Credentials, CredentialsError, NodeId};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
 use crate::config::{BindError, Config};
 use crate::dial::Dial;
+use crate::hosts::is_one_host;
 use crate::net::{Net, within};
 use crate::session::Session;
 use crate::shared::{Delivery, EVENTS_MAX, Messages, Shared};
@@ -34,6 +35,7 @@ const END_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
 pub struct Tcp<N: Net> {
     shared: Arc<Shared<N>>,
     events: AsyncMutex<mpsc::Receiver<Delivery>>,
+    has_fixed_port: bool,
 }
 
 impl<N: Net> Tcp<N> {
@@ -75,7 +77,7 @@ impl<N: Net> Tcp<N> {
             own.closing.cancels(accept::accept_all(&own, listener)).await;
             drop(running);
         }));
-        Ok(Self { shared, events: AsyncMutex::new(events) })
+        Ok(Self { shared, events: AsyncMutex::new(events), has_fixed_port: listen.port() != 0 })
     }
 
     /// Replaces [`Transport::local_address`], which new sessions tell their peers.
@@ -170,6 +172,22 @@ impl<N: Net> Tcp<N> {
 impl<N: Net> Transport for Tcp<N> {
     fn local_address(&self) -> Address {
         self.shared.state().address.clone()
+    }
+
+    fn has_stable_address(&self) -> bool {
+        self.has_fixed_port
+    }
+
+    async fn resolve(&self, address: &Address) -> Result<Vec<Address>, ResolveError> {
+        let mut found = match self.shared.net.resolve(address.as_str()).await {
+            Ok(found) if is_one_host(&found) => return Ok(vec![address.clone()]),
+            Ok(found) => found,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        // Name servers return the addresses in changing order.
+        found.sort_unstable();
+        found.into_iter().map(|address| Ok(Address::new(address)?)).collect()
     }
 
     fn dial(&self, address: &Address) {

@@ -62,6 +62,9 @@ fn of_members(event: &Event) -> Option<Occurrence> {
             let what = format!("ended its incarnation {}", member_id.incarnation());
             member(Info, member_id.node(), &what)
         }
+        Event::SeedsSilent { seeds } => {
+            Occurrence::new(Warning, format!("waits for its silent seeds: {}", list(seeds)))
+        }
         Event::StartedAlone { seeds } => {
             let text = format!("started a new cluster, because no seed answered: {}", list(seeds));
             Occurrence::new(Warning, text)

@@ -33,9 +33,12 @@ pub struct Config {
     /// Addresses of members through which the node joins the cluster. Without seeds, a node starts
     /// a new cluster by default.
     pub seeds: Vec<Address>,
-    /// Whether the node starts a new cluster if no seed answers within `failure_timeout`. Default:
-    /// `true`. With `false`, the node waits until a member answers. Clients never start a cluster,
-    /// and neither does a node that has heard from a member.
+    /// Whether the node starts a new cluster if it finds no member. Default: `true`. It does so
+    /// after `failure_timeout` if most of its seeds, counting itself, refuse the connection or are
+    /// starting too. Otherwise it waits for a minute.
+    ///
+    /// With `false`, the node waits until a member answers. Clients never start a cluster, and
+    /// neither does a node that has heard from a member.
     pub may_create_cluster: bool,
     /// The kinds of processes that the node can run. A kind is the name under which nodes register
     /// the code of a process. Maximum: 1,024 kinds.
@@ -663,6 +666,6 @@ mod tests {
             config.modes.insert(Scope::named("shop"), *mode);
             codec::encode(&config.shared_settings())
         });
-        samples.assert_golden("protocol-3/settings.txt");
+        samples.assert_golden("protocol-4/settings.txt");
     }
 }

@@ -162,8 +162,14 @@ pub enum Event {
         /// [`Node::explain`](crate::Node::explain) lists the reasons for all members.
         obstacle: Option<Exclusion>,
     },
-    /// This node started its own cluster, because no seed answered. Other nodes that cannot reach
-    /// this node may also start a cluster, and run the same children. See
+    /// This node is still joining after the failure timeout, because too few of its seeds have
+    /// answered to show that no cluster exists. It waits for up to a minute from its start.
+    SeedsSilent {
+        /// The addresses that have not answered; empty if only a discovery has not.
+        seeds: Vec<Address>,
+    },
+    /// This node started its own cluster, because it found no member at its seeds. Other nodes that
+    /// cannot reach this node may also start a cluster, and run the same children. See
     /// [`Config::may_create_cluster`].
     ///
     /// [`Config::may_create_cluster`]: crate::Config::may_create_cluster

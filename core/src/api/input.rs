@@ -33,6 +33,11 @@ pub enum Input {
         /// The address as [`Output::Dial`](crate::Output::Dial) gave it.
         address: Address,
     },
+    /// A connection to `address` has led to this node itself.
+    OwnAddress {
+        /// The address as [`Output::Dial`](crate::Output::Dial) gave it.
+        address: Address,
+    },
     /// The handshake with the peer at `address` failed, for example because the peer belongs to
     /// another cluster.
     Rejected {
@@ -91,6 +96,9 @@ pub enum Input {
     /// The new seed addresses, which replace all earlier ones. The node dials the seeds to which it
     /// has no session.
     Seeds(Vec<Address>),
+    /// Like [`Seeds`](Self::Seeds), while a source of addresses has not answered yet. A node that
+    /// waits for its discovery does not take these seeds for all that there are.
+    SomeSeeds(Vec<Address>),
     /// The new address of this node, which replaces [`Config::address`](crate::Config::address).
     /// The node tells all members, and they dial this address from then on.
     Address(Address),

@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::future::Future;
 use core::net::IpAddr;
 use core::pin::Pin;
@@ -140,6 +141,25 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns the address at which peers reach this transport.
     fn local_address(&self) -> Address;
 
+    /// Returns whether an earlier run of this node may have had the same address, such as a fixed
+    /// port. Default: `false`.
+    ///
+    /// The members of its cluster would then still dial it. So a node without seeds waits for them
+    /// for one failure timeout, before it creates a cluster.
+    fn has_stable_address(&self) -> bool {
+        false
+    }
+
+    /// Returns the addresses of the nodes that the seed `address` stands for, or none if no such
+    /// host exists. By default, and for the name of a single host, that is `address` itself.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the answer is unknown, for example because no name server responds.
+    async fn resolve(&self, address: &Address) -> Result<Vec<Address>, ResolveError> {
+        Ok(Vec::from([address.clone()]))
+    }
+
     /// Dials `address` repeatedly, until a session opens or [`Transport::hang_up`] is called. The
     /// first attempt starts at once. Failed attempts are repeated after a backoff with jitter. Does
     /// nothing if the transport is already dialling `address`.
@@ -167,6 +187,9 @@ pub trait Transport: Send + Sync + 'static {
     /// Stops listening, sends queued frames for up to a second, and ends all sessions.
     async fn close(&self);
 }
+
+/// Why [`Transport::resolve`] has no answer.
+pub type ResolveError = Box<dyn core::error::Error + Send + Sync>;
 
 /// Why a frame was dropped before it was sent.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

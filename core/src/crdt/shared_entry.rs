@@ -1,6 +1,7 @@
 //! A shared entry: a key that several nodes write, each in its own journal.
 
 use alloc::vec::Vec;
+use core::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
@@ -94,6 +95,20 @@ impl SharedEntry {
     /// writes.
     pub(crate) fn get(&self, holder: &MemberId, dot: Dot) -> Option<&Write> {
         self.writes.get(&(holder.clone(), dot)).map(|held| &held.write)
+    }
+
+    /// Returns whether any journal has the write `dot`. Takes O(h log w) time for h holders.
+    pub(crate) fn contains(&self, dot: Dot) -> bool {
+        let last = Dot { stamp: Stamp::from_u64(u64::MAX), writer: MemberKey(u64::MAX) };
+        let mut next = self.writes().next();
+        while let Some(HeldWrite { holder, .. }) = next {
+            if self.get(holder, dot).is_some() {
+                return true;
+            }
+            let later = (Bound::Excluded((holder.clone(), last)), Bound::Unbounded);
+            next = self.writes.range(later).next().map(|(_, held)| held);
+        }
+        false
     }
 
     /// Iterates over the writes, sorted by `holder` and then by `dot`. `holder` is the owner of the
@@ -197,6 +212,11 @@ impl SharedEntry {
 }
 
 impl HeldWrite {
+    /// Returns whether this is the write `dot`, or supersedes it.
+    pub(crate) fn continues(&self, dot: Dot) -> bool {
+        self.dot == dot || self.supersedes().any(|(of, last)| of == dot.writer && dot.stamp <= last)
+    }
+
     /// Iterates over `(writer, stamp)` pairs. For each pair, `self` supersedes all writes of
     /// `writer` up to and including `stamp`.
     fn supersedes(&self) -> impl Iterator<Item = (MemberKey, Stamp)> {

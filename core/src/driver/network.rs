@@ -129,9 +129,9 @@ impl<T> Driver<T> {
             TransportEvent::Frame { peer, frame } => {
                 self.planes.handle_frame(self.now, peer, frame)
             }
-            // The node's own address counts as a refusal, because no other node listens there.
-            TransportEvent::Refused { address } | TransportEvent::OwnAddress { address } => {
-                self.tell_node(NodeInput::Refused { address });
+            TransportEvent::Refused { address } => self.tell_node(NodeInput::Refused { address }),
+            TransportEvent::OwnAddress { address } => {
+                self.tell_node(NodeInput::OwnAddress { address });
             }
             TransportEvent::Rejected { address, from, kind, reason } => {
                 let peer = match (&address, from) {

@@ -75,7 +75,9 @@ impl<T: Clone + Ord> Planes<T> {
                 None => RouterInput::Started { number: *number },
             },
             Input::Refused { .. }
+            | Input::OwnAddress { .. }
             | Input::Rejected { .. }
+            | Input::SomeSeeds(_)
             | Input::Message { .. }
             | Input::Request { .. }
             | Input::WallTime(_)

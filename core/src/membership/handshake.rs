@@ -9,6 +9,7 @@ use core::time::Duration;
 use crate::api::{Event, ExitReason, Output};
 use crate::membership::peers::{Denial, PeerSession};
 use crate::membership::policy::exit_reason;
+use crate::membership::seeds::SeedAnswer;
 use crate::membership::{
     JUMP_MAX, JoinPhase, Membership, MembershipOutput, MembershipSettings, printable,
 };
@@ -75,10 +76,16 @@ impl Membership {
         }
     }
 
-    /// Handles a refused connection to `address`. If a live member has this address, the next
-    /// heartbeat is sent early to report the refusal.
     pub(crate) fn handle_refused(&mut self, address: &Address) {
-        self.peers.refuse_seed(address);
+        self.report_vacant(address);
+        self.peers.seeds_mut().handle_answer(address, SeedAnswer::Refused(self.now));
+        self.try_to_join();
+        self.members.check();
+    }
+
+    /// If a live member has the `address` at which no other node listens, sends the next heartbeat
+    /// early to report that.
+    fn report_vacant(&mut self, address: &Address) {
         let mut is_new = false;
         for (node, known) in self.peers.iter() {
             is_new |= known.address() == Some(address)
@@ -89,20 +96,39 @@ impl Membership {
             self.hasten_heartbeat();
         }
         self.update_isolated();
+    }
+
+    /// Handles a connection to `address` that has led to this node.
+    pub(crate) fn handle_own_address(&mut self, address: &Address) {
+        // An earlier member at this address has stopped.
+        self.report_vacant(address);
+        self.peers.seeds_mut().handle_answer(address, SeedAnswer::Own);
         self.try_to_join();
         self.members.check();
     }
 
     /// Handles a failed handshake with the peer at `address`.
     pub(crate) fn handle_rejected(&mut self, address: &Address, reason: &str) {
-        if self.peers.refuse_seed(address) {
-            let reason = format!("{address}: {reason}");
-            self.handle_join_refusal(None, ExitReason::Refused { reason });
+        if self.peers.seeds_mut().handle_answer(address, SeedAnswer::Rejected) {
+            let reason = ExitReason::Refused { reason: format!("{address}: {reason}") };
+            if self.settings.configured_seeds.contains(address) {
+                self.handle_join_refusal(None, reason);
+            } else if let JoinPhase::Joining(joining) = &mut self.phase {
+                joining.handle_rejection(reason);
+                self.try_to_join();
+            }
         }
         self.members.check();
     }
 
+    /// Replaces the seeds with all that there are.
     pub(crate) fn handle_seeds(&mut self, addresses: &[Address]) {
+        self.settings.awaits_seeds = false;
+        self.handle_some_seeds(addresses);
+    }
+
+    /// Replaces the seeds, while a discovery may still have to answer.
+    pub(crate) fn handle_some_seeds(&mut self, addresses: &[Address]) {
         if !matches!(self.phase, JoinPhase::Stopped) {
             self.settings.is_seed = addresses.contains(&self.settings.address);
             let others = addresses.iter().filter(|&address| *address != self.settings.address);
@@ -191,7 +217,8 @@ impl Membership {
     pub(crate) fn handle_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
         // Joining through a peer that is itself still joining would create a new cluster, so ignore
         // its `Welcome` unless this node may create one. The check is skipped once this node has
-        // joined: a `Welcome` then refuses its incarnation, and lists no members.
+        // joined: a `Welcome` then refuses its incarnation, or has the address of a forgotten
+        // member.
         let has_joined = welcome.members.iter().any(|(node, _)| node == from);
         if !self.is_joined() && !self.settings.may_create_cluster && !has_joined {
             return;
@@ -201,7 +228,10 @@ impl Membership {
         session.record_answer();
         let joining = match &mut self.phase {
             JoinPhase::Joining(joining) => joining,
-            JoinPhase::Joined => return self.handle_refused_incarnation(from, welcome.counter),
+            JoinPhase::Joined => {
+                self.dial_forgotten(welcome);
+                return self.handle_refused_incarnation(from, welcome.counter);
+            }
             JoinPhase::Stopped => return,
         };
         joining.handle_welcome(self.now, welcome, has_joined, &self.settings);
@@ -290,11 +320,16 @@ impl Membership {
 
     /// Ends the join phase if the node expects no more answers to its `Join` messages.
     pub(super) fn try_to_join(&mut self) {
-        let JoinPhase::Joining(joining) = &self.phase else { return };
+        let JoinPhase::Joining(joining) = &mut self.phase else { return };
+        joining.weigh_evidence(self.now, &self.settings, &self.peers);
         let admittance = match joining.outcome(self.now, &self.settings, &self.peers, &self.members)
         {
             Some(Ok(admittance)) => admittance,
             Some(Err(reason)) => return self.exit_with(reason),
+            None if joining.take_report(self.now, &self.settings) => {
+                let seeds = self.peers.seeds().silent().cloned().collect();
+                return self.report(Event::SeedsSilent { seeds });
+            }
             None => return,
         };
         if admittance.replaces {
@@ -306,7 +341,7 @@ impl Membership {
         self.create_incarnation(highest, admittance.stamp_floor);
         self.is_alone = admittance.is_alone;
         if self.is_alone {
-            let seeds = self.peers.seeds().cloned().collect();
+            let seeds = self.peers.seeds().iter().cloned().collect();
             self.report(Event::StartedAlone { seeds });
         }
         self.send_heartbeat();
@@ -320,7 +355,7 @@ impl Membership {
     /// to stop. Counters grow more slowly than the seconds of the wall clock, so these are a safe
     /// guess unless that clock is wrong.
     fn guess_highest(&self) -> u64 {
-        let expected = self.peers.seeds().len().max(usize::from(self.settings.is_seed));
+        let expected = self.peers.seeds().iter().len().max(usize::from(self.settings.is_seed));
         let have_all_answered = expected <= self.peers.sessions().count();
         let wall = self.greeter.wall_at(self.now).filter(|_| !have_all_answered);
         wall.map_or(0, |wall| wall.as_millis() / 1_000).min(GUESSED_COUNTER_MAX)
@@ -348,7 +383,7 @@ impl Membership {
     /// Gives this node a new incarnation, with a counter above `highest`.
     pub(super) fn take_new_incarnation(&mut self, highest: u64) {
         assert!(self.members.own().is_some(), "the node has an incarnation");
-        // A client's knowledge may be older than the cluster's cleanup, so it keeps only addresses.
+        // A client's knowledge of the members may be outdated, so it keeps only addresses.
         if !self.settings.role.counts() {
             self.accompanied_at = None;
             for node in self.members.remove_others(&mut self.outputs) {

@@ -52,8 +52,7 @@ impl Membership {
             return SenderStatus::Stale;
         }
         // Only a member gets the time to hand over its children. An evicted incarnation that is not
-        // one was probably removed before this node started. The cleanup has gone on without it, so
-        // its journals can contain children that have ended.
+        // one was probably removed before this node started.
         if self.policy.evicted(peer) == Some(incarnation)
             && self.members.latest(peer) != incarnation
         {

@@ -28,7 +28,9 @@ mod joining;
 mod members;
 mod peers;
 mod policy;
+mod reunions;
 mod rivals;
+mod seeds;
 mod timeouts;
 
 use alloc::collections::{BTreeSet, VecDeque};
@@ -41,6 +43,7 @@ use crate::membership::greeter::Greeter;
 use crate::membership::joining::Joining;
 use crate::membership::peers::{NodeRecord, Peers};
 use crate::membership::policy::{Policy, exit_reason};
+use crate::membership::reunions::Reunions;
 use crate::membership::rivals::Rivals;
 use crate::membership::timeouts::Timeouts;
 use crate::resolution::Side;
@@ -148,6 +151,7 @@ pub(crate) struct Membership {
     members: Members,
     timeouts: Timeouts,
     rivals: Rivals,
+    reunions: Reunions,
     policy: Policy,
     heartbeat: u64,
     last_heartbeat: Time,
@@ -175,8 +179,10 @@ struct MembershipSettings {
     role: Role,
     /// Whether the node starts a cluster when no seed answers.
     may_create_cluster: bool,
-    /// Whether a node with no configured seeds waits for `Input::Seeds` before it starts a cluster.
-    /// The wait lasts at most the failure timeout.
+    /// The seeds of the configuration. Other seeds were discovered, and may be stale.
+    configured_seeds: Vec<Address>,
+    has_discovery: bool,
+    /// Whether the discovery has yet to answer, so that the node does not know all its seeds.
     awaits_seeds: bool,
     /// Whether this node is among its own seeds. If so, the other members probably have it as a
     /// seed too, and dial it after a restart.
@@ -225,6 +231,8 @@ impl Membership {
             address: config.address.clone(),
             role: config.role,
             may_create_cluster: config.may_create_cluster && config.role.counts(),
+            configured_seeds: config.seeds.clone(),
+            has_discovery: config.tuning.awaits_seeds,
             awaits_seeds: config.tuning.awaits_seeds,
             is_seed: false,
             heartbeat_interval: config.heartbeat_interval,
@@ -248,6 +256,7 @@ impl Membership {
             members: Members::default(),
             timeouts: Timeouts::new(config, now),
             rivals: Rivals::default(),
+            reunions: Reunions::default(),
             policy: Policy::default(),
             heartbeat: 0,
             last_heartbeat: now,
@@ -259,7 +268,7 @@ impl Membership {
             accompanied_at: None,
             outputs: VecDeque::new(),
         };
-        membership.handle_seeds(&config.seeds);
+        membership.handle_some_seeds(&config.seeds);
         membership
     }
 
@@ -289,9 +298,8 @@ impl Membership {
         if self.accompanied_at.is_none() || self.is_outdated_client() {
             self.accompanied_at = self.members.last_heard_of_counting();
         }
-        // The cluster is about to forget this client, and then deletes the records of ended
-        // children without asking it. The client cannot wait to be told: a member that has joined
-        // since then would accept its outdated journals, and start these children again.
+        // The members that this client knows may all have been replaced by now. It cannot wait to
+        // be told: a member that has joined since would count them towards its quorum.
         let starts_over = self.is_unaccompanied_for(self.settings.forget_client_after / 2);
         if starts_over {
             self.take_new_incarnation(self.members.incarnation().counter);
@@ -355,6 +363,7 @@ impl Membership {
             self.check_sessions();
             self.members.outvote_missed();
             self.forget();
+            self.expire_reunions();
             self.send_heartbeat();
         }
         if self.peers.next_redial().is_some_and(|at| at <= now) {
@@ -376,23 +385,6 @@ impl Membership {
     pub(crate) fn handle_evicted(&mut self, node: &NodeId, evicted: Option<EvictionEntry>) {
         self.policy.set_evicted(node, evicted);
         self.apply_policy();
-    }
-
-    /// Forgets the down member that has been silent for longest, even before `forget_after` has
-    /// passed. The node calls this method when it has too many records of ended children. Deleting
-    /// those records needs an acknowledgement from every member, and a down member sends none.
-    pub(crate) fn forget_down(&mut self) {
-        let unconnected = self.peers.iter().filter(|(_, known)| !known.has_session());
-        let down = unconnected.filter_map(|(node, _)| {
-            let (familiarity, heard) = self.members.familiarity(node)?;
-            (familiarity == Familiarity::Down).then(|| (heard, node.clone()))
-        });
-        if let Some((_, node)) = down.min() {
-            let reason = "it is down, and keeps this node from deleting its many records of ended \
-                          children; this node forgets it before forget_after has passed";
-            self.report(Event::Refused { peer: node.clone(), reason: reason.into() });
-            self.forget_node(&node);
-        }
     }
 
     pub(crate) fn may_complain(&mut self, peer: &NodeId) -> bool {
@@ -587,9 +579,9 @@ impl Membership {
     /// `forget_after`. Forgets such a node at once if its address is unknown. Never forgets a node
     /// that has a session with this node.
     ///
-    /// A client is forgotten sooner, because it has no vote and no child, yet keeps the records of
-    /// all ended children alive. A node in the minority does not do that. It is more likely to be
-    /// cut off itself, and would make all clients start over when it returns.
+    /// A client is forgotten sooner, because it has no vote and no child, yet keeps the journals
+    /// of all stopped members alive. A node in the minority does not do that. It is more likely to
+    /// be cut off itself, and would make all clients start over when it returns.
     fn forget(&mut self) {
         let now = self.now;
         let MembershipSettings { forget_after, forget_client_after, failure_timeout, .. } =

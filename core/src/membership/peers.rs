@@ -5,6 +5,7 @@ use core::mem;
 use core::time::Duration;
 
 use crate::api::Output;
+use crate::membership::seeds::Seeds;
 use crate::membership::{MembershipOutput, MembershipSettings, Outputs};
 use crate::replication::token_bucket::TokenBucket;
 use crate::types::limits::MEMBERS_MAX;
@@ -22,8 +23,7 @@ const COMPLAINTS_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct Peers {
     /// Includes this node once it has joined.
     nodes: Map<NodeId, NodeRecord>,
-    /// The seed addresses, and whether each seed has refused a connection or a handshake.
-    seeds: Map<Address, bool>,
+    seeds: Seeds,
     next_redial: Option<Time>,
 }
 
@@ -258,42 +258,32 @@ impl Peers {
     /// Stops dialling `address`. Does nothing if the address belongs to a seed or to a known node.
     pub(super) fn hang_up(&mut self, address: Address, outputs: &mut Outputs) {
         let listens = |known: &NodeRecord| known.address.as_ref() == Some(&address);
-        if !self.seeds.contains_key(&address) && !self.nodes.values().any(listens) {
+        if !self.seeds.contains(&address) && !self.nodes.values().any(listens) {
             outputs.push_back(MembershipOutput::Emit(Output::HangUp { address }));
         }
     }
 
-    pub(super) fn seeds(&self) -> impl ExactSizeIterator<Item = &Address> {
-        self.seeds.iter().map(|(seed, _)| seed)
+    pub(super) fn seeds(&self) -> &Seeds {
+        &self.seeds
     }
 
-    /// Counts the seeds that have not refused a connection.
-    pub(super) fn open_seeds(&self) -> usize {
-        self.seeds.values().filter(|is_refused| !**is_refused).count()
+    pub(super) fn seeds_mut(&mut self) -> &mut Seeds {
+        &mut self.seeds
     }
 
-    /// Records that `address` has refused a connection or a handshake. Returns whether it is a
-    /// seed.
-    pub(super) fn refuse_seed(&mut self, address: &Address) -> bool {
-        self.seeds.get_mut(address).map(|is_refused| *is_refused = true).is_some()
+    /// Returns whether this node knows where to dial `node`.
+    pub(super) fn has_address(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|known| known.address.is_some())
     }
 
     /// Replaces the seeds with `addresses`. Dials each seed that is not the address of a connected
     /// peer, and stops dialling removed seeds.
-    ///
-    /// For each seed that stays, this node remembers whether the seed has refused a connection or a
-    /// handshake. Takes O(n log m) time for n addresses and m members.
     pub(super) fn set_seeds<'a>(
         &mut self,
         addresses: impl Iterator<Item = &'a Address>,
         outputs: &mut Outputs,
     ) {
-        let seeds = addresses.take(MEMBERS_MAX).map(|address| {
-            let is_refused = self.seeds.get(address).copied().unwrap_or_default();
-            (address.clone(), is_refused)
-        });
-        let seeds = seeds.collect();
-        for address in mem::replace(&mut self.seeds, seeds).into_keys() {
+        for address in self.seeds.replace(addresses) {
             self.hang_up(address, outputs);
         }
         self.dial_seeds(outputs);
@@ -303,7 +293,7 @@ impl Peers {
     fn dial_seeds(&self, outputs: &mut Outputs) {
         let nodes = self.nodes.values().filter(|known| known.session.is_some());
         let reached: Set<&Address> = nodes.filter_map(|node| node.address.as_ref()).collect();
-        let missed = self.seeds.keys().filter(|seed| !reached.contains(seed));
+        let missed = self.seeds.iter().filter(|seed| !reached.contains(seed));
         let dials = missed.map(|seed| Output::Dial { address: seed.clone() });
         outputs.extend(dials.map(MembershipOutput::Emit));
     }

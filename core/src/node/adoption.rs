@@ -23,13 +23,13 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use crate::crdt::{Dot, Version, Write};
+use crate::crdt::{Dot, Version};
 use crate::effect::Effect;
 use crate::node::cluster::{Cluster, entry_bytes};
 use crate::ring::Ring;
 use crate::supervisor::{Child, Creation, End};
 use crate::types::{Blob, ChildKey, Map, MemberId, NodeId, PeerTimeout, Role, Set, Time};
-use crate::wire::entry::{EndedEntry, Entry as _, GivenEntry, Key, SharedKey};
+use crate::wire::entry::{EndedEntry, Entry as _, GivenEntry, Key, SharedKey, WriteEntry};
 
 /// The time limit for a member to copy a stopped member's entry into its own journal. If no copy
 /// appears within this time, another member tries.
@@ -330,13 +330,10 @@ fn is_ahead_elsewhere(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
 /// Returns whether this node is a client, and no member has or is fetching the journal of the
 /// stopped `writer`.
 ///
-/// A client can fetch a journal just before the members delete it, when they have already cleaned
-/// up the tombstones that they had adopted from it. Nobody adopts these again. It can also fetch
-/// later entries from an evicted writer, which the members ignore. Until the client deletes its
-/// copy, its view differs from theirs, so it does not wait for members that are down.
-///
-/// But after all members have restarted, the client may have the only record that a child has
-/// ended. If it broke off their transfer, that child would return.
+/// A client can have later entries of an evicted or forgotten writer, which the members ignore.
+/// Until it deletes its copy, its view differs from theirs, so it does not wait for members that
+/// are down. But after all members have restarted, the client may have the only copy of a journal,
+/// and must not break off its transfer.
 fn is_only_on_this_client(cluster: &Cluster<'_>, writer: &MemberId) -> bool {
     let up = || cluster.others().filter(|peer| cluster.membership.table().is_visible(peer));
     !cluster.config.role.counts()
@@ -380,14 +377,14 @@ fn is_held(
                 || generations.ends().iter().any(is_kept)
         })
     } else if let Key::SharedEntry(SharedKey::GivenUp(..), _) = key
-        && value.and_then(|value| Write::decode(value)).is_some_and(|write| write.value.is_some())
+        && value.and_then(|value| WriteEntry::decode(value)?.write.value).is_some()
     {
         // A `GivenUp` record is valid only while its writer is up, so it needs no adoption. Only
         // the tombstone that releases the child must outlive its writer.
         true
     } else if let Key::SharedEntry(SharedKey::Given(scope, child, _), _) = key
         && let Some(given) =
-            value.and_then(|value| GivenEntry::decode(&Write::decode(value)?.value?))
+            value.and_then(|value| GivenEntry::decode(&WriteEntry::decode(value)?.write.value?))
         && !cluster.children.is_active(&(scope, child), given.generation)
     {
         true
@@ -469,8 +466,7 @@ mod tests {
                         floor: 0,
                         silence_ms: 0,
                     };
-                    let digest =
-                        Digest { rows: listed.map(row).collect(), answer: false, survey: None };
+                    let digest = Digest { rows: listed.map(row).collect(), answer: false };
                     node.replication.handle_digest(node.now, peer, &digest);
                 }
                 node.adoption.writers.values_mut().for_each(|it| it.stand_ins = STAND_INS_MAX);

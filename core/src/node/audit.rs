@@ -5,14 +5,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::claims::ClaimIndex;
-use crate::crdt::{HeldWrite, SharedEntry, Write};
+use crate::crdt::{HeldWrite, SharedEntry};
 use crate::node::cluster::Cluster;
 use crate::node::view::{claim, is_oversized_spec};
 use crate::registry::Registry;
 use crate::types::{Blob, Map, MemberId, Set, TableSecret};
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry as _, HandoverEntry, Key,
-    SharedKey, SpecEntry,
+    SharedKey, SpecEntry, WriteEntry,
 };
 use crate::wire::message::ClaimKey;
 
@@ -64,7 +64,7 @@ impl Audit<'_> {
         for member_id in self.0.replication.writers() {
             for (key, value) in self.0.decoded(member_id) {
                 if let Key::SharedEntry(key, dot) = key
-                    && let Some(write) = Write::decode(value)
+                    && let Some(WriteEntry { write, .. }) = WriteEntry::decode(value)
                 {
                     let held = HeldWrite { holder: member_id.clone(), dot, write };
                     shared_entries.get_or_default(key).merge(held);
@@ -106,6 +106,7 @@ impl Audit<'_> {
                     }
                     Key::Member
                     | Key::LostStates
+                    | Key::Ranges(_)
                     | Key::KeptName(..)
                     | Key::Name(..)
                     | Key::Merged(..)

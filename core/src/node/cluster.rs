@@ -356,15 +356,6 @@ impl Cluster<'_> {
         self.me.map_or(Ok(()), |me| self.check_capacity(me))
     }
 
-    /// Returns whether this node's journal is full and the entries of ended children use at least
-    /// an eighth of its size limit. Takes O(n) time for a full journal of n entries.
-    pub(super) fn is_full_of_ends(self) -> bool {
-        let Some(me) = self.me.filter(|me| self.check_capacity(me).is_err()) else { return false };
-        let ends = self.replication.entries(me).filter(|(key, ..)| Key::is_end_key(key));
-        let bytes: usize = ends.map(|(key, _, value)| entry_bytes(key, value)).sum();
-        self.config.journal_limit() / 8 <= bytes
-    }
-
     /// Returns how many bytes remain until this node's journal reaches 1.5 times its limit.
     pub(super) fn reserve_bytes(self) -> usize {
         let max = self.config.journal_limit();

@@ -292,6 +292,6 @@ mod tests {
         samples.add_variants("journals", |rows: &[_; 2]| {
             hash_rows(rows.to_vec()).to_be_bytes().to_vec()
         });
-        samples.assert_golden("protocol-3/convergence.txt");
+        samples.assert_golden("protocol-4/convergence.txt");
     }
 }

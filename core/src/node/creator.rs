@@ -7,13 +7,15 @@ use crate::node::cluster::Cluster;
 use crate::node::modes::mode_of_new_child;
 use crate::spec::ChildSpec;
 use crate::supervisor::Creation;
-use crate::types::{ChildId, ChildKey, Generation, HybridClock, MemberId, Scope};
+use crate::types::{ChildId, ChildKey, Generation, HybridClock, MemberId, Scope, Stamp};
 use crate::wire::entry::{EndedEntry, Key, MemberPhase, SpecEntry};
 
 /// Gives each child that is created on this node a unique id.
 #[derive(Debug, Default)]
 pub(super) struct Creator {
     created: u64,
+    /// The stamp of the last generation.
+    previous: Option<Stamp>,
 }
 
 /// A generation that this node must write into its journal. From then on, the cluster keeps it
@@ -58,7 +60,8 @@ impl Creator {
         let key = (scope, spec.name.as_ref().map_or_else(unnamed, ChildId::of_name));
         let ends = ends_to_repeat(cluster, me, key);
         let mode = mode_of_new_child(cluster, scope);
-        let entry = SpecEntry { parent_generation, mode, ..SpecEntry::new(spec) };
+        let previous = self.previous.replace(generation.stamp());
+        let entry = SpecEntry { previous, parent_generation, mode, ..SpecEntry::new(spec) };
         Ok(NewGeneration { key, generation, entry, ends })
     }
 }
@@ -71,7 +74,7 @@ impl Creator {
 fn ends_to_repeat(cluster: &Cluster<'_>, me: &MemberId, key: ChildKey) -> Vec<(Key, EndedEntry)> {
     let mut ends = Vec::new();
     let Some(child) = cluster.children.child(&key) else { return ends };
-    for end in child.generations.latest_ends().filter(|end| !end.journals().is_empty()) {
+    for end in child.generations.latest_ends().filter(|end| !end.is_recalled()) {
         let key = Key::Ended(key.0, key.1, end.generation());
         let is_enough = |journal: &MemberId| {
             let version = cluster.version_of(journal, &key);
@@ -100,7 +103,7 @@ mod tests {
     use crate::node::Node;
     use crate::node::tests::{ask, bootstrap_node, member, outputs, scope};
     use crate::resolution::Precedence;
-    use crate::types::{Name, Stamp, Time};
+    use crate::types::{Name, Time};
     use crate::wire::entry::{ClaimEntry, RankInputs};
 
     #[test]

@@ -124,6 +124,8 @@ impl Node {
                 // `handle_shared_change` updates the list of those nodes.
             } else if self.steps == steps_max {
                 return true;
+            } else if self.recall_next_child() {
+                self.steps += 1;
             } else if self.view.backlog().is_at_shared_write() {
                 // Apply shared writes in a batch. `handle_shared_change` reads all writes of a key,
                 // so running it after every single write would be too expensive.
@@ -200,7 +202,11 @@ impl Node {
                     self.replication.put(key, value);
                 }
             }
+            Effect::WriteRanges => self.write_ranges(),
             Effect::Delete { key, reason } => {
+                if Key::is_end_key(&key) {
+                    self.write_ranges();
+                }
                 self.replication.delete(&key, reason.byte());
             }
             Effect::SendToIncarnation { to, message } => self.send_to_incarnation(&to, message),
@@ -263,6 +269,7 @@ impl Node {
             }
             Effect::GiveUp { number, failures, reason } => self.give_up(number, failures, reason),
             Effect::DeleteJournal { member_id } => {
+                self.write_ranges();
                 self.drop_copy(&member_id);
                 if !self.membership.table().misses(&member_id) {
                     self.replication.forget(&member_id);
@@ -385,7 +392,7 @@ impl Node {
             ReplicationOutput::Send { to, message } => {
                 // Address the first delta of a journal to one specific incarnation. A later
                 // incarnation does not know which journals the cluster has deleted, so a delayed
-                // delta could fill its empty copy and resurrect children that have ended.
+                // delta could fill its empty copy and bring back a member that has left.
                 let is_first = matches!(&message, Message::Delta(delta) if delta.from == 0);
                 let receiver = is_first.then(|| self.replication.incarnation_of(&to)).flatten();
                 self.post(&to, receiver, message);

@@ -15,9 +15,11 @@ use crate::claims::Claimant;
 use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::view::decode;
+use crate::supervisor::End;
 use crate::types::{Blob, ChildKey, Name, Scope, Set};
 use crate::wire::entry::{DeletionReason, Entry as _, GivenEntry, Key, SharedKey};
 use crate::wire::message::{ClaimKey, Mutation};
+use crate::wire::ranges::Ending;
 
 /// When a process gets the names of its child.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -161,17 +163,29 @@ impl Node {
         }
     }
 
-    /// Deletes this node's shared entries of what was given to ended generations of `child`. They
-    /// need no tombstones, because a copy that returns is invalid too.
+    /// Deletes this node's shared entries of what was given to ended generations of `child`.
     pub(super) fn discard_given(&mut self, child: ChildKey) {
-        let Some((me, known)) = self.me.as_ref().zip(self.children.child(&child)) else { return };
-        let has_ended = |value: &Blob| {
-            GivenEntry::decode(value)
-                .is_some_and(|it| known.generations.end_of(it.generation).is_some())
-        };
-        for listing in self.shared_entries.given_to(child) {
-            let key = SharedKey::Given(child.0, child.1, listing.clone());
-            self.shared_entries.discard(me, &key, has_ended, &mut self.effects);
+        for listing in Vec::from_iter(self.shared_entries.given_to(child).cloned()) {
+            self.discard_gift(child, listing);
         }
+    }
+
+    /// Deletes this node's shared entry for `listing` if its generation has ended. That needs no
+    /// tombstone, because a copy that returns is invalid too.
+    ///
+    /// The entry stays as long as the record of a finish, so that a duplicate which outlives the
+    /// finish keeps its names.
+    pub(super) fn discard_gift(&mut self, child: ChildKey, listing: Blob) {
+        let Some(me) = &self.me else { return };
+        let ending_of = |value: &Blob| {
+            let generation = GivenEntry::decode(value)?.generation;
+            let ending = self.children.ending_of(&child, generation)?;
+            let known = self.children.child(&child);
+            let mut ends =
+                known.into_iter().flat_map(|it| it.generations.recorded_ends(generation));
+            (ending == Ending::Final || ends.all(End::is_recalled)).then_some(ending)
+        };
+        let key = SharedKey::Given(child.0, child.1, listing);
+        self.shared_entries.discard(me, &key, ending_of, &mut self.effects);
     }
 }

@@ -9,6 +9,9 @@
 //! 3. It offers all that it has kept in the new journal. From there, it reaches the next process of
 //!    each child as in any move, or is merged into a replacement that already runs.
 //!
+//! The peers may have run the same children, and these copies may have finished. A process that
+//! runs outlives that, but these have stopped. So the node also renews their specifications.
+//!
 //! An unsupervised process cannot be started again, so its state is reported as lost.
 
 use alloc::vec::Vec;
@@ -17,8 +20,8 @@ use core::time::Duration;
 use crate::api::{Event, Output, StateLoss, StopReason};
 use crate::node::Node;
 use crate::supervisor::Supervisor;
-use crate::types::MemberId;
-use crate::wire::entry::{Entry as _, HandoverEntry, Key};
+use crate::types::{ChildKey, Generation, MemberId};
+use crate::wire::entry::{DeletionReason, Entry as _, HandoverEntry, Key};
 
 impl Node {
     /// Begins to stop the children, because the peers refuse this node's incarnation.
@@ -75,15 +78,27 @@ impl Node {
             let old = self.replication.value(before, &bytes);
             let is_copied = self.replication.value(me, &bytes).is_some();
             let Some(mut value) = old.filter(|_| !is_copied).cloned() else { continue };
-            if let Key::Handover(.., number) = key
+            if let Key::Handover(scope, child, number) = key
                 && let Some(entry) = HandoverEntry::decode(&value)
             {
+                if entry.reason == DeletionReason::Moved {
+                    self.renew_spec((scope, child), entry.generation);
+                }
                 // The state keeps its id, in case a process has received it already.
                 let (id, times) = entry.held.unwrap_or(((before.key(), number), 0));
                 let held = Some((id, times.saturating_add(1)));
                 value = HandoverEntry { held, ..entry }.encode();
             }
             self.replication.put(bytes, value);
+        }
+    }
+
+    fn renew_spec(&mut self, key: ChildKey, generation: Generation) {
+        let now = self.clock.stamp();
+        let child = self.children.child(&key);
+        if let Some(entry) = child.and_then(|it| it.generations.renewal_in_advance(generation, now))
+        {
+            self.replication.put(Key::Spec(key.0, key.1, generation).encode(), entry.encode());
         }
     }
 }

@@ -3,14 +3,11 @@
 use core::time::Duration;
 
 use crate::api::{Event, Input, JoinFailure, Output, ProcessEvent, StateLoss};
-use crate::effect::Effect;
 use crate::node::Node;
-use crate::node::cleanup::{is_merge_needed, lapsed_ends, obsolete_decisions};
 use crate::node::cluster::cluster;
-use crate::replication::shared_entries::JournalView;
+use crate::node::obsolete::{is_merge_needed, obsolete_decisions};
 use crate::supervisor::Supervisor;
 use crate::types::PeerTimeout;
-use crate::wire::entry::{DeletionReason, Key};
 
 /// Maintenance retries requests, so it is postponed while their replies may still be queued.
 const MAINTENANCE_INTERVAL: PeerTimeout = PeerTimeout::Answer(Duration::ZERO);
@@ -27,6 +24,10 @@ impl Node {
             }
             Input::Refused { address } => {
                 self.membership.handle_refused(&address);
+                self.joins.fail_address(&address, &JoinFailure::NotListening);
+            }
+            Input::OwnAddress { address } => {
+                self.membership.handle_own_address(&address);
                 self.joins.fail_address(&address, &JoinFailure::NotListening);
             }
             Input::Rejected { address, kind, reason } => {
@@ -68,6 +69,7 @@ impl Node {
             Input::Relayed { peer } => self.membership.handle_relayed(&peer),
             Input::Lag(lag) => self.membership.set_lag(lag),
             Input::Seeds(addresses) => self.membership.handle_seeds(&addresses),
+            Input::SomeSeeds(addresses) => self.membership.handle_some_seeds(&addresses),
             Input::Address(address) => {
                 self.membership.handle_address(address.clone());
                 self.config.address = address;
@@ -179,26 +181,7 @@ impl Node {
             is_merge_needed(&cluster, registry, (loser, number), merged)
         });
         let Some(me) = self.me.clone() else { return };
-        self.effects.extend(lapsed_ends(&cluster).map(|(key, end)| Effect::put(&key, end)));
-        for tombstone in self.cleanup.handle_heartbeat(&cluster) {
-            if let Key::SharedEntry(key, dot) = tombstone {
-                self.shared_entries.clean_up(&me, &key, dot, &mut self.effects);
-            } else {
-                self.replication.delete(&tombstone.encode(), DeletionReason::Ended.byte());
-            }
-        }
-        for (peer, id) in self.cleanup.poll_requests(&cluster!(self), &mut self.random) {
-            self.replication.send_survey(&peer, id);
-        }
-        if self.cleanup.must_forget_member(&cluster!(self)) {
-            self.membership.forget_down();
-        }
-        let cluster = cluster!(self);
-        let journals = JournalView {
-            version: &|holder, key| cluster.replication.journal(holder)?.version(key),
-            is_everywhere: &|journal, version| cluster.is_everywhere(journal, version),
-        };
-        self.shared_entries.remove_superseded(&me, &journals, &mut self.effects);
+        self.clean_up(&me);
         for key in obsolete_decisions(&self.cluster(), &me, &self.clock) {
             self.write_shared_entry(&key, None);
         }

@@ -8,7 +8,7 @@ use crate::leases::Voter;
 use crate::node::Node;
 use crate::node::audit::Audit;
 use crate::spec::ChildOutcome;
-use crate::types::{Blob, ChildId, Generation, MemberId, Name, Scope, Stamp};
+use crate::types::{Blob, ChildId, Generation, MemberId, Name, NodeId, Scope, Stamp};
 use crate::wire::entry::{Key, SharedKey};
 
 /// How much work is in progress on a node, by kind.
@@ -74,6 +74,9 @@ pub trait NodeInternals {
         generation: Generation,
     ) -> Option<&ChildOutcome>;
 
+    /// Returns the node to which an operator has moved `child`.
+    fn moved_to(&self, scope: Scope, child: ChildId) -> Option<&NodeId>;
+
     /// Returns whether a process of this node claims `name`, even if another node's claim wins.
     fn claims_name(&self, scope: Scope, name: &Name) -> bool;
 
@@ -89,6 +92,12 @@ pub trait NodeInternals {
     /// Returns the number of metadata writes in the journals, including deletes and superseded
     /// writes. Takes O(n) time for n metadata keys.
     fn metadata_writes(&self) -> usize;
+
+    /// Iterates over the children that have outlived a finish, or would.
+    fn renewed_children(&self) -> impl Iterator<Item = ChildId>;
+
+    /// Counts the ranges of ended generations.
+    fn ended_ranges(&self) -> usize;
 
     /// Returns whether this node has accepted a change of the voters that can still take effect.
     fn has_undecided_voter_change(&self) -> bool;
@@ -143,6 +152,10 @@ impl NodeInternals for Node {
         end.or_else(|| generations.recorded_ends(generation).next()).map(|end| &end.entry().outcome)
     }
 
+    fn moved_to(&self, scope: Scope, child: ChildId) -> Option<&NodeId> {
+        Some(&self.children.child(&(scope, child))?.preference()?.node)
+    }
+
     fn claims_name(&self, scope: Scope, name: &Name) -> bool {
         self.cluster().has_own_entry(&Key::Name(scope, name.clone()))
     }
@@ -163,6 +176,15 @@ impl NodeInternals for Node {
 
     fn metadata_writes(&self) -> usize {
         self.shared_entries.writes()
+    }
+
+    fn renewed_children(&self) -> impl Iterator<Item = ChildId> {
+        let active = self.children.active().map(|(key, _)| key);
+        active.filter(|key| self.children.has_outlived(key)).map(|key| key.1)
+    }
+
+    fn ended_ranges(&self) -> usize {
+        self.children.ended().ranges.len()
     }
 
     fn has_undecided_voter_change(&self) -> bool {

@@ -4,8 +4,9 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use crate::api::{ChildMove, Output, ViewChange};
-use crate::crdt::{Change, Written};
+use crate::crdt::{Change, Version, Written};
 use crate::node::Node;
+use crate::node::cleanup::OwnEnd;
 use crate::node::cluster::cluster;
 use crate::node::given::Occasion;
 use crate::node::view::{child_claimant, decode, is_oversized_spec, name_claimant};
@@ -33,7 +34,8 @@ impl Node {
             }
             return;
         };
-        if self.view.has_stopped(member_id) {
+        // Ranges count from any journal, and every node copies them into its own.
+        if self.view.has_stopped(member_id) && !matches!(key, Key::Ranges(_)) {
             if !Key::is_shared_key(&change.key) {
                 // The view may still contain the previous value, which must be removed.
                 let entries =
@@ -76,8 +78,13 @@ impl Node {
                 self.check_child_requests((scope, child));
             }
             Key::Ended(scope, child, generation) => {
-                self.handle_end(member_id, ((scope, child), generation), decode(after));
+                let entry = (decode(after), change.version);
+                self.handle_end(member_id, ((scope, child), generation), entry);
                 self.check_child_requests((scope, child));
+            }
+            Key::Ranges(_) => {
+                let of_peer = after.filter(|_| self.me.as_ref() != Some(member_id));
+                decode(of_peer).iter().for_each(|entry| self.merge_ranges(entry));
             }
             // Nothing is derived from this counter. `Cluster::lost_states` reads the journal.
             Key::LostStates => (),
@@ -127,7 +134,7 @@ impl Node {
         &mut self,
         member_id: &MemberId,
         (key, generation): (ChildKey, Generation),
-        entry: Option<EndedEntry>,
+        (entry, version): (Option<EndedEntry>, Version),
     ) {
         let Some(me) = &self.me else { return };
         let is_written = entry.is_some();
@@ -135,15 +142,34 @@ impl Node {
         if let Some(entry) = &entry {
             // Advance the clock, so that the child's next generation gets a later timestamp.
             self.clock.handle_stamp(entry.stamp.max(generation.stamp()));
+            if is_own {
+                let (previous, is_final) = (entry.previous, entry.outcome.is_final());
+                self.cleanup.add(OwnEnd { key, generation, previous, is_final, version });
+            }
         }
-        let rule = &self.config.rule;
-        self.children.change_generations(rule, me, key, |generations| {
-            generations.set_end(generation, member_id, entry)
-        });
+        self.children.set_end(&self.config.rule, me, member_id, (key, generation), entry);
         if is_written && !is_own {
             self.repeat_end(key, generation);
         }
         self.reconcile(key);
+        if !is_written {
+            self.discard_given(key);
+        }
+    }
+
+    /// Applies new ranges to the next child that they concern. Returns `false` if there is none.
+    pub(super) fn recall_next_child(&mut self) -> bool {
+        let Some((key, me)) = self.children.ended_mut().pop_affected().zip(self.me.as_ref()) else {
+            return false;
+        };
+        self.children.change_generations(&self.config.rule, me, key, |_| ());
+        // The claim must not go before the end, for the reason that `repeat_end` gives.
+        if self.supervisor.runs().instances().process_of(&key).is_some() {
+            self.write_ranges();
+        }
+        self.reconcile(key);
+        self.check_child_requests(key);
+        true
     }
 
     /// Copies an end of the child `key` that another member has written into this node's journal:
@@ -172,7 +198,7 @@ impl Node {
                 .end_of(generation)
                 .filter(|end| is_involved && end.entry().outcome == ChildOutcome::Terminated);
             for end in terminated.into_iter().chain(of_process).chain(own) {
-                context.record_end(key, end.generation(), end.entry());
+                context.repeat_end(key, end);
             }
         });
     }
@@ -254,6 +280,7 @@ impl Node {
             Key::Group(..)
             | Key::Member
             | Key::LostStates
+            | Key::Ranges(_)
             | Key::Spec(..)
             | Key::Ended(..)
             | Key::SharedEntry(..) => (),
@@ -304,7 +331,7 @@ impl Node {
     }
 
     fn reconcile_child(&mut self, key: ChildKey) {
-        let has_choice = self.children.has_ends(&key) || self.children.has_several_specs(&key);
+        let has_choice = self.children.has_choice(&key);
         if let Some(me) = self.me.as_ref().filter(|_| has_choice) {
             // The claims or the parent may have changed, and with them the ends that are suspended
             // and the specifications that are kept.
@@ -448,9 +475,7 @@ impl Node {
             }
             SharedKey::Given(scope, child, listing) => {
                 self.apply_given((scope, child), &listing, Occasion::Running);
-                if self.children.has_ends(&(scope, child)) {
-                    self.discard_given((scope, child));
-                }
+                self.discard_gift((scope, child), listing);
             }
             SharedKey::MovesPaused(_) => {
                 if value.is_none() {

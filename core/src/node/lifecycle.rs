@@ -8,14 +8,13 @@ use crate::api::{Event, ExitReason, Output, Reply, RequestError};
 use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::answers::Answers;
-use crate::node::cleanup::Cleanup;
 use crate::node::cluster::cluster;
 use crate::node::modes::disagreement;
 use crate::node::readiness::Readiness;
 use crate::node::waits::Wait;
 use crate::supervisor::{Runs, Supervisor};
+use crate::types::MemberId;
 use crate::types::limits::METADATA_ENTRIES_MAX;
-use crate::types::{MemberId, Stamp};
 use crate::wire::entry::{Entry as _, Key, MemberPhase, SharedKey};
 
 impl Node {
@@ -58,7 +57,8 @@ impl Node {
         }
         // Reset the data that refers to the previous journal.
         self.adoption.handle_new_journal();
-        self.cleanup = Cleanup::new(self.now, &member_id);
+        self.cleanup.handle_new_journal();
+        self.begin_range_log();
         self.readiness.begin(&cluster!(self));
         let is_active = self.readiness.is_bootstrapped(&cluster!(self));
         self.write_member(if is_active { MemberPhase::Active } else { MemberPhase::Bootstrapping });
@@ -85,8 +85,8 @@ impl Node {
         self.drop_copies(me);
     }
 
-    /// Drops all journals but that of `me`, when a client starts over. They may contain children
-    /// whose ends the cluster has already deleted. The client copies again what members still hold.
+    /// Drops all journals but that of `me`, when a client starts over. They would bring back
+    /// members that have left. The client copies again what members still hold.
     fn drop_copies(&mut self, me: &MemberId) {
         let others = self.replication.writers().filter(|writer| *writer != me);
         Vec::from_iter(others.cloned()).iter().for_each(|writer| self.drop_copy(writer));
@@ -137,29 +137,25 @@ impl Node {
     /// ready. Returns `false` if none is left. Skips values that the cluster already has, and those
     /// of a registry with the maximum number of keys.
     ///
-    /// A value gets the lowest timestamp, so that any other write takes precedence. Metadata that
-    /// was deleted gets the current timestamp, so that it supersedes the tombstone.
+    /// A value gets one of the lowest timestamps, so that any other write takes precedence.
+    /// Metadata that was deleted gets the current timestamp, so that it supersedes the tombstone.
     pub(super) fn add_configured_value(&mut self) -> bool {
         let Some(me) = self.me.as_ref().filter(|_| self.readiness.is_ready()) else { return false };
         let entries = &mut self.shared_entries;
         while let Some(((scope, name), value)) = self.config.metadata.pop_first() {
             let key = SharedKey::Meta(scope, name);
             if !entries.has_value(&key) && entries.count(scope) < METADATA_ENTRIES_MAX {
-                let stamp =
-                    if entries.is_known(&key) { self.clock.stamp() } else { Stamp::default() };
-                entries.write(me, stamp, &key, Some(value), &mut self.effects);
+                if entries.is_known(&key) {
+                    entries.write(me, self.clock.stamp(), &key, Some(value), &mut self.effects);
+                } else {
+                    entries.write_configured(me, &key, value, &mut self.effects);
+                }
                 return true;
             }
         }
         let listed = self.config.members.take().filter(|_| !entries.is_known(&SharedKey::Members));
         let Some(nodes) = listed else { return false };
-        entries.write(
-            me,
-            Stamp::default(),
-            &SharedKey::Members,
-            Some(nodes.encode()),
-            &mut self.effects,
-        );
+        entries.write_configured(me, &SharedKey::Members, nodes.encode(), &mut self.effects);
         true
     }
 

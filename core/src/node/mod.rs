@@ -39,6 +39,7 @@
 //! | `Creator` | The ids of new children. |
 //! | `Joins` | The running nodes that requests dial, and why a dial has failed. |
 //! | `Adoption`, `Cleanup` | The entries to copy from stopped members, and those to delete. |
+//! | `RangeLog` | The pages of this node's journal that list what has ended. |
 //! | `Leasing` | The voter, the holder of leases, and changes of the voter set. |
 //! | `Registry`, `Conflicts` | The names and groups of local processes, and their conflicts. |
 //! | `Supervisor` | The children that this node claims, runs and moves. |
@@ -83,9 +84,11 @@ mod leasing;
 mod lifecycle;
 mod member_changes;
 mod modes;
+mod obsolete;
 mod peer_messages;
 mod placement_view;
 mod queries;
+mod ranges;
 mod readiness;
 mod requests;
 mod revisions;
@@ -113,6 +116,7 @@ use crate::node::departure::Departure;
 use crate::node::joins::Joins;
 use crate::node::leasing::Leasing;
 use crate::node::placement_view::PlacementView;
+use crate::node::ranges::RangeLog;
 use crate::node::readiness::Readiness;
 use crate::node::requests::Requests;
 use crate::node::view::View;
@@ -123,7 +127,9 @@ use crate::replication::shared_entries::SharedEntries;
 use crate::replication::{Replication, ReplicationSettings};
 use crate::spec::VoterSet;
 use crate::supervisor::{Children, Context, Runs, Supervisor};
-use crate::types::{ChildKey, Generation, HybridClock, MemberId, Random, Set, TableSecret, Time};
+use crate::types::{
+    ChildKey, Generation, HybridClock, MemberId, Random, Set, Stamp, TableSecret, Time,
+};
 use crate::wire::entry::MemberPhase;
 use crate::wire::message::Lane;
 
@@ -226,6 +232,7 @@ pub struct Node {
     replication: Replication,
     adoption: Adoption,
     cleanup: Cleanup,
+    range_log: RangeLog,
 
     // What the node derives from them.
     placement_view: PlacementView,
@@ -303,9 +310,13 @@ impl Node {
             max_journal_bytes: config.journal_limit(),
             max_all_journals_bytes: config.max_all_journals_bytes,
         };
+        // The lowest stamps are for the values from the configuration.
+        let mut clock = HybridClock::default();
+        let configured = config.metadata.len() + usize::from(config.members.is_some());
+        clock.handle_stamp(Stamp::from_u64(configured as u64));
         Self {
             now,
-            clock: HybridClock::default(),
+            clock,
             me: None,
             has_stopped: false,
             steps: 0,
@@ -318,6 +329,7 @@ impl Node {
             random: fork(),
             adoption: Adoption::default(),
             cleanup: Cleanup::default(),
+            range_log: RangeLog::default(),
             placement_view: PlacementView::new(&config, now),
             quorums: Quorums::new(&config.modes, now),
             view: View::new(secret),

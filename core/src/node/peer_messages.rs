@@ -173,10 +173,7 @@ impl Node {
         let silence = silence.unwrap_or(self.config.forget_after);
         let silence_ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
         let row = DigestRow { member_id: highest, head: 0, fingerprint: 0, floor: 0, silence_ms };
-        self.send(
-            node,
-            Message::Digest(Digest { rows: Vec::from([row]), answer: false, survey: None }),
-        );
+        self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
     /// Learns from `digest` whether the sender knows a later incarnation of this node. Such a
@@ -258,17 +255,16 @@ impl Node {
         }
     }
 
-    fn handle_digest(&mut self, from: &MemberId, mut digest: Digest) {
-        if let Some(me) = &self.me {
-            self.cleanup.handle_digest(me, from, &digest);
+    fn handle_digest(&mut self, from: &MemberId, digest: Digest) {
+        if self.me.is_some() {
             self.learn_own_incarnations(&digest);
             self.membership.report_replaced(from.node(), &digest.rows);
-        }
-        // This node still accepts the journals of a removed member that is handing over. If the
-        // sender of a survey has seen that member go down, it does not ask it.
-        let is_removed = |member: &MemberId| self.membership.is_excluded(member.node());
-        if digest.survey.is_some() && self.cluster().others().any(is_removed) {
-            digest.survey = None;
+            for row in &digest.rows {
+                let writer = &row.member_id;
+                if self.view.has_stopped(writer) || self.replication.is_forgotten(writer) {
+                    self.membership.handle_dropped_journal(from.node(), row);
+                }
+            }
         }
         self.replication.handle_digest(self.now, from, &digest);
         self.readiness.handle_digest(&cluster!(self), from, &digest);

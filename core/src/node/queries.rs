@@ -157,6 +157,12 @@ impl Node {
         missing.map(|member| member.node().clone()).collect()
     }
 
+    /// Iterates over the nodes that this node has forgotten and cannot reach, although its peers
+    /// count them as members that are up. Children can run on both of the two nodes.
+    pub fn nodes_apart(&self) -> impl Iterator<Item = &NodeId> {
+        self.membership.apart()
+    }
+
     /// Returns the quorum status of a supervisor. The status tells whether this node may run the
     /// supervisor's children.
     pub fn quorum_of(&self, scope: Scope) -> QuorumView {

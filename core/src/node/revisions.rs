@@ -39,9 +39,12 @@ impl Node {
         current: &Creation,
         to: Option<NodeId>,
     ) -> Wait {
-        let claims = self.children.child(&key).into_iter().flat_map(|child| child.visible_claims());
-        let stamp = self.clock.stamp().after(claims.map(|claim| claim.entry.rank_inputs.stamp));
-        let preference = to.clone().map(|node| Preference { node, stamp });
+        let child = self.children.child(&key).expect("the admission has found the child");
+        let stamps = child.visible_claims().map(|claim| claim.entry.rank_inputs.stamp);
+        let stamp = self.clock.stamp().after(stamps);
+        // The owner of an unclaimed child may already have started it. The move follows that run.
+        let epoch = child.epoch().saturating_add(u64::from(!child.is_claimed()));
+        let preference = to.clone().map(|node| Preference { node, stamp, epoch });
         let entry = current.revise(stamp, |entry| entry.preference = preference);
         self.effects.push_back(Effect::put(&Key::Spec(key.0, key.1, current.generation()), &entry));
         self.carry_out_effects();

@@ -433,6 +433,6 @@ mod tests {
         samples.add_variants("names", |children: &[(Name, Generation); 3]| {
             encode(&children.each_ref().map(|(name, first)| percentile(Some(name), *first)))
         });
-        samples.assert_golden("protocol-3/rollout.txt");
+        samples.assert_golden("protocol-4/rollout.txt");
     }
 }

@@ -149,6 +149,8 @@ impl Quorum {
             Self::Uniform => {
                 // Each side of a partition leaves out only its own joining members, and counts
                 // those of the other side against itself. So both cannot have a majority.
+                // That includes a joiner that refuses connections: a firewall does so too, and the
+                // joiner may have become ready behind it.
                 let staying = members.values().filter(|member| {
                     let is_arriving = member.is_reachable && !member.is_ready;
                     member.counts && !member.is_leaving && !is_arriving

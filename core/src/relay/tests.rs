@@ -498,5 +498,5 @@ fn golden_packets_keep_their_bytes() {
         assert_eq!(Packet::decode(&frame), Some(packet));
         frame.to_vec()
     });
-    samples.assert_golden("protocol-3/relay.txt");
+    samples.assert_golden("protocol-4/relay.txt");
 }

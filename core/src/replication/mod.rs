@@ -30,6 +30,7 @@
 
 mod acks;
 mod copies;
+pub(crate) mod ended_ranges;
 mod receive;
 pub(crate) mod retention;
 mod send;
@@ -111,8 +112,6 @@ pub struct Replication {
     me: Option<MemberId>,
     own: Journal,
     copies: Copies,
-    /// How many copies this node has removed so far.
-    dropped_journals: u64,
     keys: Map<MemberKey, MemberId>,
     peers: Map<NodeId, PeerState>,
     acks: Acks,
@@ -157,7 +156,6 @@ impl Replication {
             me: None,
             own: Journal::with_secret(secret),
             copies: Copies::default(),
-            dropped_journals: 0,
             keys: Map::new(),
             peers: Map::new(),
             acks: Acks::default(),
@@ -271,7 +269,6 @@ impl Replication {
     pub fn remove(&mut self, member_id: &MemberId) {
         self.acks.remove_member(member_id);
         let Some(held) = self.copies.remove(member_id) else { return };
-        self.dropped_journals = self.dropped_journals.wrapping_add(1);
         self.keys.remove(&member_id.key());
         self.acks.remove_journal(member_id);
         for closed in self.acks_due.values_mut() {
@@ -390,12 +387,6 @@ impl Replication {
         let Some(copy) = self.copies.get(member_id).map(CopyState::copy) else { return false };
         let is_closed = copy.staged_until().is_none() && copy.refetching().is_none();
         is_closed && self.acks.highest(member_id) <= copy.head()
-    }
-
-    /// Returns whether any connected peer is no longer a member. Such a peer can still send
-    /// journals.
-    pub fn has_departed_peer(&self) -> bool {
-        self.peers.values().any(|peer| !self.members.contains(&peer.member_id))
     }
 
     /// Returns whether this node lacks the journal of `owner` and already has the maximum number of

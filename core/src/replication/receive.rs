@@ -83,7 +83,7 @@ impl Replication {
         let every = (self.settings.digest_interval / 2).min(RETRY_AFTER / 2);
         let answers = &mut self.peers.get_mut(&peer).expect("the session is up").answers;
         if digest.answer && answers.take(now, ANSWERS_MAX, every) {
-            self.answer_digest(&peer, digest);
+            self.send_digest(&peer, false);
         }
         let heads = digest.rows.iter().map(|row| (row.member_id.key(), row.head));
         let journals: Map<MemberKey, Version> = heads.collect();

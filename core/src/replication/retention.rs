@@ -10,8 +10,8 @@ use crate::types::Time;
 /// How long a journal remembers the deletion of a shared entry, which is an entry that any member
 /// can write.
 ///
-/// Current members do not depend on this time, because the cleanup surveys all of them first. It
-/// only helps nodes that join later with an old value, for example from their configuration.
+/// The deleted value stays deleted after this time too. The tombstone only tells a node that starts
+/// with a value for that key in its configuration that the key was deleted.
 const DELETE_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// Minimum time between two samples of the journal's latest version.

@@ -9,7 +9,7 @@ use crate::crdt::{Delta, Version};
 use crate::replication::{PeerState, Replication, ReplicationOutput};
 use crate::types::limits::DELTA_BYTES_MAX;
 use crate::types::{MemberId, NodeId, PeerTimeout, Time};
-use crate::wire::message::{Ack, Digest, DigestRow, Message, Survey};
+use crate::wire::message::{Ack, Digest, DigestRow, Message};
 
 /// If the transfer of a journal stalls for this many digest intervals, the receiver drops the
 /// entries of the unfinished transfer. A peer with the missing entries would probably have
@@ -176,25 +176,6 @@ impl Replication {
     /// Sends a peer a digest of all journals on this node. If `answer` is `true`, the digest asks
     /// the peer for a digest in return.
     pub fn send_digest(&mut self, to: &NodeId, answer: bool) {
-        self.post_digest(to, answer, None);
-    }
-
-    /// Asks a peer for a digest that replies to the survey `id`.
-    pub fn send_survey(&mut self, to: &NodeId, id: u64) {
-        self.post_digest(to, true, Some(Survey::Request { id }));
-    }
-
-    pub(super) fn answer_digest(&mut self, to: &NodeId, request: &Digest) {
-        let reply = match request.survey {
-            Some(Survey::Request { id }) if !self.has_departed_peer() => {
-                Some(Survey::Reply { id, dropped_journals: self.dropped_journals })
-            }
-            Some(Survey::Request { .. } | Survey::Reply { .. }) | None => None,
-        };
-        self.post_digest(to, false, reply);
-    }
-
-    fn post_digest(&mut self, to: &NodeId, answer: bool, survey: Option<Survey>) {
         let row = |member_id: &MemberId| {
             let journal = self.journal(member_id).expect("every known incarnation has a journal");
             let head = journal.head();
@@ -204,7 +185,7 @@ impl Replication {
             DigestRow { member_id: member_id.clone(), head, fingerprint, floor, silence_ms }
         };
         let rows = self.writers().map(row).collect();
-        let message = Message::Digest(Digest { rows, answer, survey });
+        let message = Message::Digest(Digest { rows, answer });
         self.outputs.push_back(ReplicationOutput::Send { to: to.clone(), message });
     }
 

@@ -1,13 +1,21 @@
 //! Shared entries, which any member can write. Each member stores its writes in its own journal.
+//!
+//! A write *ends* when another one supersedes it, and the superseding writer adds it to the
+//! [`EndedRanges`]. It therefore stays superseded after the tombstone is gone, whichever journal
+//! brings it back.
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
+use alloc::vec::Vec;
 use alloc::{format, vec};
+use core::mem;
 
 use crate::crdt::{Dot, HeldWrite, SharedEntry, Version, Write};
 use crate::effect::Effect;
-use crate::types::{Blob, ChildKey, Map, MemberId, Scope, Set, Stamp};
-use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
+use crate::replication::ended_ranges::{EndedRanges, Span};
+use crate::types::{Blob, ChildKey, Map, MemberId, MemberKey, Scope, Set, Stamp};
+use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey, WriteEntry};
+use crate::wire::ranges::{Ending, RangeList};
 
 /// The shared entries in all journals on this node.
 ///
@@ -17,12 +25,23 @@ use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 pub(crate) struct SharedEntries {
     entries: Map<SharedKey, SharedEntry>,
     cleanup_candidates: Set<SharedKey>,
-    /// The value of each key, as last returned by `poll_change`.
-    reported: Map<SharedKey, Blob>,
+    /// The value of each key, as last returned by `poll_change`, with the id of its write.
+    reported: Map<SharedKey, (Dot, Blob)>,
     /// The keys that were written since `poll_change` last examined them. The set lets
     /// `poll_change` examine a key only once, even if a delta contains thousands of writes of that
     /// key.
     changed: Set<SharedKey>,
+    /// The key of each write in `entries`, and its [`WriteEntry::previous`].
+    dots: Map<(MemberKey, Stamp), (SharedKey, Option<Stamp>)>,
+    ended: EndedRanges,
+    /// The keys that have a value, although their latest writes have all ended. The successor may
+    /// be on its way in another journal, so the value stays until [`Self::drop_ended`]. Otherwise
+    /// readers would briefly see none.
+    stale: Set<SharedKey>,
+    /// The stamp of this node's last write.
+    last_stamp: Option<Stamp>,
+    /// How many values this node has written from its configuration.
+    configured: u64,
 }
 
 /// Functions that [`SharedEntries`] uses to read the journals.
@@ -43,23 +62,115 @@ impl SharedEntries {
         effects: &mut VecDeque<Effect>,
     ) -> Option<(SharedKey, Option<Blob>)> {
         while let Some(key) = self.changed.pop_first() {
-            self.find_obsolete(me, &key, effects);
-            let value = self.entries.get(&key).and_then(SharedEntry::value).cloned();
-            if self.reported.set(key.clone(), value.clone()) != value {
+            self.drop_returned(me, &key, effects);
+            self.find_obsolete(me, &key);
+            let current = self.current(&key).map(|(dot, value)| (dot, value.clone()));
+            let value = current.as_ref().map(|(_, value)| value.clone());
+            if self.reported.set(key.clone(), current).map(|(_, value)| value) != value {
                 return Some((key, value));
             }
         }
         None
     }
 
-    /// Adds `key` to `cleanup_candidates` if this node's journal has writes of `key` that may need
-    /// a cleanup, such as superseded writes.
-    fn find_obsolete(
+    /// Drops the ended writes of `key` if one of them would count, except for a
+    /// [bridge](Self::bridged).
+    fn drop_returned(
         &mut self,
         me: Option<&MemberId>,
         key: &SharedKey,
         effects: &mut VecDeque<Effect>,
     ) {
+        if self.counts_ended(key) {
+            let bridged = self.bridged(key);
+            self.stale.extend(bridged.map(|_| key.clone()));
+            self.remove_ended(me, key, bridged, effects);
+        }
+    }
+
+    /// Returns whether an ended write of `key` is among those that no other write supersedes.
+    fn counts_ended(&self, key: &SharedKey) -> bool {
+        let has_ended = |held: &HeldWrite| self.has_ended(held.dot);
+        let entry = self.entries.get(key);
+        entry.is_some_and(|entry| entry.writes().any(has_ended) && entry.latest().any(has_ended))
+    }
+
+    /// Returns the write of the reported value, if all latest writes of `key` have ended. That
+    /// write and those that supersede it bridge the time until their successor arrives.
+    fn bridged(&self, key: &SharedKey) -> Option<Dot> {
+        let (dot, _) = self.reported.get(key)?;
+        self.entries.get(key)?.latest().all(|held| self.has_ended(held.dot)).then_some(*dot)
+    }
+
+    /// Returns the value of `key`, with the id of its write.
+    fn current(&self, key: &SharedKey) -> Option<(Dot, &Blob)> {
+        let bridged = self.counts_ended(key).then(|| self.bridged(key)).flatten();
+        let counts = |held: &&HeldWrite| {
+            !self.has_ended(held.dot) || bridged.is_some_and(|dot| held.continues(dot))
+        };
+        let latest = self.entries.get(key)?.latest().filter(counts);
+        let values = latest.filter_map(|held| Some((held.dot, held.write.value.as_ref()?)));
+        values.max_by_key(|(dot, _)| *dot)
+    }
+
+    /// Returns the keys that have begun to show an ended value since the last call.
+    pub(crate) fn take_stale(&mut self) -> Set<SharedKey> {
+        mem::take(&mut self.stale)
+    }
+
+    /// Stops showing an ended value of `key`, for which no successor has arrived.
+    pub(crate) fn drop_ended(
+        &mut self,
+        me: &MemberId,
+        key: &SharedKey,
+        effects: &mut VecDeque<Effect>,
+    ) {
+        if self.counts_ended(key) {
+            self.remove_ended(Some(me), key, None, effects);
+            self.changed.insert(key.clone());
+        }
+    }
+
+    fn remove_ended(
+        &mut self,
+        me: Option<&MemberId>,
+        key: &SharedKey,
+        bridged: Option<Dot>,
+        effects: &mut VecDeque<Effect>,
+    ) {
+        let writes = self.entries[key].writes();
+        let writes = writes.filter(|held| bridged.is_none_or(|dot| !held.continues(dot)));
+        let ended = writes.filter(|held| self.has_ended(held.dot));
+        for (holder, dot) in Vec::from_iter(ended.map(|held| (held.holder.clone(), held.dot))) {
+            effects.extend((me == Some(&holder)).then(|| delete(key, dot)));
+            self.remove(&holder, key, dot);
+        }
+    }
+
+    pub(crate) fn has_ended(&self, dot: Dot) -> bool {
+        self.ended.get(dot.writer, dot.stamp).is_some()
+    }
+
+    fn end(&mut self, dot: Dot) {
+        let previous = self.dots.get(&(dot.writer, dot.stamp)).and_then(|(_, previous)| *previous);
+        self.ended.add(Span { creator: dot.writer, previous, stamp: dot.stamp }, Ending::Final);
+    }
+
+    /// Adds the ended writes that a journal lists.
+    pub(crate) fn merge_ended(&mut self, list: &RangeList) {
+        for (writer, stamps) in self.ended.merge(list) {
+            let known = self.dots.range((writer, *stamps.start())..=(writer, *stamps.end()));
+            self.changed.extend(known.map(|(_, (key, _))| key.clone()));
+        }
+    }
+
+    pub(crate) fn ended_mut(&mut self) -> &mut EndedRanges {
+        &mut self.ended
+    }
+
+    /// Adds `key` to `cleanup_candidates` if this node's journal has writes of `key` that may need
+    /// a cleanup, such as superseded writes.
+    fn find_obsolete(&mut self, me: Option<&MemberId>, key: &SharedKey) {
         self.cleanup_candidates.remove(key);
         let Some(me) = me else { return };
         let Some(entry) = self.entries.get(key) else { return };
@@ -67,19 +178,14 @@ impl SharedEntries {
         let own = entry.of(me).count();
         if 0 < own && entry.latest().filter(is_final).count() < own {
             self.cleanup_candidates.insert(key.clone());
-            // If a delete supersedes values in this node's journal, remove these values
-            // immediately. Otherwise they could reappear, because a peer may drop the delete once
-            // this node has acknowledged it.
-            let deleted = entry.outdated(me, |_| false);
-            effects.extend(deleted.map(|dot| delete(key, dot)));
         }
     }
 
     pub(crate) fn value(&self, key: &SharedKey) -> Option<&Blob> {
         if self.changed.contains(key) {
-            return self.entries.get(key)?.value();
+            return self.current(key).map(|(_, value)| value);
         }
-        self.reported.get(key)
+        self.reported.get(key).map(|(_, value)| value)
     }
 
     /// Iterates over the values, except for what was given to children, which can be a lot.
@@ -105,17 +211,27 @@ impl SharedEntries {
         })
     }
 
-    /// Removes the values of `key` for which `is_void` holds from this node's journal.
+    /// Removes the values of `key` from this node's journal that belong to an ended generation.
+    /// `ending_of` tells how the generation of a value has ended. After a final end, the write ends
+    /// too.
     pub(crate) fn discard(
-        &self,
+        &mut self,
         me: &MemberId,
         key: &SharedKey,
-        is_void: impl Fn(&Blob) -> bool,
+        ending_of: impl Fn(&Blob) -> Option<Ending>,
         effects: &mut VecDeque<Effect>,
     ) {
-        let own = self.entries.get(key).into_iter().flat_map(|entry| entry.of(me));
-        let void = own.filter(|held| held.write.value.as_ref().is_some_and(&is_void));
-        effects.extend(void.map(|held| delete(key, held.dot)));
+        let writes = self.entries.get(key).into_iter().flat_map(SharedEntry::writes);
+        let void = writes.filter_map(|held| {
+            Some((held.dot, held.holder == *me, ending_of(held.write.value.as_ref()?)?))
+        });
+        for (dot, is_own, ending) in Vec::from_iter(void) {
+            effects.extend(is_own.then(|| delete(key, dot)));
+            if ending == Ending::Final && !self.has_ended(dot) {
+                self.end(dot);
+                self.changed.insert(key.clone());
+            }
+        }
     }
 
     /// Returns whether any journal on this node contains a write of `key`. A delete is a write too.
@@ -153,18 +269,28 @@ impl SharedEntries {
         holder: &MemberId,
         key: &SharedKey,
         dot: Dot,
-        write: Option<Write>,
+        write: Option<WriteEntry>,
     ) {
-        let entry = self.entries.get_or_default(key.clone());
-        match write {
-            Some(write) => entry.merge(HeldWrite { holder: holder.clone(), dot, write }),
-            None => entry.remove(holder, dot),
+        if let Some(WriteEntry { previous, write }) = write {
+            let entry = self.entries.get_or_default(key.clone());
+            entry.merge(HeldWrite { holder: holder.clone(), dot, write });
+            self.dots.insert((dot.writer, dot.stamp), (key.clone(), previous));
+        } else {
+            self.remove(holder, key, dot);
+        }
+        self.changed.insert(key.clone());
+    }
+
+    fn remove(&mut self, holder: &MemberId, key: &SharedKey, dot: Dot) {
+        let Some(entry) = self.entries.get_mut(key) else { return };
+        entry.remove(holder, dot);
+        if !entry.contains(dot) {
+            self.dots.remove(&(dot.writer, dot.stamp));
         }
         if entry.writes().next().is_none() {
             self.entries.remove(key);
             self.cleanup_candidates.remove(key);
         }
-        self.changed.insert(key.clone());
     }
 
     /// Writes `value` to this node's journal. The new write supersedes all known writes of `key`.
@@ -177,12 +303,31 @@ impl SharedEntries {
         value: Option<Blob>,
         effects: &mut VecDeque<Effect>,
     ) {
+        let previous = self.last_stamp.replace(stamp);
         let none = SharedEntry::default();
         let entry = self.entries.get(key).unwrap_or(&none);
         let HeldWrite { dot, write, .. } = entry.prepare(me, stamp, value);
-        let value = write.encode();
-        effects.push_back(Effect::Put { key: encode(key, dot), value });
+        effects.push_back(put(key, dot, &WriteEntry { previous, write }));
         effects.extend(entry.of(me).map(|replaced| delete(key, replaced.dot)));
+        let superseded = Vec::from_iter(entry.writes().map(|held| held.dot));
+        effects.extend((!superseded.is_empty()).then_some(Effect::WriteRanges));
+        superseded.into_iter().for_each(|dot| self.end(dot));
+    }
+
+    /// Writes a `value` from the configuration, for a key without writes. The stamp is the count of
+    /// such values, so that any other write takes precedence. The clock must start above that
+    /// count.
+    pub(crate) fn write_configured(
+        &mut self,
+        me: &MemberId,
+        key: &SharedKey,
+        value: Blob,
+        effects: &mut VecDeque<Effect>,
+    ) {
+        self.configured = self.configured.saturating_add(1);
+        let dot = Dot { stamp: Stamp::from_u64(self.configured), writer: me.key() };
+        let write = Write { value: Some(value), seen: vec![] };
+        effects.push_back(put(key, dot, &WriteEntry { previous: None, write }));
     }
 
     /// Returns the current (not superseded) writes of `key` that are in no live member's journal. A
@@ -219,12 +364,14 @@ impl SharedEntries {
     }
 
     /// Iterates over the deletes and overwrites in this node's journal for which no superseded
-    /// write remains in any journal on this node. Once the superseded writes are gone from the
-    /// whole cluster, the node calls [`clean_up`](Self::clean_up).
-    pub(crate) fn unused_tombstones<'a>(&'a self, me: &'a MemberId) -> impl Iterator<Item = Key> {
+    /// write remains in any journal on this node. These can be [cleaned up](Self::clean_up).
+    pub(crate) fn unused_tombstones<'a>(
+        &'a self,
+        me: &'a MemberId,
+    ) -> impl Iterator<Item = (SharedKey, Dot)> {
         self.cleanup_candidates.iter().flat_map(move |key| {
             let unused = self.entries[key].outlived(me).filter(|held| held.write.needs_cleanup());
-            unused.map(move |held| Key::SharedEntry(key.clone(), held.dot))
+            unused.map(move |held| (key.clone(), held.dot))
         })
     }
 
@@ -232,36 +379,47 @@ impl SharedEntries {
     /// delete. Any other write keeps its value, but loses `seen`, the list of the writes that it
     /// replaced.
     pub(crate) fn clean_up(
-        &self,
+        &mut self,
         me: &MemberId,
         key: &SharedKey,
         dot: Dot,
         effects: &mut VecDeque<Effect>,
     ) {
         let value = self.entries[key].get(me, dot).and_then(|write| write.value.clone());
-        effects.push_back(if value.is_some() {
-            Effect::Put { key: encode(key, dot), value: Write { value, seen: vec![] }.encode() }
+        if value.is_some() {
+            let previous = self.dots.get(&(dot.writer, dot.stamp)).and_then(|known| known.1);
+            let write = Write { value, seen: vec![] };
+            effects.push_back(put(key, dot, &WriteEntry { previous, write }));
         } else {
-            delete(key, dot)
-        });
+            self.end(dot);
+            effects.push_back(delete(key, dot));
+        }
     }
 
     /// Checks that the entries match those in `journals`, and that `poll_change` has reported the
-    /// current value of each key.
+    /// current value of each key. An ended write may be missing.
     pub(crate) fn audit(&self, journals: &Map<SharedKey, SharedEntry>) -> Result<(), String> {
-        if self.entries != *journals {
+        let current = |entries: &Map<SharedKey, SharedEntry>| {
+            let writes = entries.iter().flat_map(|(key, it)| it.writes().map(move |it| (key, it)));
+            let writes = writes.filter(|(_, held)| !self.has_ended(held.dot));
+            Vec::from_iter(writes.map(|(key, held)| (key.clone(), held.clone())))
+        };
+        if current(&self.entries) != current(journals) {
             return Err(format!(
                 "shared entries {:?} differ from the journals {journals:?}",
                 self.entries
             ));
         }
-        let is_current = |key: &SharedKey| {
-            self.reported.get(key) == self.entries.get(key).and_then(SharedEntry::value)
-        };
+        let is_current =
+            |key: &SharedKey| self.value(key) == self.entries.get(key).and_then(SharedEntry::value);
         (self.changed.is_empty() && self.entries.keys().chain(self.reported.keys()).all(is_current))
             .then_some(())
             .ok_or_else(|| "readers have an outdated value of a shared entry".into())
     }
+}
+
+fn put(key: &SharedKey, dot: Dot, entry: &WriteEntry) -> Effect {
+    Effect::Put { key: encode(key, dot), value: entry.encode() }
 }
 
 fn delete(key: &SharedKey, dot: Dot) -> Effect {

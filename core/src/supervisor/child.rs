@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use crate::api::{ChildMove, ChildView, GivenUp};
 use crate::placement::candidates::{CandidateSet, percentile};
+use crate::replication::ended_ranges::EndedRanges;
 use crate::resolution::{Rank, Rule};
 use crate::spec::{ChildSpec, Exclusion};
 use crate::supervisor::generations::{Creation, Generations};
@@ -193,8 +194,10 @@ impl Child {
         preferred.filter(|node| is_able(node)).or_else(|| self.latest_choice(is_able))
     }
 
-    pub(super) fn preference(&self) -> Option<&Preference> {
-        self.generations.current()?.preference()
+    /// Returns an operator's choice of a node, once the run is known that it applies to.
+    pub(crate) fn preference(&self) -> Option<&Preference> {
+        let preference = self.generations.current()?.preference();
+        preference.filter(|preference| preference.epoch <= self.epoch())
     }
 
     /// Returns why the child can neither start on `node`, nor stay there.
@@ -210,8 +213,10 @@ impl Child {
             return false;
         }
         let mut claims = self.visible_claims().filter(|claim| claim.member_id.node() == node);
-        let is_moved = self.preference().is_some_and(|Preference { node: to, stamp }| {
-            to != node && claims.any(|claim| claim.entry.rank_inputs.stamp < *stamp)
+        let is_moved = self.preference().is_some_and(|Preference { node: to, stamp, epoch }| {
+            let is_earlier =
+                |claim: &ClaimEntry| claim.rank_inputs.stamp < *stamp || claim.epoch <= *epoch;
+            to != node && claims.any(|claim| is_earlier(&claim.entry))
         });
         is_moved || self.has_unmet_requirement(node, candidate_set)
     }
@@ -425,10 +430,23 @@ impl Child {
             }
         }
         self.overtaken.take_if(|last| !self.generations.is_active(last.entry.generation));
-        let claimed = self.claims.iter().map(|claim| claim.entry.generation());
-        self.generations.forget_ends(
-            claimed.chain(self.handovers.iter().map(|handover| handover.entry.generation)),
-        );
+        self.generations.forget_ends(generations_of(&self.claims, &self.handovers));
+    }
+
+    pub(super) fn recall_ends(&mut self, ranges: &mut EndedRanges) {
+        self.generations.recall(ranges, generations_of(&self.claims, &self.handovers));
+    }
+
+    /// Returns whether a claim or a handover is of a generation without a specification.
+    pub(super) fn has_unspecified_run(&self) -> bool {
+        let creations = self.generations.creations();
+        generations_of(&self.claims, &self.handovers)
+            .any(|generation| creations.iter().all(|it| it.generation() != generation))
+    }
+
+    /// Returns whether a member that is up claims `generation`.
+    pub(crate) fn is_claimed_in(&self, generation: Generation) -> bool {
+        self.visible_claims().any(|claim| claim.entry.generation() == generation)
     }
 
     pub(super) fn has_no_entries(&self) -> bool {
@@ -534,6 +552,14 @@ impl Child {
             }
         });
     }
+}
+
+fn generations_of(
+    claims: &[ChildClaim],
+    handovers: &[Handover],
+) -> impl Iterator<Item = Generation> {
+    let claimed = claims.iter().map(|claim| claim.entry.generation());
+    claimed.chain(handovers.iter().map(|handover| handover.entry.generation))
 }
 
 // Chosen so that a boxed `Child` plus the allocator's header is a multiple of 16 bytes.

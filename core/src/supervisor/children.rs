@@ -6,15 +6,19 @@ use alloc::vec::Vec;
 use crate::api::{ChildView, StateLoss};
 use crate::placement::candidates::CandidateSet;
 use crate::quorum::Mode;
+use crate::replication::ended_ranges::EndedRanges;
 use crate::resolution::{Origin, Rule};
 use crate::spec::ChildOutcome;
 use crate::supervisor::child::Child;
-use crate::supervisor::generations::{Creation, End, Generations, RecentSettings};
+use crate::supervisor::ended::EndedGenerations;
+use crate::supervisor::generations::{Creation, End, Generations, RecentSettings, ending, span};
 use crate::supervisor::loads::{ChildLocation, Loads};
 use crate::types::{
-    Blob, ChildId, ChildKey, Generation, Map, MemberId, ProcessId, Scope, Set, Table, TableSecret,
+    Blob, ChildId, ChildKey, Generation, Map, MemberId, ProcessId, Scope, Set, Stamp, Table,
+    TableSecret,
 };
-use crate::wire::entry::RankInputs;
+use crate::wire::entry::{EndedEntry, RankInputs};
+use crate::wire::ranges::Ending;
 
 /// All children in the journals that this node holds.
 ///
@@ -22,7 +26,6 @@ use crate::wire::entry::RankInputs;
 ///
 /// * `unclaimed` contains the children that have a specification, have not ended, and have no claim
 ///   from a member that is up.
-/// * `ended` contains the children that have an end record for at least one generation.
 /// * `given_up` contains the children that have exceeded their restart budget on at least one node.
 /// * `nested` contains a (parent, child) pair for each child that has a parent. The pair is removed
 ///   once the child has ended and its process has stopped.
@@ -32,7 +35,7 @@ pub(crate) struct Children {
     /// The children are boxed, so that the table is small and cheap to resize.
     table: Table<ChildKey, Box<Child>>,
     unclaimed: Set<ChildKey>,
-    ended: Set<ChildKey>,
+    ended: EndedGenerations,
     given_up: Set<ChildKey>,
     nested: Set<(ChildKey, ChildKey)>,
     /// The parents of the children that have changed, including former parents.
@@ -50,7 +53,7 @@ impl Children {
         Self {
             table: Table::new(secret),
             unclaimed: Set::new(),
-            ended: Set::new(),
+            ended: EndedGenerations::default(),
             given_up: Set::new(),
             nested: Set::new(),
             changed_parents: Set::new(),
@@ -75,11 +78,13 @@ impl Children {
 
     pub(crate) fn audit(&self, rule: &Rule) -> Result<(), &'static str> {
         let mut again = Self::new(TableSecret::NONE);
+        again.ended.clone_from(&self.ended);
+        again.ended.mentions.clear();
         for (&key, child) in self.iter() {
             if child.shown != child.shown_process(rule) {
                 return Err("the visible state of a child is outdated");
             }
-            again.change(key, |known| *known = child.clone());
+            again.change_with(key, true, |known, _| *known = child.clone());
         }
         again.recent_settings.clone_from(&self.recent_settings);
         again.changed_parents.clone_from(&self.changed_parents);
@@ -104,20 +109,17 @@ impl Children {
         (child, child.generations.current().expect("unclaimed children have a specification"))
     }
 
-    pub(crate) fn ended(&self) -> impl ExactSizeIterator<Item = (&ChildKey, &Child)> {
-        self.indexed(&self.ended)
+    pub(crate) fn ended(&self) -> &EndedGenerations {
+        &self.ended
+    }
+
+    pub(crate) fn ended_mut(&mut self) -> &mut EndedGenerations {
+        &mut self.ended
     }
 
     pub(crate) fn given_up(&self) -> impl ExactSizeIterator<Item = (&ChildKey, &Child)> {
-        self.indexed(&self.given_up)
-    }
-
-    fn indexed<'a>(
-        &'a self,
-        index: &'a Set<ChildKey>,
-    ) -> impl ExactSizeIterator<Item = (&'a ChildKey, &'a Child)> {
         let entry = |key| (key, self.child(key).expect("indexes contain only known children"));
-        index.iter().map(entry)
+        self.given_up.iter().map(entry)
     }
 
     /// Returns whether any child has a parent.
@@ -145,9 +147,14 @@ impl Children {
         })
     }
 
-    /// Returns whether the child `key` has specifications for the conflict rule to choose from.
-    pub(crate) fn has_several_specs(&self, key: &ChildKey) -> bool {
-        self.child(key).is_some_and(|child| child.generations.creations().len() > 1)
+    /// Returns whether anything but a specification can decide which generations of the child `key`
+    /// are active, or which of them is the current one.
+    pub(crate) fn has_choice(&self, key: &ChildKey) -> bool {
+        self.child(key).is_some_and(|child| {
+            !child.generations.ends().is_empty()
+                || 1 < child.generations.creations().len()
+                || child.has_unspecified_run()
+        })
     }
 
     /// Returns the parents of the children that have changed since the last call.
@@ -192,10 +199,19 @@ impl Children {
     /// ended.
     pub(super) fn end_by_parent(&self, scope: Scope, creation: &Creation) -> Option<ChildOutcome> {
         let (parent, generation) = creation.parent()?;
-        self.child(&(scope, parent))?
-            .generations
-            .end_of(generation)
-            .map(|_| ChildOutcome::ParentEnded { parent })
+        self.ending_of(&(scope, parent), generation).map(|_| ChildOutcome::ParentEnded { parent })
+    }
+
+    /// Returns how `generation` of the child `key` has ended, if its end is in force. This also
+    /// works for a generation that no entry mentions any more.
+    pub(crate) fn ending_of(&self, key: &ChildKey, generation: Generation) -> Option<Ending> {
+        let remembered = || self.ended.ending_of(generation);
+        let Some(child) = self.child(key) else { return remembered() };
+        if let Some(end) = child.generations.end_of(generation) {
+            return Some(ending(&end.entry().outcome, Stamp::default()));
+        }
+        let is_in_use = child.generations.is_active(generation) || child.is_claimed_in(generation);
+        if is_in_use { None } else { remembered() }
     }
 
     /// Returns whether the ends of `parent` have changed in a way that can matter to its nested
@@ -227,11 +243,31 @@ impl Children {
         (key, generation): (ChildKey, Generation),
         entry: Option<&Blob>,
     ) {
+        self.ended.handle_generation(generation);
         let recent = &mut self.recent_settings;
         let creation =
             entry.and_then(|bytes| Creation::new(key.0, generation, writer, bytes, recent));
         self.change_generations(rule, me, key, |generations| {
             generations.set_creation(generation, writer, creation)
+        });
+    }
+
+    /// Replaces the end record of a generation in the journal of `writer`. `entry` is `None` if the
+    /// record was deleted.
+    pub(crate) fn set_end(
+        &mut self,
+        rule: &Rule,
+        me: &MemberId,
+        writer: &MemberId,
+        (key, generation): (ChildKey, Generation),
+        entry: Option<EndedEntry>,
+    ) {
+        if let Some(EndedEntry { outcome, previous, .. }) = &entry {
+            self.ended.handle_generation(generation);
+            self.ended.ranges.add(span(generation, *previous), ending(outcome, Stamp::default()));
+        }
+        self.change_generations(rule, me, key, |generations| {
+            generations.set_end(generation, writer, entry)
         });
     }
 
@@ -260,8 +296,9 @@ impl Children {
             };
             claimed.iter().filter(suspends).map(|claim| claim.generation).collect()
         };
-        self.change(key, |child| {
+        self.change_with(key, true, |child, ranges| {
             change(&mut child.generations);
+            child.recall_ends(ranges);
             child.generations.suspend(suspended);
             child.tidy();
             // Prefer a stricter mode to `Eventual`. A generation created by a node that did not
@@ -297,13 +334,13 @@ impl Children {
         self.child(key).is_some_and(|child| child.generations.is_active(generation))
     }
 
-    /// Returns whether a journal records the end of a generation of the child `key`.
-    pub(crate) fn has_ends(&self, key: &ChildKey) -> bool {
-        self.ended.contains(key)
+    /// Returns whether the child `key` has an end, in force or not.
+    fn has_ends(&self, key: &ChildKey) -> bool {
+        self.child(key).is_some_and(|child| !child.generations.ends().is_empty())
     }
 
     /// Returns whether a process of the child `key` has outlived an end.
-    fn has_outlived(&self, key: &ChildKey) -> bool {
+    pub(crate) fn has_outlived(&self, key: &ChildKey) -> bool {
         self.child(key).is_some_and(|Child { generations, .. }| {
             generations.active().any(|it| generations.outlived(it.generation()).is_some())
         })
@@ -311,11 +348,26 @@ impl Children {
 
     /// Changes the state of the child `key`, and updates the indexes.
     pub(crate) fn change<R>(&mut self, key: ChildKey, change: impl FnOnce(&mut Child) -> R) -> R {
+        self.change_with(key, false, |child, _| change(child))
+    }
+
+    /// `sets_specs` tells whether `change` can add or delete a specification.
+    fn change_with<R>(
+        &mut self,
+        key: ChildKey,
+        sets_specs: bool,
+        change: impl FnOnce(&mut Child, &mut EndedRanges) -> R,
+    ) -> R {
         let child: &mut Child = self.table.get_or_default(&key);
         let before = Indexed::of(key, child);
         let spec = child.generations.current().cloned();
-        let result = change(child);
+        let mentioned = (sets_specs || child.generations.has_deleted_creation())
+            .then(|| Vec::from_iter(child.generations.mentioned()));
+        let result = change(child, &mut self.ended.ranges);
         child.tidy();
+        if let Some(mentioned) = mentioned {
+            self.ended.set_mentions(key, mentioned, child.generations.mentioned());
+        }
         // The deletion of a claim can also change the specification, because `tidy` then drops one
         // that only the claim has kept.
         let specs = spec.as_ref().zip(child.generations.current());
@@ -327,7 +379,6 @@ impl Children {
         let after = Indexed::of(key, child);
 
         for (index, was_in, is_in) in [
-            (&mut self.ended, before.is_ended, after.is_ended),
             (&mut self.given_up, before.is_given_up, after.is_given_up),
             (&mut self.unclaimed, before.is_unclaimed, after.is_unclaimed),
         ] {
@@ -362,7 +413,6 @@ struct ClaimedGeneration {
 
 /// What the indexes of [`Children`] say about one child.
 struct Indexed {
-    is_ended: bool,
     is_given_up: bool,
     is_unclaimed: bool,
     location: Option<ChildLocation>,
@@ -372,7 +422,6 @@ struct Indexed {
 impl Indexed {
     fn of(key: ChildKey, child: &Child) -> Self {
         Self {
-            is_ended: !child.generations.ends().is_empty(),
             is_given_up: child.given_up().next().is_some(),
             is_unclaimed: child.is_unclaimed(),
             location: child.location(key.0),

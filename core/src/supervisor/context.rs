@@ -12,7 +12,7 @@ use crate::placement::candidates::CandidateSet;
 use crate::quorum::Quorums;
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::{ChildOutcome, Restart};
-use crate::supervisor::{Children, Creation};
+use crate::supervisor::{Children, Creation, End};
 use crate::types::{ChildKey, Generation, HybridClock, Map, MemberId, Random, Set, Time};
 use crate::wire::entry::{EndedEntry, Key};
 
@@ -67,7 +67,8 @@ impl Context<'_> {
         }
         for (generation, process) in processes {
             let stamp = generations.stamp_of_next_end(self.clock.stamp());
-            let entry = EndedEntry { stamp, outcome: outcome.clone(), process };
+            let previous = generations.previous(generation);
+            let entry = EndedEntry { stamp, outcome: outcome.clone(), process, previous };
             self.record_end(key, generation, &entry);
         }
     }
@@ -113,7 +114,17 @@ impl Context<'_> {
         let now = self.clock.stamp();
         let child = self.children.child(&key);
         let stamp = child.map_or(now, |child| child.generations.stamp_of_next_end(now));
-        self.record_end(key, generation, &EndedEntry { stamp, outcome, process: None });
+        let previous = child.and_then(|child| child.generations.previous(generation));
+        self.record_end(key, generation, &EndedEntry { stamp, outcome, process: None, previous });
+    }
+
+    /// Makes sure that this node's journal has `end` before its next writes.
+    pub(crate) fn repeat_end(&mut self, key: ChildKey, end: &End) {
+        if end.is_recalled() {
+            self.effects.push_back(Effect::WriteRanges);
+        } else {
+            self.record_end(key, end.generation(), end.entry());
+        }
     }
 
     /// Writes the end of a generation into this node's journal.
@@ -121,7 +132,7 @@ impl Context<'_> {
     /// If the child has ended because the process of an ancestor has finished, the ends of the
     /// ancestors come first. A duplicate can outlive these, and its node must know that before it
     /// stops its own copy of the nested child.
-    pub(crate) fn record_end(&mut self, key: ChildKey, generation: Generation, entry: &EndedEntry) {
+    fn record_end(&mut self, key: ChildKey, generation: Generation, entry: &EndedEntry) {
         let mut records = Vec::from([(key.1, generation, entry)]);
         let mut outcome = &entry.outcome;
         let mut seen = Set::new();
@@ -135,7 +146,9 @@ impl Context<'_> {
         {
             // This node has dealt with the further ancestors when it recorded that end.
             let is_recorded = end.journals().contains(self.me)
+                || end.is_recalled()
                 || self.written_ends.contains(&((key.0, parent), end.generation()));
+            self.effects.extend(end.is_recalled().then_some(Effect::WriteRanges));
             if is_recorded && !end.entry().outcome.is_final() {
                 is_rooted = true;
                 break;

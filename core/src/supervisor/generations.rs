@@ -15,6 +15,9 @@
 //! An end record therefore also covers the earlier generations of the same creator, and a journal
 //! needs only one such record per creator.
 //!
+//! An end record lasts for a few seconds. After that, the [`EndedRanges`] remember the generation.
+//! If any entry still mentions it, the end is *recalled* from there, and acts like a record.
+//!
 //! # A process that finishes ends only itself
 //!
 //! A node that is cut off gets no calls, so its copy of a session stops for idleness. That must not
@@ -39,17 +42,19 @@ use core::cmp::Ordering;
 
 use crate::codec::encode;
 use crate::quorum::Mode;
-use crate::spec::ChildSpec;
+use crate::replication::ended_ranges::{EndedRanges, Span};
+use crate::spec::{ChildOutcome, ChildSpec};
 use crate::types::limits::{ENDS_MAX, GENERATIONS_MAX};
 use crate::types::{
     Blob, ChildId, Generation, MemberId, Name, Scope, ShortList, Sort as _, Stamp, ThinList, hash64,
 };
 use crate::wire::entry::{EndedEntry, Entry as _, Preference, SpecEntry};
+use crate::wire::ranges::Ending;
 
 #[derive(Debug, Eq, PartialEq)]
 struct Settings {
     supervisor: Scope,
-    /// The entry without the name and the arguments.
+    /// The entry without the name, the arguments and the previous stamp.
     entry: SpecEntry,
 }
 
@@ -94,6 +99,7 @@ impl Creation {
         recent: &mut RecentSettings,
     ) -> Option<Self> {
         let mut entry = SpecEntry::decode(bytes)?;
+        entry.previous = None;
         entry.spec.name = None;
         entry.spec.args = Blob::default();
         let journal = Some(journal.clone());
@@ -155,7 +161,11 @@ impl Creation {
     }
 
     pub(crate) fn entry(&self) -> SpecEntry {
-        SpecEntry { spec: self.spec(), ..self.settings.entry.clone() }
+        SpecEntry { previous: self.previous(), spec: self.spec(), ..self.settings.entry.clone() }
+    }
+
+    fn previous(&self) -> Option<Stamp> {
+        SpecEntry::previous(&self.bytes)
     }
 
     pub(crate) fn args(&self) -> Blob {
@@ -177,11 +187,13 @@ impl Creation {
     }
 }
 
-/// The end of a generation, and of the earlier generations of the same creator.
+/// The end of a generation. A record in a journal also ends the earlier generations of the same
+/// creator.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct End {
     generation: Generation,
     entry: EndedEntry,
+    /// Empty if the end is recalled.
     journals: Vec<MemberId>,
     /// The generations for which this end is suspended, because a member that is up claims them.
     suspended: Vec<Generation>,
@@ -201,8 +213,21 @@ impl End {
         &self.journals
     }
 
+    /// Returns whether only the [`EndedRanges`] tell of this end. They have no details, so its
+    /// outcome is `Terminated` or `Finished`.
+    pub(crate) fn is_recalled(&self) -> bool {
+        self.journals.is_empty()
+    }
+
     pub(crate) fn covers(&self, generation: Generation) -> bool {
-        self.generation.creator() == generation.creator() && generation <= self.generation
+        if self.is_recalled() {
+            return self.generation == generation;
+        }
+        self.is_by_creator_of(generation) && generation <= self.generation
+    }
+
+    fn is_by_creator_of(&self, generation: Generation) -> bool {
+        self.generation.creator() == generation.creator()
     }
 
     /// Returns whether this end makes the record `entry` of `generation` redundant.
@@ -285,8 +310,8 @@ impl Generations {
         generation: Generation,
     ) -> impl Iterator<Item = &End> + Clone {
         let place = self.ends.partition_point(|end| end.generation < generation);
-        let covering = self.ends[place..].iter().take_while(move |end| end.covers(generation));
-        covering.filter(move |end| !self.has_outlived(generation, end))
+        let later = self.ends[place..].iter().take_while(move |it| it.is_by_creator_of(generation));
+        later.filter(move |end| end.covers(generation) && !self.has_outlived(generation, end))
     }
 
     /// Returns whether the specification of `generation` says that `end` does not apply to it.
@@ -300,6 +325,19 @@ impl Generations {
         let copies = self.creations.iter().filter(|creation| creation.generation == generation);
         let latest = copies.map(|creation| creation.settings.entry.outlived).max();
         latest.filter(|stamp| *stamp != Stamp::default())
+    }
+
+    /// Returns the stamp of what the creator of `generation` has created before it, if known.
+    pub(super) fn previous(&self, generation: Generation) -> Option<Stamp> {
+        let creation = self.creations.iter().find(|it| it.generation == generation);
+        let mut ends = self.ends.iter().filter(|end| end.generation == generation);
+        creation.and_then(Creation::previous).or_else(|| ends.find_map(|end| end.entry.previous))
+    }
+
+    /// Iterates over the generations of the specifications, and those of their parents.
+    pub(super) fn mentioned(&self) -> impl Iterator<Item = Generation> + Clone {
+        let parent = |creation: &Creation| creation.parent().map(|(_, generation)| generation);
+        self.creations.iter().flat_map(move |it| [Some(it.generation), parent(it)]).flatten()
     }
 
     /// Returns a hash of all that decides whether a generation is active, and which ends apply to
@@ -319,12 +357,26 @@ impl Generations {
 
     /// Returns the specification with which the active `generation` outlives its suspended ends.
     /// Returns `None` if it has none, and a journal holds its specification.
-    pub(super) fn renewal(&self, generation: Generation) -> Option<SpecEntry> {
+    pub(super) fn renewal(&self, generation: Generation, now: Stamp) -> Option<SpecEntry> {
         let creation = self.get(generation)?;
-        let suspended = self.recorded_ends(generation).map(|end| end.entry.stamp).max();
+        // The record of a recalled end may be on its way, and should need no second renewal.
+        let stamp =
+            |end: &End| if end.is_recalled() { now.max(end.entry.stamp) } else { end.entry.stamp };
+        let suspended = self.recorded_ends(generation).map(stamp).max();
         let outlived = suspended.max(self.outlived(generation)).unwrap_or_default();
         (suspended.is_some() || creation.journal.is_none())
             .then(|| SpecEntry { outlived, ..creation.entry() })
+    }
+
+    /// Returns the specification with which the active `generation` outlives all finishes up to
+    /// `now`, including those that this node has not heard of.
+    pub(crate) fn renewal_in_advance(
+        &self,
+        generation: Generation,
+        now: Stamp,
+    ) -> Option<SpecEntry> {
+        let outlived = now.after(self.outlived(generation));
+        Some(SpecEntry { outlived, ..self.get(generation)?.entry() })
     }
 
     /// Iterates over the ends that no other end implies. That is usually the latest of each
@@ -333,8 +385,8 @@ impl Generations {
         let is_latest = |(place, end): &(usize, &End)| {
             let later = self.ends[place + 1..].iter();
             !later
-                .take_while(|later| later.covers(end.generation))
-                .any(|later| later.entry.implies(&end.entry))
+                .take_while(|later| later.is_by_creator_of(end.generation))
+                .any(|later| later.implies(end.generation, &end.entry))
         };
         self.ends.iter().enumerate().filter(is_latest).map(|(_, end)| end)
     }
@@ -379,10 +431,15 @@ impl Generations {
         }
     }
 
+    /// Returns whether a specification is no longer in any journal.
+    pub(super) fn has_deleted_creation(&self) -> bool {
+        self.creations.iter().any(|creation| creation.journal.is_none())
+    }
+
     /// Drops the specifications that no journal holds any more, unless their generation is active
     /// and `is_claimed`.
     pub(super) fn forget_creations(&mut self, is_claimed: impl Fn(Generation) -> bool) {
-        if self.creations.iter().all(|creation| creation.journal.is_some()) {
+        if !self.has_deleted_creation() {
             return;
         }
         let deleted = self.creations.iter().filter(|creation| creation.journal.is_none());
@@ -400,8 +457,8 @@ impl Generations {
         self.ends.edit(|ends| ends.iter_mut().for_each(|end| end.suspended = claimed(end)));
     }
 
-    /// Replaces the end of `generation` in `journal`. Call [`Self::choose`] afterwards. A deleted
-    /// end still counts until [`Self::forget_ends`] removes it.
+    /// Replaces the end of `generation` in `journal`. Call [`Self::recall`] and [`Self::choose`]
+    /// afterwards.
     pub(crate) fn set_end(
         &mut self,
         generation: Generation,
@@ -409,6 +466,7 @@ impl Generations {
         entry: Option<EndedEntry>,
     ) {
         self.ends.edit(|ends| {
+            ends.retain(|end| !end.is_recalled());
             match (ends.binary_search_by_key(&generation, End::generation), entry) {
                 (Ok(place), entry) => {
                     let end = &mut ends[place];
@@ -447,21 +505,70 @@ impl Generations {
         }
     }
 
-    /// Drops the end records that are no longer in any journal. A record is kept while it covers a
-    /// specification or a generation in `in_use`, because dropping it would revive that generation.
+    /// Recalls the ends of the specifications, and of the generations `in_use`, unless a record
+    /// says as much.
+    pub(super) fn recall(
+        &mut self,
+        ranges: &mut EndedRanges,
+        in_use: impl Iterator<Item = Generation>,
+    ) {
+        if self.ends.iter().any(End::is_recalled) {
+            self.ends.edit(|ends| ends.retain(|end| !end.is_recalled()));
+        }
+        self.remember_implied(ranges);
+        let generations = self.creations.iter().map(Creation::generation).chain(in_use);
+        let ending_of = |it: Generation| Some((it, ranges.get(it.creator(), it.stamp())?));
+        for (generation, ending) in Vec::from_iter(generations.filter_map(ending_of)) {
+            let (stamp, outcome) = match ending {
+                Ending::Finished(outlived) => (outlived.after([outlived]), ChildOutcome::Finished),
+                Ending::Final => (Stamp::default(), ChildOutcome::Terminated),
+            };
+            let is_enough = |end: &End| end.entry.outcome.is_final() || !outcome.is_final();
+            if self.recorded_ends(generation).any(is_enough) {
+                continue;
+            }
+            let previous = self.previous(generation);
+            let entry = EndedEntry { stamp, outcome, process: None, previous };
+            let end = End { generation, entry, journals: Vec::new(), suspended: Vec::new() };
+            if !self.has_outlived(generation, &end) {
+                let place = self.ends.partition_point(|end| end.generation <= generation);
+                self.ends.edit(|ends| ends.insert(place, end));
+            }
+        }
+    }
+
+    /// Adds to `ranges` what the records say only together with a specification: that an earlier
+    /// generation has ended too, or one that had outlived another end.
+    fn remember_implied(&self, ranges: &mut EndedRanges) {
+        for creation in self.creations.iter().filter(|_| !self.ends.is_empty()) {
+            let generation = creation.generation;
+            let outlived = self.outlived(generation);
+            for end in self.recorded_ends(generation) {
+                if end.generation != generation || outlived.is_some() {
+                    let ending = ending(&end.entry.outcome, outlived.unwrap_or_default());
+                    ranges.add(span(generation, creation.previous()), ending);
+                }
+            }
+        }
+    }
+
+    /// Drops the recalled ends that concern neither a specification nor a generation `in_use`.
     pub(super) fn forget_ends(&mut self, in_use: impl Iterator<Item = Generation>) {
-        if self.ends.iter().all(|end| !end.journals.is_empty()) {
+        if !self.ends.iter().any(End::is_recalled) {
             return;
         }
-        let generations = self.creations.iter().map(Creation::generation).chain(in_use);
-        let strongest = |generation| {
-            let latest = || self.recorded_ends(generation).max_by_key(|end| end.entry.stamp);
-            let final_end = self.end_of(generation).filter(|end| end.entry.outcome.is_final());
-            final_end.or_else(latest).map(End::generation)
-        };
-        let needed: Vec<Generation> = generations.filter_map(strongest).collect();
+        let needed = Vec::from_iter(self.creations.iter().map(Creation::generation).chain(in_use));
         self.ends.edit(|ends| {
-            ends.retain(|end| !end.journals.is_empty() || needed.contains(&end.generation));
+            ends.retain(|end| !end.is_recalled() || needed.contains(&end.generation));
         });
     }
+}
+
+pub(super) fn span(generation: Generation, previous: Option<Stamp>) -> Span {
+    Span { creator: generation.creator(), previous, stamp: generation.stamp() }
+}
+
+/// Returns what an end with `outcome` means for a specification with this `outlived`.
+pub(super) fn ending(outcome: &ChildOutcome, outlived: Stamp) -> Ending {
+    if outcome.is_final() { Ending::Final } else { Ending::Finished(outlived) }
 }

@@ -38,6 +38,7 @@
 mod child;
 mod children;
 mod context;
+mod ended;
 mod failover_pace;
 mod fetches;
 mod generations;
@@ -253,7 +254,7 @@ impl Supervisor {
                     // Each member that deletes a specification also records the end. If the only
                     // record were lost, another copy of the specification would revive the
                     // generation.
-                    context.record_end(key, end.generation(), end.entry());
+                    context.repeat_end(key, end);
                     let spec = Key::Spec(key.0, key.1, generation);
                     context.effects.push_back(Effect::delete(&spec, DeletionReason::Ended));
                 }

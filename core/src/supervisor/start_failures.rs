@@ -16,7 +16,7 @@
 //! budget moves on when that is spent, and not before.
 //!
 //! A node that has passed a child on is closed to it. But if the child fails elsewhere too, the
-//! node reopens after the longest backoff (`node/cleanup.rs`), because it may have been repaired.
+//! node reopens after the longest backoff (`node/obsolete.rs`), because it may have been repaired.
 
 use alloc::string::String;
 

@@ -460,13 +460,19 @@ fn winner_has_the_states_that_its_loser_had_received() {
 #[test]
 fn deleted_end_counts_as_long_as_the_specification_remains() {
     let mut scene = Scene::new();
-    let end =
-        EndedEntry { stamp: Stamp::from_u64(1), outcome: ChildOutcome::Terminated, process: None };
+    let end = EndedEntry {
+        stamp: Stamp::from_u64(1),
+        outcome: ChildOutcome::Terminated,
+        process: None,
+        previous: None,
+    };
+    let (rule, me) = (scene.config.rule.clone(), member(0, 1));
+    let generation = (key(99), Generation::new(me.key(), Stamp::from_u64(1)));
+    let spec = SpecEntry::new(ChildSpec::new("cart", "")).encode();
+    scene.children.set_spec(&rule, &me, &me, generation, Some(&spec));
     for entry in [Some(end), None] {
-        scene.children.change_generations(&scene.config.rule, &member(0, 1), key(1), |known| {
-            known.set_end(Generation::default(), &member(1, 1), entry)
-        });
-        assert!(scene.children.child(&key(1)).unwrap().generations.have_ended());
+        scene.children.set_end(&rule, &me, &member(1, 1), generation, entry);
+        assert!(scene.children.child(&key(99)).unwrap().generations.have_ended());
     }
 }
 

@@ -20,11 +20,6 @@ pub const RULE_BYTES_MAX: usize = 64;
 pub const STRATEGIES_MAX: usize = 64;
 /// The number of supervisors, registries and group namespaces that one node declares.
 pub const NAMESPACES_MAX: usize = 256;
-/// The number of ended children from which a node forgets the member that has been down longest. A
-/// node keeps the end of a child until all members have acknowledged it, so a down member blocks
-/// this cleanup. The node also forgets that member if its own journal is full and ended children
-/// take at least an eighth of the space.
-pub const ENDED_CHILDREN_MAX: usize = 2 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
 /// The number of specifications of one child from which a node ignores the entries of further

@@ -7,7 +7,7 @@
 //! entry (the value under a key) is its format version. A node also stores and relays entries that
 //! it cannot decode.
 //!
-//! The classes 19 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
+//! The classes 20 to 127 are reserved for new owned entries, and 128 to 254 for new shared entries.
 //! A node with an older software version can thus tell from the class whether an unknown entry must
 //! outlive its writer.
 
@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::codec;
-use crate::crdt::Dot;
+use crate::crdt::{Dot, Write};
 use crate::quorum::{Mode, SharedSettings};
 use crate::resolution::{Origin, Precedence, Rank, Rule, Standing};
 use crate::ring::Weight;
@@ -68,6 +68,9 @@ pub(crate) enum Key {
     KeptName(Scope, ChildId, Blob),
     /// The number of child states that the node lost while draining or leaving, if any.
     LostStates,
+    /// One page of all that has ended, as far as the node knows: a
+    /// [`RangesEntry`](crate::wire::ranges::RangesEntry).
+    Ranges(u64),
 }
 
 /// The key of a shared entry that any member may write.
@@ -120,6 +123,7 @@ impl Key {
         match self {
             Self::Member => concat(0, &[]),
             Self::LostStates => concat(17, &[]),
+            Self::Ranges(page) => concat(19, &[&page.to_be_bytes()]),
             Self::Name(scope, name) => concat(1, &[&scope.to_bytes(), name.as_bytes()]),
             Self::Claim(scope, child) => concat(2, &[&scope.to_bytes(), &child.to_bytes()]),
             Self::Spec(scope, child, generation) => generation_key(3, *scope, *child, *generation),
@@ -186,6 +190,7 @@ impl Key {
                 let (scope, child, dot) = (rest.scope()?, rest.child()?, rest.dot()?);
                 shared(dot, SharedKey::Given(scope, child, Blob::from(mem::take(&mut rest.0))))
             }
+            19 => Self::Ranges(rest.number()?),
             _ => return None,
         };
         rest.0.is_empty().then_some(key)
@@ -345,6 +350,14 @@ pub(crate) struct NameEntry {
     pub(crate) is_inherited: bool,
 }
 
+/// The value under a [`Key::SharedEntry`].
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct WriteEntry {
+    /// The stamp of the writer's previous write, to any key.
+    pub(crate) previous: Option<Stamp>,
+    pub(crate) write: Write,
+}
+
 /// The value under a [`SharedKey::Given`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GivenEntry {
@@ -492,6 +505,8 @@ impl RankInputs {
 /// The specification of a child, written by the member that received the start request.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SpecEntry {
+    /// The stamp of the creator's previous generation, of any child.
+    pub(crate) previous: Option<Stamp>,
     /// When a request last changed this entry; zero if none has. If journals have different entries
     /// for one generation, the highest revision counts.
     pub(crate) revision: Stamp,
@@ -513,12 +528,16 @@ pub(crate) struct Preference {
     /// When the operator asked. An earlier claim on another node must move, even that of a pinned
     /// child. A later one is the result of a failover or a leave, and only rebalancing moves it.
     pub(crate) stamp: Stamp,
+    /// The epoch of the run that must move. A node that has not heard of that run yet would take
+    /// the child for unclaimed, so the preference does not count there.
+    pub(crate) epoch: u64,
 }
 
 impl SpecEntry {
     /// Returns the first revision of a child without a parent, in the default mode.
     pub(crate) fn new(spec: ChildSpec) -> Self {
         Self {
+            previous: None,
             revision: Stamp::default(),
             spec,
             parent_generation: None,
@@ -530,11 +549,15 @@ impl SpecEntry {
 
     /// Decodes only the name and the arguments of a valid entry.
     pub(crate) fn name_and_args(bytes: &[u8]) -> (Option<Name>, Blob) {
-        /// The format, the revision, and the first fields of a [`ChildSpec`].
-        type Prefix = (u8, Stamp, Blob, Blob, Restart, Duration, Option<Name>);
-        let (_, _, _, args, _, _, name): Prefix =
-            codec::decode_prefix(bytes).expect("a valid entry");
+        /// The format, the two stamps, and the first fields of a [`ChildSpec`].
+        type Prefix = (u8, Option<Stamp>, Stamp, Blob, Blob, Restart, Duration, Option<Name>);
+        let (.., args, _, _, name): Prefix = codec::decode_prefix(bytes).expect("a valid entry");
         (name, args)
+    }
+
+    /// Decodes only the field `previous` of a valid entry.
+    pub(crate) fn previous(bytes: &[u8]) -> Option<Stamp> {
+        codec::decode_prefix::<(u8, Option<Stamp>)>(bytes).expect("a valid entry").1
     }
 }
 
@@ -547,6 +570,8 @@ pub(crate) struct EndedEntry {
     /// is recorded here because deltas omit overwritten entries, so a peer may never see the claim
     /// of a short-lived process.
     pub(crate) process: Option<ProcessId>,
+    /// [`SpecEntry::previous`] of the generation.
+    pub(crate) previous: Option<Stamp>,
 }
 
 impl EndedEntry {

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::types::NodeId;
 
 /// The oldest supported protocol version.
-pub const PROTOCOL_MIN: u16 = 3;
+pub const PROTOCOL_MIN: u16 = 4;
 /// The newest supported protocol version.
-pub const PROTOCOL_MAX: u16 = 3;
+pub const PROTOCOL_MAX: u16 = 4;
 
 /// The protocol versions that a node supports. A session uses the newest version that both of its
 /// nodes support.

@@ -247,22 +247,6 @@ pub struct Digest {
     pub rows: Vec<DigestRow>,
     /// Whether the receiver should answer with its own digest.
     pub answer: bool,
-    /// Set if the digest is a part of a survey.
-    pub survey: Option<Survey>,
-}
-
-/// Ties a digest to the request that caused it. Before a node deletes the record of an ended child
-/// or of a deleted value, it needs digests that were provably made after it asked for them.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub enum Survey {
-    /// Asks the receiver to repeat `id` in its answer.
-    Request { id: u64 },
-    /// Answers the request with this `id`.
-    Reply {
-        id: u64,
-        /// How many copies of journals the sender has dropped since it started.
-        dropped_journals: u64,
-    },
 }
 
 /// A summary of the sender's copy of one journal.

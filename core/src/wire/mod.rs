@@ -11,6 +11,7 @@ pub(crate) mod handover_payload;
 #[allow(missing_docs, reason = "exported only through `internal`")]
 pub(crate) mod message;
 pub(crate) mod packed_state;
+pub(crate) mod ranges;
 
 pub use crate::codec::{WireError, decode, encode};
 pub use crate::wire::frame::{Plane, decode_frame, encode_frame, plane_of};

@@ -81,7 +81,7 @@ fn messages(protocol: u16) -> Vec<Message> {
             replaces: true,
         }),
         Message::Heartbeat(Heartbeat { rows: vec![heartbeat_row.clone()], is_table: true }),
-        Message::Digest(Digest { rows: vec![row], answer: true, survey: None }),
+        Message::Digest(Digest { rows: vec![row], answer: true }),
         Message::Need(Need { member_id: member_id(), from: 4 }),
         Message::Delta(Delta {
             member_id: member_id(),
@@ -248,7 +248,7 @@ fn each_variant_has_a_golden_frame() {
     samples.add_variants("end", encode::<EndReason>);
     samples.add_variants("answer", encode::<AnswerWhen>);
     samples.add_variants("token", encode::<CausalToken>);
-    samples.assert_golden("protocol-3/frame-variants.txt");
+    samples.assert_golden("protocol-4/frame-variants.txt");
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn golden_names_keep_their_ids() {
     samples.add("scope shop", &Scope::named("shop").to_bytes());
     samples.add("rule oldest", Rule::oldest().name().as_bytes());
     samples.add("rule newest", Rule::newest().name().as_bytes());
-    samples.assert_golden("protocol-3/names.txt");
+    samples.assert_golden("protocol-4/names.txt");
 }
 
 /// Stored handles contain these ids, and clients keep tokens, so both outlive a protocol version.
@@ -340,7 +340,7 @@ fn frames_of_wrong_length_are_rejected() {
 #[test]
 fn greeting_encoding_is_stable() {
     let greeting = Greeting::new("shop", NodeId::new("a").unwrap());
-    assert_eq!(hex(&encode(&greeting)), "0473686f7001610303");
+    assert_eq!(hex(&encode(&greeting)), "0473686f7001610404");
     assert_eq!(decode::<Greeting>(&encode(&greeting)), Ok(greeting));
 }
 
@@ -360,7 +360,7 @@ fn golden_greetings_of_the_first_protocol_reveal_their_version() {
 fn greetings_agree_on_the_newest_common_version() {
     let ours = Greeting::new("shop", NodeId::new("b").unwrap());
     for (protocol_min, protocol_max, version) in
-        [(3, 3, Some(3)), (1, 4, Some(3)), (1, 2, None), (4, 5, None), (0, 0, None), (3, 2, None)]
+        [(4, 4, Some(4)), (1, 5, Some(4)), (1, 3, None), (5, 6, None), (0, 0, None), (4, 3, None)]
     {
         let theirs = Greeting::new("shop", NodeId::new("a").unwrap());
         let theirs = Greeting { protocol_min, protocol_max, ..theirs };

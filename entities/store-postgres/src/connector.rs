@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use ordu::internal::hosts::lookup;
 use ordu::store::StoreError;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tokio_postgres::config::{ChannelBinding, SslMode, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
@@ -203,8 +203,8 @@ fn can_depend_on_tls(error: &Error, mode: SslMode) -> bool {
 }
 
 async fn resolve(host: &Host) -> Result<Vec<IpAddr>, StoreError> {
-    match lookup_host((host.name.as_str(), host.port)).await {
-        Ok(addresses) => Ok(addresses.map(|address| address.ip()).collect()),
+    match lookup(&host.name, host.port).await {
+        Ok(addresses) => Ok(addresses.iter().map(|address| address.ip()).collect()),
         Err(error) => Err(StoreError::unavailable(format!("{error}; check the host in the URL"))
             .with_source(error)),
     }

@@ -58,6 +58,7 @@ pub struct Health {
     pub problems: Vec<Problem>,
     /// The latest 32 incoming connections that this node has rejected, with one entry per IP
     /// address and code. Anyone who can reach the port can cause these, so they are only warnings.
+    /// So is another cluster at the address of a dead member, or at a discovered one.
     #[doc(hidden)]
     pub rejected_peers: Vec<Problem>,
 }
@@ -188,6 +189,7 @@ fn join_problem(node: &Node, phase: &Phase) -> Option<Problem> {
         return Some(Problem::Bootstrapping { progress });
     }
     match phase {
+        // A session does not tell which seed has answered, so the silent ones are unknown.
         Phase::Joining if symptoms.has_any_session() => {
             Some(Problem::Joining { seeds: Vec::new() })
         }
@@ -207,6 +209,8 @@ fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
     let nodes = machine.missing_members();
     let mut problems =
         Vec::from_iter((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));
+    let apart = machine.nodes_apart().cloned();
+    problems.extend(apart.map(|peer| Problem::BrokenLink { peer, via: None }));
     if !machine.is_ready() {
         return problems;
     }

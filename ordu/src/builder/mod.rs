@@ -33,7 +33,7 @@ pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::SupervisorConfig;
 use crate::builder::tcp::TcpParts;
 use crate::call::deployment;
-use crate::driver::discovery::{Discovery, DiscoveryTask};
+use crate::driver::discovery::{Discovery, Search};
 use crate::driver::effects::Effects;
 use crate::driver::machine::Machine;
 use crate::driver::runtime_watch;
@@ -253,9 +253,12 @@ impl NodeBuilder {
 
     /// Adds addresses of members, through which the node joins the cluster.
     ///
-    /// The node starts a new cluster if it has no seeds, or if no seed answers within the failure
-    /// timeout. It keeps dialling the seeds that it does not reach, with a backoff of up to 2 s.
-    /// The list may include the node itself, even as its only entry.
+    /// The list may include the node itself, even as its only entry. A host name stands for all its
+    /// addresses. The node keeps dialling the seeds that it does not reach, with a backoff of up to
+    /// 2 s. If it finds no member, it [creates a cluster](Self::may_create_cluster).
+    ///
+    /// A node without seeds creates a cluster at once. But if it listens on a fixed port, it may be
+    /// the seed of others and have restarted. It then waits for them for one failure timeout.
     pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         for seed in seeds.into_iter().map(Into::into) {
             let address = self.valid(format!("seed address {seed:?}"), Address::new(seed.as_str()));
@@ -267,8 +270,9 @@ impl NodeBuilder {
     /// Adds a discovery, which repeatedly looks up addresses of members in addition to the seeds.
     /// See [`SeedFile`] and, with the feature `dns`, `DnsSeeds`.
     ///
-    /// If the discovery finds no member within the failure timeout, the node starts a new cluster.
-    /// If the discovery finds a member later, the two clusters merge.
+    /// Its addresses count as seeds when the node decides whether to
+    /// [create a cluster](Self::may_create_cluster). They may be stale, so a node that another
+    /// cluster rejects keeps looking. It exits if nobody has accepted it after a minute.
     ///
     /// [`SeedFile`]: crate::config::SeedFile
     pub fn discover(mut self, discovery: impl Discovery) -> Self {
@@ -277,8 +281,13 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets whether the node starts a new cluster if no seed answers within the failure timeout.
-    /// Default: `true`, so that the first node of a cluster can start.
+    /// Sets whether the node creates a cluster if it finds no member. Default: `true`, so that the
+    /// first node of a cluster can start.
+    ///
+    /// It does so after the failure timeout if most of its seeds, counting itself, refuse the
+    /// connection, are starting too, or have names that don't exist. If the seeds or a discovery
+    /// are silent, the node's own network may be late. It then waits for a minute, and is not
+    /// ready.
     ///
     /// With `false`, the node keeps dialling its seeds until it finds a member, so a node that
     /// cannot reach the cluster never starts duplicate children. The cost is that after all nodes
@@ -458,6 +467,10 @@ impl NodeBuilder {
         let mut config = self.config;
         let address = transport.local_address();
         config.address = address.clone();
+        if config.seeds.is_empty() && self.discoveries.is_empty() && transport.has_stable_address()
+        {
+            config.seeds.push(address.clone());
+        }
         let log_limiter = LogLimiter::default();
         let callback_panics = CallbackPanics::catch_in(&mut config, &runtime, &log_limiter);
 
@@ -469,7 +482,8 @@ impl NodeBuilder {
 
         let failure_timeout = config.failure_timeout;
         let is_tcp = self.parts.messages.is_some();
-        let sessions = Sessions::new(transport, own_runtime.clone(), Relay::new(&config, !seed));
+        let sessions =
+            Sessions::new(transport.clone(), own_runtime.clone(), Relay::new(&config, !seed));
         let links = Links::new(config.id.clone(), Arc::clone(&runtime), sessions, is_tcp);
         let setup = NodeSetup {
             cluster: self.tcp.cluster,
@@ -495,7 +509,7 @@ impl NodeBuilder {
         self.parts.start(&node);
         node.layer().start(&node);
         answer_surveys(&node);
-        DiscoveryTask::start_all(&node, seeds, self.discoveries);
+        Search::start_all(&node, &transport, seeds, self.discoveries);
         let own = node.clone();
         own_runtime.spawn(Box::pin(async move { own.until_stopped(own.scheduler().run()).await }));
         own_runtime.spawn(Box::pin(forward_events(node.clone())));

@@ -129,10 +129,8 @@ fn input_of(node: &Node, distrusted: &mut Set<NodeId>, event: TransportEvent) ->
             links.handle_disconnected(&peer);
             Some(Input::Disconnected { peer })
         }
-        // The node's own address counts as a refusal, because no other node listens there.
-        TransportEvent::Refused { address } | TransportEvent::OwnAddress { address } => {
-            Some(Input::Refused { address })
-        }
+        TransportEvent::Refused { address } => Some(Input::Refused { address }),
+        TransportEvent::OwnAddress { address } => Some(Input::OwnAddress { address }),
         TransportEvent::Rejected { address, from, kind, reason } => {
             counted!(
                 node.reporter().log_limiter(),

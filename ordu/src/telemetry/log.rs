@@ -162,6 +162,11 @@ pub(crate) fn event(
                 reason
             );
         }
+        Event::SeedsSilent { seeds } => warn!(
+            parent: None,
+            ?seeds,
+            "the seeds are silent: waiting for up to a minute before starting a new cluster"
+        ),
         Event::StartedAlone { seeds } => {
             warn!(parent: None, ?seeds, "no seed answered: started a new cluster")
         }

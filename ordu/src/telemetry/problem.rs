@@ -132,7 +132,8 @@ pub enum Problem {
         /// Why the session was refused, as text for people.
         reason: String,
     },
-    /// A member is up, but the direct link to it does not work. The nodes keep dialling.
+    /// A member is up, but the direct link to it does not work. The nodes keep dialling. If they
+    /// have forgotten each other meanwhile, nobody relays, and children can run on both.
     #[error(
         "the link to node {peer} is broken, and {}; check the network and the firewall between \
          the two nodes",
@@ -569,6 +570,9 @@ pub enum SeedFailure {
     /// The host has refused the connection. Start the seed node, or correct the port.
     #[error("nothing listens on this port")]
     NotListening,
+    /// A name server has answered that the host does not exist.
+    #[error("no such host")]
+    UnknownHost,
     /// The seed is this node. That is harmless as long as there are other seeds.
     #[error("this is the node's own address")]
     OwnAddress,

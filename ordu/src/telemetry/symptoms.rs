@@ -35,6 +35,7 @@ type ChildArgs = (Scope, ChildId, u64);
 pub(crate) struct Symptoms {
     id: NodeId,
     address: Address,
+    configured_seeds: Vec<Address>,
     clock_tolerance: Duration,
     observed: Mutex<Observed>,
 }
@@ -51,8 +52,9 @@ struct Observed {
     sessions: Map<NodeId, Option<i64>>,
     /// The latest refusals of dialled addresses and authenticated peers, oldest first.
     refusals: VecDeque<Refusal>,
-    /// The latest refusals of programs that have dialled this node, oldest first. They have their
-    /// own list, so that they cannot displace the others.
+    /// The latest refusals of programs that have dialled this node, or that belong to another
+    /// cluster and have a stale address, oldest first. They have their own list, so that they
+    /// cannot displace the others.
     rejected_peers: VecDeque<Refusal>,
     /// The latest incarnations that have ended, oldest first.
     retired: VecDeque<MemberId>,
@@ -77,7 +79,9 @@ impl Symptoms {
         let id = config.id.clone();
         let address = config.address.clone();
         let clock_tolerance = config.clock_tolerance;
-        let symptoms = Self { id, address, clock_tolerance, observed: Mutex::default() };
+        let configured_seeds = config.seeds.clone();
+        let observed = Mutex::default();
+        let symptoms = Self { id, address, configured_seeds, clock_tolerance, observed };
         symptoms.set_seeds(&config.seeds);
         symptoms
     }
@@ -91,6 +95,12 @@ impl Symptoms {
         seeds.insert(self.address.clone(), SeedFailure::OwnAddress);
         let seed = |at: &Address| (at.clone(), seeds.get(at).cloned().unwrap_or_default());
         *seeds = addresses.iter().take(MEMBERS_MAX).map(seed).collect();
+    }
+
+    pub(crate) fn set_unknown_host(&self, seed: &Address) {
+        if let Some(last) = lock(&self.observed).seeds.get_mut(seed) {
+            *last = SeedFailure::UnknownHost;
+        }
     }
 
     /// Returns whether the previous call of the discovery `index` had failed.
@@ -123,7 +133,13 @@ impl Symptoms {
             TransportEvent::OwnAddress { address } => (address, SeedFailure::OwnAddress),
             TransportEvent::Rejected { address: Some(address), kind, reason, .. } => {
                 let problem = self.problem(*kind, address.as_str(), reason);
-                self.add_refusal(runtime.now(), Some(address.to_string()), problem);
+                // The address of a dead pod can pass to another service, through no fault of ours.
+                if *kind == RejectionKind::OtherCluster && !self.configured_seeds.contains(address)
+                {
+                    self.add_stranger(runtime.now(), address.as_str(), problem);
+                } else {
+                    self.add_refusal(runtime.now(), Some(address.to_string()), problem);
+                }
                 (address, SeedFailure::Rejected { reason: reason.clone() })
             }
             TransportEvent::Rejected { address: None, from, kind, reason } => {

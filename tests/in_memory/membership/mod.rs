@@ -4,4 +4,5 @@ mod discovery;
 mod joins;
 mod members;
 mod not_ready;
+mod one_cluster;
 mod vanished;

@@ -41,11 +41,10 @@ async fn killed_client_is_forgotten_and_ended_children_are_cleaned_up() {
     }
     pass(4 * MINUTE).await;
     assert_eq!(codes(&a).await, ["members-down"]);
-    assert!(empty + 50 <= own_entries(&a).await, "the client blocks the cleanup");
 
     pass(2 * MINUTE).await;
     assert_eq!((status_of("tool", &a), codes(&a).await), (None, vec![]));
-    assert!(own_entries(&a).await <= empty);
+    assert_eq!(own_entries(&a).await, empty + 1, "one page of ranges remains of the children");
 }
 
 /// The clients return to members that have never known them, so none of these can refuse them.

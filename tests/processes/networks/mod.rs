@@ -4,6 +4,7 @@
 
 mod cluster;
 mod handovers;
+mod host_names;
 mod mixed;
 mod node;
 mod sessions;

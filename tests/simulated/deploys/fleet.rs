@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use ordu_sim::{Host, N1, N2, N3};
 use ordu_transport_mem::{Config as MemConfig, Hub, Mem};
 use ordu_transport_tcp::{Config as TcpConfig, Tcp};
 
+use super::late::{LateDiscovery, draw_delay};
 use super::office::{self, SUPERVISOR};
 use super::record::with_record;
 use crate::harness::{CONVERGENCE_TIMEOUT, below, now, one_of, up_to};
@@ -29,13 +31,30 @@ const CLUSTER: &str = "office";
 const VOTERS: [Host; 3] = [N1, N2, N3];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How a node finds the others.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Seeding {
+    /// Its seeds are all nodes that run when it starts.
+    All,
+    /// `n1` is the only seed, even its own.
+    First,
+    /// `n1` has no seeds, and is the only seed of the others.
+    SeedlessFirst,
+    Discovery,
+}
+
+impl Seeding {
+    fn has_one_seed(self) -> bool {
+        matches!(self, Self::First | Self::SeedlessFirst)
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
     pub(super) medium: Medium,
     pub(super) mode: Mode,
     pub(super) rebalance: Rebalance,
-    /// Whether `n1` is the only seed. Otherwise a node knows all that run when it starts.
-    pub(super) has_one_seed: bool,
+    pub(super) seeding: Seeding,
     /// Whether a replaced node gets a new name and address, unless it is the seed or a voter.
     pub(super) has_new_names: bool,
     /// The longest delay of a link. On TCP, the network then also loses packets.
@@ -51,10 +70,15 @@ impl Settings {
             medium: one_of(&[Medium::Mem, Medium::Mem, Medium::Mem, Medium::Tcp]),
             mode: one_of(&[Mode::Eventual, quorums[0], quorums[1], Mode::Exclusive]),
             rebalance: one_of(&[Rebalance::ACTIVE, Rebalance::ACTIVE, Rebalance::Passive]),
-            has_one_seed: below(2) == 0,
+            seeding: one_of(&[
+                Seeding::All,
+                Seeding::First,
+                Seeding::SeedlessFirst,
+                Seeding::Discovery,
+            ]),
             has_new_names: below(2) == 0,
             delay_ms_max: one_of(&[1, 10, 60]),
-            forget_after: None,
+            forget_after: one_of(&[None, Some(Duration::from_secs(30))]),
         }
     }
 
@@ -85,6 +109,10 @@ struct Site {
     log: Log,
     /// The machines that run, each with its node once that has started.
     machines: Mutex<BTreeMap<Host, Option<Node>>>,
+    /// Whether the discovery of each machine has answered.
+    discoveries: Mutex<BTreeMap<Host, Arc<AtomicBool>>>,
+    /// The machines whose network is not up yet, with its delay.
+    offline: Mutex<BTreeMap<Host, Duration>>,
 }
 
 pub(super) struct Fleet {
@@ -104,7 +132,9 @@ impl Fleet {
             config.packet_loss_rate = if 1 < settings.delay_ms_max { 0.02 } else { 0.0 };
         });
         let machines = Mutex::new(VOTERS.map(|host| (host, None)).into());
-        let site = Arc::new(Site { settings, hub, log: log.clone(), machines });
+        let (discoveries, offline) = Default::default();
+        let site =
+            Arc::new(Site { settings, hub, log: log.clone(), machines, discoveries, offline });
         let mut fleet = Self { lab: Lab::default(), site, booted: BTreeSet::new() };
         for host in VOTERS {
             fleet.boot(host);
@@ -140,7 +170,8 @@ impl Fleet {
     /// Returns whether the settings of the other nodes name `host`.
     pub(super) fn must_keep_name(&self, host: Host) -> bool {
         let settings = self.settings();
-        settings.has_one_seed && host == N1 || settings.has_voters() && VOTERS.contains(&host)
+        settings.seeding.has_one_seed() && host == N1
+            || settings.has_voters() && VOTERS.contains(&host)
     }
 
     /// Boots a machine with a new name and address.
@@ -152,11 +183,13 @@ impl Fleet {
         self.site.log.note(format_args!("{host} boots"));
         self.site.machines.lock().unwrap().insert(host, None);
         with_record(|record| record.set_leaving(host, false));
-        if let Some(hub) = &self.site.hub {
-            for other in self.hosts() {
-                hub.delay(&host.id(), &other.id(), up_to(self.settings().delay_ms_max));
-                hub.delay(&other.id(), &host.id(), up_to(self.settings().delay_ms_max));
-            }
+        self.hosts().into_iter().for_each(|other| self.site.draw_delays(host, other));
+        // The only seed cannot tell a late network from an empty cluster.
+        let is_only_seed = self.settings().seeding.has_one_seed() && host == N1;
+        // Madsim's own network refuses a connection over a link that is cut.
+        let can_be_silent = self.site.hub.is_some();
+        if VOTERS.len() <= self.booted.len() && !is_only_seed && can_be_silent {
+            self.site.take_offline(host, draw_delay());
         }
         if self.booted.insert(host) {
             let site = Arc::clone(&self.site);
@@ -188,7 +221,12 @@ impl Fleet {
     }
 
     pub(super) async fn wait_in_service(&self, host: Host) {
-        let is_in_service = || self.started(host).is_some_and(|node| node.is_in_service());
+        let has_discovered = || {
+            let discoveries = self.site.discoveries.lock().unwrap();
+            discoveries.get(&host).is_none_or(|has_answered| has_answered.load(Ordering::Relaxed))
+        };
+        let is_in_service =
+            || self.started(host).is_some_and(|node| node.is_in_service()) && has_discovered();
         wait_until(&format!("{host} to be in service"), is_in_service).await;
     }
 
@@ -244,12 +282,8 @@ impl Site {
     /// The program of a machine.
     async fn run(self: Arc<Self>, host: Host) {
         let runtime = Arc::new(MadsimRuntime::current());
-        let seeds = match self.settings.has_one_seed {
-            true => vec![N1],
-            false => self.machines.lock().unwrap().keys().copied().collect(),
-        };
-        let seeds = seeds.into_iter().map(|seed| Lab::address(seed).to_string());
-        let builder = self.settings.describe(Node::builder(host.to_string()).seeds(seeds));
+        self.bring_online(host);
+        let builder = self.settings.describe(self.with_seeds(host));
         let transport = self.transport(host, &runtime).await;
         let node = builder.transport(transport).runtime(runtime).start().await.unwrap();
         let mut events = node.events();
@@ -262,6 +296,56 @@ impl Site {
             with_record(|record| record.require(is_expected, || format!("{host}: {event:?}")));
         }
         pending().await
+    }
+
+    fn addresses(&self) -> Vec<Address> {
+        self.machines.lock().unwrap().keys().map(|host| address(*host)).collect()
+    }
+
+    fn with_seeds(self: &Arc<Self>, host: Host) -> NodeBuilder {
+        let builder = Node::builder(host.to_string());
+        match self.settings.seeding {
+            Seeding::SeedlessFirst if host == N1 => builder,
+            Seeding::First | Seeding::SeedlessFirst => builder.seeds([address(N1).to_string()]),
+            Seeding::All => builder.seeds(self.addresses().iter().map(Address::to_string)),
+            Seeding::Discovery => {
+                let (site, has_answered) = (Arc::clone(self), Arc::default());
+                self.discoveries.lock().unwrap().insert(host, Arc::clone(&has_answered));
+                builder.discover(LateDiscovery::draw(move || site.addresses(), has_answered))
+            }
+        }
+    }
+
+    /// Cuts a machine off before it boots.
+    fn take_offline(&self, host: Host, delay: Duration) {
+        self.log.note(format_args!("the network of {host} is {delay:?} late"));
+        self.offline.lock().unwrap().insert(host, delay);
+        for other in self.machines.lock().unwrap().keys().filter(|other| **other != host) {
+            self.hub.iter().for_each(|hub| hub.cut(&host.id(), &other.id()));
+        }
+    }
+
+    /// Connects the machine that calls this, after its delay.
+    fn bring_online(self: &Arc<Self>, host: Host) {
+        let Some(delay) = self.offline.lock().unwrap().get(&host).copied() else { return };
+        let site = Arc::clone(self);
+        madsim::task::spawn(async move {
+            sleep(delay).await;
+            let mut offline = site.offline.lock().unwrap();
+            offline.remove(&host);
+            let Some(hub) = &site.hub else { return };
+            let machines = site.machines.lock().unwrap();
+            for other in machines.keys().filter(|other| !offline.contains_key(other)) {
+                hub.heal_between(&host.id(), &other.id());
+                site.draw_delays(host, *other);
+            }
+        });
+    }
+
+    fn draw_delays(&self, one: Host, other: Host) {
+        let Some(hub) = &self.hub else { return };
+        hub.delay(&one.id(), &other.id(), up_to(self.settings.delay_ms_max));
+        hub.delay(&other.id(), &one.id(), up_to(self.settings.delay_ms_max));
     }
 
     /// A new node can hear of a member that has just left before it gets the entry that says so.
@@ -281,10 +365,14 @@ impl Site {
             config.secret = Some(Secret::from_bytes("known to everyone who reads this").unwrap());
             return Arc::new(Tcp::bind(Arc::clone(runtime), config).await.unwrap());
         };
-        let address = Address::new(listen.to_string()).unwrap();
+        let address = address(host);
         let config = MemConfig { cluster: CLUSTER.to_owned(), node: host.id(), address };
         Arc::new(Mem::bind(hub, runtime.clone(), config).unwrap())
     }
+}
+
+fn address(host: Host) -> Address {
+    Address::new(Lab::address(host).to_string()).unwrap()
 }
 
 /// Returns whether `event` belongs to a planned change.
@@ -292,6 +380,7 @@ fn is_routine(event: &Event) -> bool {
     matches!(
         event,
         Event::Joined { .. }
+            | Event::SeedsSilent { .. }
             | Event::Ready { .. }
             | Event::MemberUp { .. }
             | Event::MemberRetired { .. }

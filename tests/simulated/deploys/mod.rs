@@ -2,10 +2,12 @@
 //! fires once, and each one-way message arrives once and in order.
 //!
 //! Each run draws the settings that users really choose, and then restarts, replaces, adds, removes
-//! and drains nodes while an [application](office) is in use. No run of this profile has a fault.
+//! and drains nodes while an [application](office) is in use. No run of this profile has a fault,
+//! but the network or the discovery of a new node can be [late].
 
 mod diary;
 mod fleet;
+mod late;
 mod office;
 mod outages;
 mod post;

@@ -16,8 +16,9 @@ use crate::harness::{below, on_seeds, one_of, up_to};
 
 /// What the guide recommends for a Kubernetes Deployment.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
-/// The entries of the children that never end, with their groups, and of the members.
-const ENTRIES_MAX: usize = 60;
+/// The entries of the children that never end, with their groups, and of the four members.
+/// Each of these has one page of ranges too.
+const ENTRIES_MAX: usize = 64;
 
 #[test]
 fn pods_can_keep_dying_under_new_names() {

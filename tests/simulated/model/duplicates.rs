@@ -40,7 +40,8 @@ fn cart_of_a_node_that_restarts_while_cut_off_survives_the_heal() {
                 scene.0.inject(&Fault::Kill(N3));
                 scene.0.inject(&Fault::WallOffset(N3, offset_ms));
                 scene.0.inject(&Fault::Boot(N3));
-                scene.pass(15).await;
+                // The node waits a minute for its silent seeds.
+                scene.pass(75).await;
             }
             scene.start(N3).await;
             scene.register(N3).await;

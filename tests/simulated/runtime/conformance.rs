@@ -13,7 +13,10 @@ use ordu::config::VoterStorage;
 use ordu::{Context, Node, Secret, StartError, StopReason};
 use ordu_conformance::{ContractViolation, TestApp, TestProcess};
 use ordu_core::driver::{Input, Request, Response};
-use ordu_core::{Blob, Command, Config, Published, Reply, Scope, Target, VoterRecord};
+use ordu_core::transport::{Lane, SendError, Transport, TransportEvent};
+use ordu_core::{
+    Address, Blob, Command, Config, NodeId, Published, Reply, Scope, Target, VoterRecord,
+};
 use ordu_sim::embedding::{Machine, ShellSimulation};
 use ordu_sim::internal::MadsimRuntime;
 use ordu_transport_tcp::{Config as TcpConfig, Tcp};
@@ -82,6 +85,40 @@ impl VoterStorage for Disk {
     }
 }
 
+/// The suite gives each node a new address, so a node without seeds need not wait for members.
+struct NewAddress(Tcp<MadsimRuntime>);
+
+#[async_trait]
+impl Transport for NewAddress {
+    fn local_address(&self) -> Address {
+        self.0.local_address()
+    }
+
+    fn dial(&self, address: &Address) {
+        self.0.dial(address);
+    }
+
+    fn hang_up(&self, address: &Address) {
+        self.0.hang_up(address);
+    }
+
+    fn disconnect(&self, peer: &NodeId) {
+        self.0.disconnect(peer);
+    }
+
+    fn send(&self, peer: &NodeId, lane: Lane, frame: Blob) -> Result<(), SendError> {
+        self.0.send(peer, lane, frame)
+    }
+
+    async fn next(&self) -> Option<TransportEvent> {
+        self.0.next().await
+    }
+
+    async fn close(&self) {
+        self.0.close().await;
+    }
+}
+
 async fn start_node(config: Config, app: &TestApp) -> Node {
     let runtime = Arc::new(MadsimRuntime::current());
     let listen = config.address.as_str().parse().unwrap();
@@ -92,7 +129,7 @@ async fn start_node(config: Config, app: &TestApp) -> Node {
         .configure(|default| *default = config)
         .child::<Adapter>(app.clone())
         .voter_storage(Disk(app.clone()));
-    builder.transport(Arc::new(transport)).runtime(runtime).start().await.unwrap()
+    builder.transport(Arc::new(NewAddress(transport))).runtime(runtime).start().await.unwrap()
 }
 
 fn handle_of(node: &Node, target: Target) -> AdapterHandle {

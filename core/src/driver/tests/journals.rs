@@ -1,7 +1,5 @@
 //! Deltas and digests that try to corrupt journals, or to fill memory.
 
-use core::assert_matches;
-
 use super::*;
 use crate::types::limits::JOURNAL_ENTRY_BYTES_MAX;
 
@@ -270,7 +268,7 @@ fn full_journal_accepts_writes_after_a_deletion() {
 }
 
 #[test]
-fn down_member_does_not_keep_a_journal_full_of_end_records() {
+fn down_member_keeps_no_end_records_alive() {
     let mut c = Cluster::new(|_| ());
     c.disconnect();
     c.run_for(4 * SECOND);
@@ -280,15 +278,6 @@ fn down_member_does_not_keep_a_journal_full_of_end_records() {
         let (scope, child, _) = c.node("a").children().next().unwrap();
         c.request("a", Command::Terminate { scope, child });
     }
-    c.run_for(70 * SECOND);
-    assert_eq!((ends(&c), c.status("x").is_some()), (1_400, true), "the journal still has room");
-
-    for number in 0..16 {
-        c.request("a", c.register(&format!("{number}"), bytes(VALUE_BYTES_MAX)));
-    }
-    assert!(c.seen.errors[0].contains("JournalFull"), "{:?}", c.seen.errors);
-    c.run_for(20 * SECOND);
-    assert_eq!((ends(&c), c.status("x")), (0, None));
-    assert!(c.seen.refusals[0].contains("forgets it"), "{:?}", c.seen.refusals);
-    assert_matches!(c.request("a", c.register("last", bytes(0))), Reply::Write(Ok(_)));
+    c.run_for(2 * SECOND);
+    assert_eq!((ends(&c), c.status("x").is_some()), (0, true));
 }

@@ -127,7 +127,7 @@ fn digest_row(of: &MemberId, head: u64, silence_ms: u64) -> DigestRow {
 }
 
 fn digest(rows: Vec<DigestRow>) -> Message {
-    Message::Digest(Digest { rows, answer: true, survey: None })
+    Message::Digest(Digest { rows, answer: true })
 }
 
 /// Returns a heartbeat that reports one member as silent for `silent_ms`.
@@ -157,7 +157,10 @@ impl Cluster {
 
     fn write_shared(&mut self, key: SharedKey, stamp: u64, write: &Write) {
         let dot = Dot { stamp: Stamp::from_u64(stamp), writer: self.x.key() };
-        self.write(&Key::SharedEntry(key, dot), write.encode());
+        self.write(
+            &Key::SharedEntry(key, dot),
+            WriteEntry { previous: None, write: write.clone() }.encode(),
+        );
     }
 
     /// Asks node `a` to register a name for its process `self.cart`.

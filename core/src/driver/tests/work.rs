@@ -23,7 +23,10 @@ fn losing_claim(number: u64, text: &str) -> (Key, Blob) {
 /// Returns a journal entry in which the fake member `writer` sets `key` to `value`.
 fn shared(key: SharedKey, writer: u64, value: Blob) -> (Key, Blob) {
     let dot = Dot { stamp: Stamp::from_u64(writer), writer: MemberKey(writer) };
-    (Key::SharedEntry(key, dot), Write { value: Some(value), seen: vec![] }.encode())
+    (
+        Key::SharedEntry(key, dot),
+        WriteEntry { previous: None, write: Write { value: Some(value), seen: vec![] } }.encode(),
+    )
 }
 
 fn handover(includes: u64) -> HandoverEntry {

@@ -266,7 +266,7 @@ fn client_that_starts_over_accepts_the_members_that_it_had_forgotten() {
         cluster.of_mut(3).settings.forget_client_after = ms(40_000);
         cluster.unplug(1);
         cluster.run_for(2 * TIMEOUT);
-        cluster.with(3, |member, now| member.membership.at(now).forget_down());
+        cluster.with(3, |member, now| member.membership.at(now).forget_node(&id(1)));
         assert_eq!(cluster.status(3, 1), None);
 
         cluster.unplug(3);

@@ -42,16 +42,14 @@ fn node_that_is_not_listed_joins_before_it_leaves() {
     assert!(joined.is_some() && joined < left, "{outputs:?}");
 }
 
-/// The seeds may still be starting.
+/// A seed that refuses may still be starting, and a silent one may be a member.
 #[test]
 fn node_with_seeds_waits_before_starting_a_cluster() {
     for (seed, is_silent) in (0..50).flat_map(|seed| [(seed, true), (seed, false)]) {
         let mut cluster = TestCluster::empty(seed);
-        if is_silent {
-            cluster.cut_link(1, 2);
-        }
+        cluster.refuses = !is_silent;
         cluster.start(1, &[2], 0);
-        cluster.run_for(ms(2_999));
+        cluster.run_for(ms(if is_silent { 59_999 } else { 2_999 }));
         assert!(!cluster.of(1).is_joined());
         cluster.run_for(ms(1));
         assert_eq!((cluster.live(1), cluster.of(1).is_alone), (vec![id(1)], true));

@@ -5,7 +5,7 @@ use super::*;
 use crate::crdt::{Delta, DeltaLimits, Dot, Write};
 use crate::spec::ChildOutcome;
 use crate::types::{Blob, ChildId, Generation, MemberId, Name, Stamp};
-use crate::wire::entry::{EndedEntry, Entry as _, Key, SharedKey, SpecEntry};
+use crate::wire::entry::{EndedEntry, Entry as _, Key, SharedKey, SpecEntry, WriteEntry};
 use crate::wire::message::Ack;
 
 pub(in crate::node) type Entry = (Key, Blob);
@@ -30,15 +30,23 @@ pub(in crate::node) fn child_entries(label: &str) -> ChildEntries {
     let (generation, mut spec): (Generation, _) = spec.unwrap();
     let [child, nested] = [label, "nested"].map(|text| ChildId::of_name(&Name::new(text).unwrap()));
     spec.spec.kind = "unsupported".into();
+    let later = generation.stamp().after([generation.stamp()]);
     let mut nested_spec = spec.clone();
     nested_spec.spec.parent = Some(child);
     nested_spec.parent_generation = Some(generation);
-    let end =
-        EndedEntry { stamp: Stamp::default(), outcome: ChildOutcome::Terminated, process: None };
+    let end = EndedEntry {
+        stamp: Stamp::default(),
+        outcome: ChildOutcome::Terminated,
+        process: None,
+        previous: None,
+    };
     ChildEntries {
         spec: (Key::Spec(scope(), child, generation), spec.encode()),
         claim: (Key::Claim(scope(), child), Blob::clone(claim)),
-        nested_spec: (Key::Spec(scope(), nested, generation), nested_spec.encode()),
+        nested_spec: (
+            Key::Spec(scope(), nested, Generation::new(generation.creator(), later)),
+            nested_spec.encode(),
+        ),
         end: (Key::Ended(scope(), child, generation), end.encode()),
     }
 }
@@ -48,7 +56,10 @@ pub(in crate::node) fn value_and_deletion() -> [Entry; 2] {
     [(1, Some(Blob::from("red"))), (2, None)].map(|(stamp, value)| {
         let key = SharedKey::Meta(scope(), Name::new("colour").unwrap());
         let dot = Dot { stamp: Stamp::from_u64(stamp), writer: member(9, 1).key() };
-        (Key::SharedEntry(key, dot), Write { value, seen: Vec::new() }.encode())
+        (
+            Key::SharedEntry(key, dot),
+            WriteEntry { previous: None, write: Write { value, seen: Vec::new() } }.encode(),
+        )
     })
 }
 

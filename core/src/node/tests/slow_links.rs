@@ -10,14 +10,12 @@ use crate::testing::hosts::{Host, Tap};
 use crate::testing::network::Network;
 use crate::types::{ChildId, Name};
 use crate::wire::entry::Key;
-use crate::wire::message::Message;
 
 type Cluster = Network<Host<Observer>>;
 
 #[derive(Default)]
 struct Observer {
     starts: Vec<(ChildId, StartReason)>,
-    surveys: usize,
 }
 
 impl Tap for Observer {
@@ -27,10 +25,6 @@ impl Tap for Observer {
         while let Some(output) = node.poll_output() {
             if let Output::Start(start) = &output {
                 self.starts.push((start.child, start.reason));
-            } else if let Output::Send { envelope, .. } = &output
-                && let Message::Digest(digest) = &envelope.message
-            {
-                self.surveys += usize::from(digest.answer && digest.survey.is_some());
             }
             outputs.push(output);
         }
@@ -86,8 +80,7 @@ impl Cluster {
 }
 
 /// Node 3 joins and asks node 1 for the journal of the child's dead creator. All other nodes delete
-/// that journal while it is in flight. The digests that node 0 receives from node 3 in the meantime
-/// are too old to list it, so they must not convince node 0 that the end record is unnecessary.
+/// that journal while it is in flight.
 #[test]
 fn terminated_child_stays_ended_when_a_node_joins_over_slow_links() {
     for seed in 0..3 {
@@ -171,31 +164,6 @@ fn child_whose_state_dies_with_the_source_of_its_move_fails_over() {
             );
         }
     }
-}
-
-#[test]
-fn surveys_are_sent_only_while_they_can_delete_something() {
-    let mut cluster = Cluster::of(3, 0);
-    let surveys_during = |cluster: &mut Cluster, millis| {
-        cluster.run_for(ms(millis));
-        core::mem::take(&mut cluster[0].tap.surveys)
-    };
-    let [first, second, third] = [1, 2, 3].map(|label| cluster.create(0, label));
-    cluster.terminate(0, first);
-    assert!((4..8).contains(&surveys_during(&mut cluster, 4_000)));
-    assert!(!cluster.has_end_records());
-    assert_eq!(surveys_during(&mut cluster, 10_000), 0);
-
-    cluster.terminate(0, second);
-    cluster.delay_bulk(2, 0, ms(60_000));
-    assert!(surveys_during(&mut cluster, 30_000) < 14, "a slow member is asked ever less often");
-
-    cluster.kill(2);
-    cluster.run_for(ms(5_000));
-    cluster.terminate(0, third);
-    cluster[0].tap.surveys = 0;
-    assert_eq!(surveys_during(&mut cluster, 10_000), 0);
-    assert!(cluster.has_end_records());
 }
 
 /// The view adds the entries of a returning member in batches. A reply in between would confirm a

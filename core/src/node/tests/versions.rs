@@ -313,7 +313,7 @@ fn node_outbids_a_predecessor_that_has_been_silent_for_long() {
     let member_id = MemberId::new(id(1), Incarnation { counter, nonce: 1 });
     let silence_ms = 20 * 3_600_000;
     let row = DigestRow { member_id, head: 0, fingerprint: 0, floor: 0, silence_ms };
-    let digest = Digest { rows: Vec::from([row]), answer: false, survey: None };
+    let digest = Digest { rows: Vec::from([row]), answer: false };
     let peer = cluster.member_id(0);
     cluster[1].node.handle_message(&peer, Message::Digest(digest));
     cluster.run(20);

@@ -31,8 +31,8 @@ struct Site {
     acks: [[usize; SITES]; SITES],
     received: BTreeSet<WriteId>,
     outdated: BTreeSet<WriteId>,
-    /// The tombstones that the node cleans up once all nodes have reached these versions.
-    snapshot: Option<(Vec<Key>, [usize; SITES])>,
+    /// The ended writes in each version of the node's journal.
+    ranges: Vec<Vec<RangeList>>,
 }
 
 /// All nodes, and all writes that they have made.
@@ -66,7 +66,7 @@ impl Simulation {
             acks: [[0; SITES]; SITES],
             received: BTreeSet::new(),
             outdated: BTreeSet::new(),
-            snapshot: None,
+            ranges: vec![Vec::new()],
         };
         let sites = (0..SITES).map(site).collect();
         Self { random: Random::new(seed), sites, clock: 0, written: BTreeMap::new() }
@@ -114,8 +114,9 @@ impl Simulation {
             } else if let Effect::Delete { key, .. } = effect {
                 entries.remove(&key);
             } else {
-                panic!("unexpected effect {effect:?}");
+                assert_eq!(effect, Effect::WriteRanges);
             }
+            site.ranges.push(site.entries.ended.pages());
             site.history.push(entries);
             let head = site.history.len() - 1;
             self.advance_copy(at, at, head);
@@ -133,7 +134,9 @@ impl Simulation {
         let before = self.copy(at, of).clone();
         let after = self.sites[of].history[version].clone();
         let holder = self.sites[of].me.clone();
+        let ranges = self.sites[of].ranges[version].clone();
         let site = &mut self.sites[at];
+        ranges.iter().for_each(|page| site.entries.merge_ended(page));
         site.copies[of] = version;
         site.acks[at][of] = version;
         for key in before.keys().filter(|key| !after.contains_key(*key)) {
@@ -142,10 +145,13 @@ impl Simulation {
         }
         for (key, (_, value)) in after.iter().filter(|(key, new)| before.get(*key) != Some(*new)) {
             let (entry, dot) = parts(key);
-            let write = Write::decode(value).unwrap();
+            let write = WriteEntry::decode(value).unwrap();
             let known = (entry.clone(), dot);
-            site.outdated.extend(self.written[&known].1.iter().cloned());
-            site.received.insert(known);
+            // The node drops a write that it knows to have ended.
+            if !site.entries.has_ended(dot) {
+                site.outdated.extend(self.written[&known].1.iter().cloned());
+                site.received.insert(known);
+            }
             site.entries.handle_write(&holder, &entry, dot, Some(write));
         }
     }
@@ -168,24 +174,20 @@ impl Simulation {
         self.sites[at].acks[of][of] = usize::MAX;
     }
 
-    /// Stands in for the surveys of a node's cleanup.
+    /// Cleans up the tombstones without waiting for any node. A value that has ended is dropped
+    /// once the node has all journals, as after a round of its cleanup.
     fn clean_up(&mut self, at: usize) {
-        let Site { me, entries, effects, history, copies, acks, snapshot, .. } =
-            &mut self.sites[at];
-        let version = |key: &Key| history.last().unwrap()[&key.encode()].0 as usize;
-        let is_seen = |key: &Key| acks.iter().all(|has| version(key) <= has[at]);
-        let unused = Vec::from_iter(entries.unused_tombstones(me).filter(is_seen));
-        let Some((tombstones, heads)) = snapshot else {
-            *snapshot = (!unused.is_empty()).then_some((unused, *copies));
-            return;
-        };
-        if acks.iter().all(|has| (0..SITES).all(|owner| heads[owner] <= has[owner])) {
-            for tombstone in unused.iter().filter(|key| tombstones.contains(key)) {
-                let (key, dot) = parts(&tombstone.encode());
-                entries.clean_up(me, &key, dot, effects);
-            }
-            *snapshot = None;
+        let is_current =
+            |(of, site): (usize, &Site)| self.sites[at].copies[of] + 1 == site.history.len();
+        let has_all = self.sites.iter().enumerate().all(is_current);
+        let Site { me, entries, effects, .. } = &mut self.sites[at];
+        for (key, dot) in Vec::from_iter(entries.unused_tombstones(me)) {
+            entries.clean_up(me, &key, dot, effects);
         }
+        if has_all {
+            entries.take_stale().iter().for_each(|key| entries.drop_ended(me, key, effects));
+        }
+        self.carry_out(at);
     }
 
     fn heartbeat(&mut self, at: usize) {
@@ -218,8 +220,8 @@ impl Simulation {
     }
 
     /// Checks that the node `at` hides a value once it has received a write that supersedes the
-    /// value. Key 0 is never deleted, so it must have a value once any write to that key has
-    /// arrived.
+    /// value. Key 0 is never deleted, so it must have a value once a write to that key has
+    /// arrived that was not known to have ended.
     fn check(&self, at: usize, seed: u64) {
         let site = &self.sites[at];
         for (key, value) in site.entries.values() {

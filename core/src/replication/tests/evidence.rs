@@ -19,7 +19,7 @@ fn part(from: Version) -> Message {
 }
 
 fn digest(rows: &[DigestRow]) -> Message {
-    Message::Digest(Digest { rows: rows.to_vec(), answer: false, survey: None })
+    Message::Digest(Digest { rows: rows.to_vec(), answer: false })
 }
 
 fn ack(head: Version) -> Message {

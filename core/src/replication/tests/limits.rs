@@ -15,7 +15,7 @@ fn flood(world: &mut World, pause: Duration, request: impl Fn(Version) -> Messag
 fn repeated_digest_requests_are_rate_limited() {
     let mut world = World::of(2);
     for pause in [60 * SECOND, SECOND] {
-        let request = |_| Message::Digest(Digest { rows: vec![], answer: true, survey: None });
+        let request = |_| Message::Digest(Digest { rows: vec![], answer: true });
         assert_eq!(flood(&mut world, pause, request), 8, "the maximum burst");
     }
     assert_eq!(world.log, [], "a stalled link can deliver many requests at once");
@@ -90,7 +90,7 @@ fn number_of_invented_journals_is_bounded() {
     let mut world = World::of(2);
     for page in 0..3 {
         let rows = (0..4_000).map(|index| row(10 + page * 4_000 + index, 1)).collect();
-        world.inject(1, 0, Message::Digest(Digest { rows, answer: false, survey: None }));
+        world.inject(1, 0, Message::Digest(Digest { rows, answer: false }));
     }
     let now = world.now;
     let node = &mut world[0];
@@ -114,7 +114,7 @@ fn invented_journals_do_not_keep_a_member_out() {
     assert!((10..).any(|number| !node.admit(now, &member_id(number), Duration::ZERO)));
 
     node.handle_peer(now, &real);
-    node.handle_digest(now, &real, &Digest { rows: vec![], answer: false, survey: None });
+    node.handle_digest(now, &real, &Digest { rows: vec![], answer: false });
     assert_eq!(node.journal(&real), None);
     node.handle_head(now, &real, &real, 0);
     assert!(node.journal(&real).is_some() && node.journal(&member_id(1)).is_some());

@@ -411,7 +411,7 @@ fn invalid_messages_are_refused_without_effect() {
     let mut world = World::of(2);
     world.write("a", "1");
     let before = format!("{:?}", *world[0]);
-    let digest = |rows| Message::Digest(Digest { rows, answer: false, survey: None });
+    let digest = |rows| Message::Digest(Digest { rows, answer: false });
     let need = Message::Need(Need { member_id: member_id(0), from: 2 });
     let ack = Message::Ack(Ack { heads: vec![(member_id(0).key(), u64::MAX)], answer: false });
     let invalid = "it sent an invalid delta: the versions of the delta are not those of a journal";

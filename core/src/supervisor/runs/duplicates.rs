@@ -47,7 +47,7 @@ impl Runs {
             Response::Outlive => context.effects.push_back(Effect::Outlive { key }),
             Response::Yield => {
                 // Otherwise a member could see the claim go before the end, and start the child.
-                context.record_end(key, end.generation(), end.entry());
+                context.repeat_end(key, end);
                 let then = AfterStop::Removed(DeletionReason::Ended);
                 self.stop(context, number, StopReason::Terminated, then);
             }
@@ -61,7 +61,7 @@ impl Runs {
         let Some(instance) = self.instances.of_child(&key) else { return };
         let Some(Child { generations, .. }) = context.children.child(&key) else { return };
         let generation = instance.claim.generation();
-        let Some(entry) = generations.renewal(generation) else { return };
+        let Some(entry) = generations.renewal(generation, context.clock.stamp()) else { return };
         // The write precedes the effects that are queued, among which can be the next such call.
         context.effects.push_front(Effect::put(&Key::Spec(key.0, key.1, generation), &entry));
         if let Some(end) = generations.recorded_ends(generation).next() {

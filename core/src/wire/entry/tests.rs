@@ -11,6 +11,7 @@ use crate::placement::Cordon;
 use crate::resolution::Side;
 use crate::spec::{Budget, Placement, Requirement};
 use crate::types::WallTime;
+use crate::wire::ranges::{EncodedRange, Ending, RangesEntry};
 use crate::wire::{PROTOCOL_MAX, PROTOCOL_MIN};
 
 const STAMP: Stamp = Stamp::from_u64(300);
@@ -152,7 +153,20 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         sample(Key::Handover(scope(), CHILD, 4), handover),
         sample(Key::KeptName(scope(), CHILD, Key::Name(scope(), name()).encode()), kept),
         sample(Key::LostStates, 3_usize),
+        sample(Key::Ranges(2), ranges()),
     ]
+}
+
+fn ranges() -> RangesEntry {
+    let range = |ending| EncodedRange { gap: 300, length: 5, ending };
+    RangesEntry {
+        generations: vec![(
+            MemberKey(7),
+            vec![range(Ending::Finished(STAMP)), range(Ending::Final)],
+        )],
+        writes: vec![(MemberKey(8), vec![range(Ending::Final)])],
+        exposed: STAMP,
+    }
 }
 
 fn shared_entries() -> Vec<(Key, Blob)> {
@@ -175,7 +189,10 @@ fn shared_entries() -> Vec<(Key, Blob)> {
     let outcome = ChildOutcome::ParentEnded { parent: CHILD };
     let write = |key, value| {
         let write = Write { value: Some(value), seen: vec![(MemberKey(8), STAMP)] };
-        sample(Key::SharedEntry(key, Dot { stamp: STAMP, writer: MemberKey(9) }), write)
+        sample(
+            Key::SharedEntry(key, Dot { stamp: STAMP, writer: MemberKey(9) }),
+            WriteEntry { previous: Some(STAMP), write },
+        )
     };
     let eviction =
         EvictionEntry { incarnation: Incarnation { counter: 2, nonce: 3 }, at_once: true };
@@ -190,17 +207,22 @@ fn shared_entries() -> Vec<(Key, Blob)> {
         sample(
             Key::Spec(scope(), CHILD, GENERATION),
             SpecEntry {
+                previous: Some(STAMP),
                 revision: STAMP,
                 spec,
                 parent_generation: Some(GENERATION),
                 mode: Mode::Exclusive,
                 outlived: STAMP,
-                preference: Some(Preference { node: NodeId::new("b").unwrap(), stamp: STAMP }),
+                preference: Some(Preference {
+                    node: NodeId::new("b").unwrap(),
+                    stamp: STAMP,
+                    epoch: 2,
+                }),
             },
         ),
         sample(
             Key::Ended(scope(), CHILD, GENERATION),
-            EndedEntry { stamp: STAMP, outcome, process },
+            EndedEntry { stamp: STAMP, outcome, process, previous: Some(STAMP) },
         ),
         write(SharedKey::Meta(scope(), name()), Blob::from("xyz")),
         write(SharedKey::Members, BTreeSet::from([node()]).encode()),
@@ -246,13 +268,14 @@ fn each_variant_has_a_golden_entry() {
     samples.add_variants("merged", bytes::<MergedEntry>);
     samples.add_variants("handover", bytes::<HandoverEntry>);
     samples.add_variants("assigned", bytes::<AssignedEntry>);
-    samples.add_variants("write", bytes::<Write>);
+    samples.add_variants("write", bytes::<WriteEntry>);
+    samples.add_variants("ranges", bytes::<RangesEntry>);
     samples.add_variants("given up", bytes::<GivenUpEntry>);
     samples.add_variants("given", bytes::<GivenEntry>);
     samples.add_variants("eviction", bytes::<EvictionEntry>);
     samples.add_variants("cordon", bytes::<Cordon>);
     samples.add_variants("deletion", |reason: &DeletionReason| vec![*reason as u8]);
-    samples.assert_golden("protocol-3/entry-variants.txt");
+    samples.assert_golden("protocol-4/entry-variants.txt");
 }
 
 #[test]

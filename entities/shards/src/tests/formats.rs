@@ -111,5 +111,5 @@ fn golden_replies_of_the_machine_keep_their_bytes() {
     samples.add_variants("step", encode::<StepState>);
     samples.add_variants("feed", |reply: &FeedReply| reply.encode().to_vec());
     samples.add_variants("clock", encode::<ClockReading>);
-    samples.assert_golden("protocol-3/entity-replies.txt");
+    samples.assert_golden("protocol-4/entity-replies.txt");
 }

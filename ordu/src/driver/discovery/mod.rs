@@ -3,25 +3,18 @@
 #[cfg(feature = "dns")]
 mod dns;
 mod file;
+mod search;
 
 use std::error::Error;
-use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::select;
-use ordu_core::internal::Random;
-use ordu_core::{Address, Input, Time};
-use tokio::sync::Mutex;
-
-use crate::engine::mail::Mail;
-use crate::node::Node;
-use crate::util::panics::{catch, catch_future};
+use ordu_core::Address;
 
 #[cfg(feature = "dns")]
 pub use crate::driver::discovery::dns::DnsSeeds;
 pub use crate::driver::discovery::file::SeedFile;
+pub(crate) use crate::driver::discovery::search::Search;
 
 /// Finds the addresses of members. Pass a discovery to
 /// [`NodeBuilder::discover`](crate::NodeBuilder::discover).
@@ -59,7 +52,9 @@ pub trait Discovery: Send + Sync + 'static {
     /// # Errors
     ///
     /// Fails if the addresses cannot be determined. The node logs the error, keeps the previous
-    /// addresses, and retries after the interval.
+    /// addresses, and retries after the interval. If there are no members, return an empty list
+    /// instead: until the first answer, a node waits for up to a minute before it creates a
+    /// cluster.
     async fn discover(&self) -> Result<Vec<Address>, DiscoverError>;
 
     /// Returns the interval between two calls, which the node varies randomly by up to a quarter.
@@ -72,122 +67,8 @@ pub trait Discovery: Send + Sync + 'static {
 /// The error of a failed discovery.
 pub type DiscoverError = Box<dyn Error + Send + Sync>;
 
-pub(crate) struct DiscoveryTask {
-    node: Node,
-    discovery: Box<dyn Discovery>,
-    /// One list of addresses for each source: first the configured seeds, then each discovery.
-    seed_lists: Arc<Mutex<Vec<Vec<Address>>>>,
-    list_index: usize,
-    random: Random,
-    last_sent: Option<Time>,
-}
-
-impl DiscoveryTask {
-    const TIMEOUT: Duration = Duration::from_secs(30);
-    const INTERVAL_MIN: Duration = Duration::from_millis(10);
-    const INTERVAL_ALONE_MAX: Duration = Duration::from_secs(1);
-
-    /// Interval after which unchanged addresses are sent to the node again, so that it redials
-    /// them.
-    const REFRESH: Duration = Duration::from_secs(30);
-
-    /// Starts a task for each of `discoveries`. The tasks run until the node stops.
-    pub(crate) fn start_all(
-        node: &Node,
-        configured_seeds: Vec<Address>,
-        discoveries: Vec<Box<dyn Discovery>>,
-    ) {
-        let mut lists = vec![Vec::new(); discoveries.len() + 1];
-        lists[0] = configured_seeds;
-        let seed_lists = Arc::new(Mutex::new(lists));
-        for (list_index, discovery) in (1..).zip(discoveries) {
-            let mut seed = [0; 8];
-            node.runtime().fill_random(&mut seed);
-            let task = Self {
-                node: node.clone(),
-                discovery,
-                seed_lists: Arc::clone(&seed_lists),
-                list_index,
-                random: Random::new(u64::from_le_bytes(seed)),
-                last_sent: None,
-            };
-            let own = node.clone();
-            node.runtime().spawn(Box::pin(async move {
-                select(pin!(own.engine().closed()), pin!(task.search())).await;
-            }));
-        }
-    }
-
-    async fn search(mut self) {
-        loop {
-            let answer = self.call_discovery().await;
-            self.handle_result(answer).await;
-            let pause = self.random.jittered(self.interval());
-            let runtime = self.node.runtime();
-            runtime.sleep_until(runtime.now() + pause).await;
-        }
-    }
-
-    fn interval(&self) -> Duration {
-        let wanted = catch(|| self.discovery.interval()).unwrap_or(Self::REFRESH);
-        let has_peer = self.node.is_ready() && !self.node.is_alone();
-        let max = if has_peer { Duration::MAX } else { Self::INTERVAL_ALONE_MAX };
-        wanted.clamp(Self::INTERVAL_MIN, max)
-    }
-
-    async fn call_discovery(&self) -> Result<Vec<Address>, DiscoverError> {
-        let deadline = self.node.runtime().now() + Self::TIMEOUT;
-        // The async block lets `catch_future` also catch a panic before `discover` returns its
-        // future.
-        let call_discovery = async { self.discovery.discover().await };
-        match self.node.scheduler().until(deadline, catch_future(call_discovery)).await {
-            Some(Ok(answer)) => answer,
-            Some(Err(text)) => Err(format!("the discovery panicked: {text}").into()),
-            None => Err(format!("the discovery timed out after {:?}", Self::TIMEOUT).into()),
-        }
-    }
-
-    /// Stores the result of a call. Sends the addresses from all sources to the node if the result
-    /// has changed, or if this task last sent addresses [`Self::REFRESH`] ago.
-    async fn handle_result(&mut self, answer: Result<Vec<Address>, DiscoverError>) {
-        let now = self.node.runtime().now();
-        // Hold the lock while sending, so that concurrent tasks send their lists in the right
-        // order.
-        let mut lists = self.seed_lists.lock().await;
-        let mut has_changed = false;
-        let symptoms = self.node.reporter().symptoms();
-        let error = answer.as_ref().err().map(ToString::to_string);
-        let was_failing = symptoms.set_discovery(self.list_index, error);
-        match answer {
-            Ok(addresses) => {
-                has_changed = addresses != lists[self.list_index];
-                if was_failing || has_changed {
-                    tracing::info!(?addresses, "discovered addresses");
-                }
-                lists[self.list_index] = addresses;
-            }
-            Err(error) => {
-                let cause = error.source().map(ToString::to_string);
-                if was_failing {
-                    tracing::debug!(error = error.to_string(), cause, "a discovery still fails");
-                } else {
-                    tracing::warn!(
-                        error = error.to_string(),
-                        cause,
-                        "discovery failed; keeping the previous addresses"
-                    );
-                }
-            }
-        }
-        let is_due = self.last_sent.is_none_or(|sent_at| Self::REFRESH <= now.since(sent_at));
-        if has_changed || is_due {
-            self.last_sent = Some(now);
-            let all: Vec<Address> = lists.iter().flatten().cloned().collect();
-            symptoms.set_seeds(&all);
-            self.node.engine().send(Mail::Input(Input::Seeds(all))).await;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests;
+/// A name server's answer that a name has no addresses. It is an error, because the name may be
+/// misspelt. But like an empty list, it shows that no cluster exists.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct NoRecords(String);

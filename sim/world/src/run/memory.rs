@@ -18,7 +18,7 @@ use crate::plan::Plan;
 use crate::run::tier::PlanRun;
 use crate::world::World;
 
-/// How long a node may remember an ended child. The cleanup needs two surveys of all members.
+/// How long a node may remember an ended child. The cleanup waits for all members.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Voters remember the token of an ended child for ten minutes, and all nodes keep the tombstone of
 /// an exceeded restart budget, or of a name that was taken from a child, that long.
@@ -30,7 +30,7 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const WARM_UP: Duration = Duration::from_secs(3);
 
 /// The fields that may have more items than in a new cluster, as parts of their paths.
-const MAY_GROW: [&str; 17] = [
+const MAY_GROW: [&str; 20] = [
     // Caches of a fixed size, or with one item for each member or kind.
     "children.recent_settings",
     "convergence.before",
@@ -43,13 +43,17 @@ const MAY_GROW: [&str; 17] = [
     "leasing.holder.attempts",
     "conflicts.won",
     "runs.start_failures",
+    // What has ended, as ranges. A scenario checks that they merge.
+    "children.ended.ranges.all",
+    "children.ended.ranges.recent",
+    "cleanup.absences",
     // The decisions of operators, and the records of their deletion, which last ten minutes.
     "voter",
     "policy.evicted",
     "shared_entries",
     "replication.own",
     "held.copy",
-    "cleanup.",
+    "cleanup.retention",
 ];
 
 /// Returns whether the run waits until all tombstones have expired.

@@ -47,8 +47,13 @@ impl World {
             // For the other nodes, that is like a crash.
             self.note(host, format!("evicts {node} at once"));
         }
-        let WorldState { requests, oracle, hosts, timeline, .. } = &mut self.state;
+        let WorldState { requests, oracle, hosts, timeline, processes, .. } = &mut self.state;
         oracle.handle_request(&command);
+        oracle.names.remove_gift(&command, |process| {
+            let host = Host::of(process.node());
+            let mut runs = processes.runs().iter().rev();
+            runs.find(|run| Some(run.host) == host && run.number == process.number)?.child
+        });
         let handle = requests.open(host, command.clone(), timeout, hosts, timeline);
         self.deliver_input(host, Input::Request { request_id: handle.number(), timeout, command });
         handle

@@ -37,6 +37,8 @@ const CONVERGENCE: Duration = secs(10);
 const LONG: Duration = secs(12);
 
 /// Shorter than any failure timeout.
+/// How long a node takes to start a cluster of its own if its seeds are silent.
+const SILENCE: Duration = secs(65);
 const SHORT: Duration = millis(1_200);
 
 const fn secs(seconds: u64) -> Duration {

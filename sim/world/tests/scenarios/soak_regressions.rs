@@ -14,7 +14,7 @@ fn node_restarted_during_partition_rejoins() {
     for mut world in clusters(20, 3) {
         world.partition(&[N1, N2], &[N3]);
         world.restart(N3);
-        world.run_for(LONG);
+        world.run_for(SILENCE);
         let child = world.start_child(N3, spec("ok")).unwrap().child;
 
         heal(&mut world);
@@ -30,7 +30,7 @@ fn two_nodes_restarted_during_partition_rejoin() {
         world.partition(&[N1], &[N2]);
         world.restart(N1);
         world.restart(N2);
-        world.run_for(LONG);
+        world.run_for(SILENCE);
 
         heal(&mut world);
         assert_eq!(world.converged(N2), Ok(()));

@@ -172,7 +172,7 @@ impl Attacker {
             let stamp = 1_u64.to_be_bytes();
             let writer = self.journal.head().to_be_bytes();
             let key = [&[METADATA][..], &scope.to_bytes(), &stamp, &writer, b"pile"].concat();
-            self.journal.put(key.into(), encode(&(FORMAT, &write)).into());
+            self.journal.put(key.into(), encode(&(FORMAT, None::<Stamp>, &write)).into());
         }
         self.push();
     }
@@ -220,5 +220,5 @@ fn invented_members() -> Message {
         let member_id = member(&format!("invented-{number}"));
         DigestRow { member_id, head: 0, fingerprint: 0, floor: 0, silence_ms: 0 }
     };
-    Message::Digest(Digest { rows: (0..1_100).map(row).collect(), answer: false, survey: None })
+    Message::Digest(Digest { rows: (0..1_100).map(row).collect(), answer: false })
 }

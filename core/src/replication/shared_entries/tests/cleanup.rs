@@ -20,7 +20,12 @@ fn hold(
 ) -> Vec<Effect> {
     let seen = seen.iter().map(|other| (dot(*other).writer, dot(*other).stamp)).collect();
     let write = Write { value: value.map(Blob::from), seen };
-    entries.handle_write(&member(holder, 1), &entry(0), dot(writer), Some(write));
+    entries.handle_write(
+        &member(holder, 1),
+        &entry(0),
+        dot(writer),
+        Some(WriteEntry { previous: None, write }),
+    );
     let before_report = entries.value(&entry(0)).cloned();
     let mut effects = VecDeque::new();
     while entries.poll_change(Some(&member(0, 1)), &mut effects).is_some() {}
@@ -52,20 +57,37 @@ fn tombstone_is_in_use_again_when_a_superseded_write_turns_up() {
 }
 
 #[test]
-fn superseded_write_waits_for_its_successor_unless_it_is_a_plain_deleted_value() {
-    let dropped = [delete(&entry(0), dot(0))];
-    for (value, seen, successor, is_dropped_at_once) in [
-        (Some("old"), &[][..], None, true),
-        (Some("old"), &[], Some("new"), false),
-        (Some("old"), &[2], None, false),
-        (None, &[], None, false),
-    ] {
+fn superseded_write_waits_until_all_members_have_its_successor() {
+    for successor in [None, Some("new")] {
         let mut entries = SharedEntries::default();
-        hold(&mut entries, 0, 0, value, seen);
-        assert_eq!(hold(&mut entries, 1, 1, successor, &[0]) == dropped, is_dropped_at_once);
-        assert_eq!(remove_superseded(&entries, [HEAD, VERSION - 1]) == dropped, is_dropped_at_once);
-        assert_eq!(remove_superseded(&entries, [0, VERSION]), dropped);
+        hold(&mut entries, 0, 0, Some("old"), &[2]);
+        assert_eq!(hold(&mut entries, 1, 1, successor, &[0]), []);
+        assert_eq!(remove_superseded(&entries, [HEAD, VERSION - 1]), []);
+        assert_eq!(remove_superseded(&entries, [0, VERSION]), [delete(&entry(0), dot(0))]);
     }
+}
+
+#[test]
+fn ended_write_does_not_appear_and_one_that_is_shown_waits_for_its_successor() {
+    let mut superseding = SharedEntries::default();
+    superseding.end(dot(0));
+    let ended = &superseding.ended.pages()[0];
+    let dropped = [delete(&entry(0), dot(0))];
+
+    let mut entries = SharedEntries::default();
+    entries.merge_ended(ended);
+    assert_eq!(hold(&mut entries, 0, 0, Some("old"), &[]), dropped);
+    assert_eq!(entries.value(&entry(0)), None);
+
+    let mut entries = SharedEntries::default();
+    hold(&mut entries, 0, 0, Some("old"), &[]);
+    entries.merge_ended(ended);
+    let mut effects = VecDeque::new();
+    assert_eq!(entries.poll_change(Some(&member(0, 1)), &mut effects), None);
+    assert_eq!(entries.take_stale(), Set::from_iter([entry(0)]));
+    entries.drop_ended(&member(0, 1), &entry(0), &mut effects);
+    assert_eq!(entries.poll_change(Some(&member(0, 1)), &mut effects), Some((entry(0), None)));
+    assert_eq!(effects, dropped);
 }
 
 #[test]
@@ -94,7 +116,12 @@ fn newer_write_of_the_same_writer_does_not_hide_a_superseded_one_from_cleanup() 
     let mut entries = SharedEntries::default();
     let newer = Dot { stamp: Stamp::from_u64(11), ..dot(2) };
     let write = Write { value: None, seen: vec![] };
-    entries.handle_write(&member(2, 1), &entry(0), newer, Some(write));
+    entries.handle_write(
+        &member(2, 1),
+        &entry(0),
+        newer,
+        Some(WriteEntry { previous: None, write }),
+    );
     hold(&mut entries, 1, 2, Some("old"), &[]);
     assert_eq!(entries.value(&entry(0)), None, "a write supersedes its writer's earlier ones");
     hold(&mut entries, 0, 0, None, &[2]);

@@ -113,7 +113,7 @@ fn forged_delta(member_id: &MemberId, from: u64, to: u64) -> Delta {
 
 fn digest(of: &MemberId, head: u64, floor: u64) -> Message {
     let row = DigestRow { member_id: of.clone(), head, fingerprint: 1, floor, silence_ms: 0 };
-    Message::Digest(Digest { rows: vec![row], answer: false, survey: None })
+    Message::Digest(Digest { rows: vec![row], answer: false })
 }
 
 fn heartbeat_row(of: &MemberId, counter: u64) -> Message {

@@ -1,6 +1,5 @@
 //! Promises about the placement, the restarts and the states of children.
 
-mod removed_members;
 pub(crate) mod s33_ring_decides_placement;
 pub(crate) mod s34_replicated_children_are_on_two_nodes;
 pub(crate) mod s35_restarts_follow_the_policy;
@@ -16,3 +15,20 @@ pub(super) mod s59_fresh_starts_are_first;
 pub(crate) mod s61_confirmed_changes_survive;
 pub(crate) mod s63_states_are_not_given_up;
 pub(crate) mod s64_copy_in_use_continues;
+
+use ordu_core::internal::NodeInternals as _;
+use ordu_core::{ChildId, Event, Output};
+
+use crate::invariants::NodeContext;
+
+/// Returns the children that, as `output` shows, outlive the finish of a duplicate. A node that
+/// takes a new incarnation decides that in advance, for the children that it has run.
+fn continued_children(context: &NodeContext<'_>, output: &Output) -> Vec<ChildId> {
+    if let Output::Event(Event::ChildContinued { child, .. }) = output {
+        vec![*child]
+    } else if let Output::Event(Event::Joined { .. }) = output {
+        context.node.renewed_children().collect()
+    } else {
+        Vec::new()
+    }
+}

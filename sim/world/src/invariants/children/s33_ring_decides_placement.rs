@@ -1,10 +1,11 @@
-//! S33. A child starts on the node that rebalancing names for it, if any. Otherwise the hash ring
-//! places it on its first candidate that can run it, and any other strategy on any of them.
+//! S33. A child starts on the node to which an operator has moved it, if that can run it. Otherwise
+//! the hash ring places it on its first candidate that can, and any other strategy on any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::Stamp;
 use ordu_core::StartReason::{FailedOver, Fresh, Moved};
+use ordu_core::internal::NodeInternals as _;
 use ordu_core::placement::Exclusion::{Cordoned, Drained, Version};
 use ordu_core::ring::{Ring, Weight};
 use ordu_core::{CandidateView, ChildId, Event, MemberStatus, MemberView, NodeId, Output, Start};
@@ -50,9 +51,11 @@ impl RingDecidesPlacement {
         let is_choosy = spec.budget.is_some()
             || self.ring.members().any(|(node, _)| is_suitable(node) && !gave_up.contains(&node));
         let can_run = |node: &&NodeId| is_suitable(node) && !(is_choosy && gave_up.contains(node));
-        let preferred = context.node.explain(start.scope, start.child).ok()?.preferred_node;
+        // A move that the operator asks for before a start follows that start.
+        let moved_to = context.node.moved_to(start.scope, start.child);
         let mut members = self.ring.members().map(|(node, _)| node);
-        if let Some(node) = members.find(|node| Some(*node) == preferred.as_ref()).filter(can_run) {
+        let preferred = members.find(|node| Some(*node) == moved_to).filter(can_run);
+        if let Some(node) = preferred {
             return Some(node.clone());
         }
         if !spec.placement.is_ring() {

@@ -8,7 +8,7 @@ use ordu_core::{
 
 use crate::base::coverage::Precondition;
 use crate::base::shorthands::scope;
-use crate::invariants::children::removed_members::{RemovedMembers, has_stranger};
+use crate::invariants::children::continued_children;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 /// Records the restart policy of each generation of a child, and how its processes ended.
@@ -16,7 +16,6 @@ use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 pub(crate) struct RestartsFollowThePolicy {
     restarts: BTreeMap<Generation, Restart>,
     nodes: PerIncarnation<Endings>,
-    members: RemovedMembers,
 }
 
 #[derive(Default)]
@@ -59,7 +58,6 @@ impl Invariant for RestartsFollowThePolicy {
         let has_exited = matches!(event, ProcessEvent::Exited { .. });
         context.count_if(is_final && has_exited, Precondition::FinalExit);
         match event {
-            _ if has_stranger(context) => {}
             ProcessEvent::Exited { failure: None } => node.succeeded.extend(generation),
             ProcessEvent::Exited { .. } | ProcessEvent::StartFailed { .. } => {
                 node.failed.extend(generation);
@@ -70,9 +68,8 @@ impl Invariant for RestartsFollowThePolicy {
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
-        self.members.handle_output(context, output);
-        if let Output::Event(Event::ChildContinued { child, .. }) = output {
-            self.handle_continued(context, *child);
+        for child in continued_children(context, output) {
+            self.handle_continued(context, child);
         }
         let node = self.nodes.of(context);
         // A process that exits after a stop request did not exit by itself.
@@ -106,7 +103,7 @@ impl Invariant for RestartsFollowThePolicy {
                 !has_succeeded && (!has_failed || start.state.is_some())
             }
         };
-        if !node.restarting.remove(&generation) && !may_start && !self.members.has_returned {
+        if !node.restarting.remove(&generation) && !may_start {
             return Err(format!("{host} restarts child {child} against its policy: {reason:?}"));
         }
         if !node.process_ids.insert(start.number) && reason != StartReason::Resumed {

@@ -11,13 +11,12 @@ use ordu_core::{
 
 use crate::base::coverage::Precondition;
 use crate::base::shorthands::scope;
-use crate::invariants::children::removed_members::RemovedMembers;
+use crate::invariants::children::continued_children;
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
 
 /// Records the generations that each node has known, and the final states of their processes.
 #[derive(Default)]
 pub(crate) struct GenerationsStayApart {
-    members: RemovedMembers,
     known: BTreeMap<(HostIncarnation, ChildId), BTreeSet<Generation>>,
     /// For each generation, the generations that had ended on the node that created it.
     earlier: BTreeMap<Generation, BTreeSet<Generation>>,
@@ -45,7 +44,6 @@ impl GenerationsStayApart {
     fn is_before(&self, generation: Generation, later: Generation) -> bool {
         self.earlier.get(&later).is_some_and(|earlier| earlier.contains(&generation))
             && !self.continued.contains(&generation)
-            && !self.members.has_returned
     }
 
     fn record_generations(&mut self, context: &NodeContext<'_>, scope: Scope, child: ChildId) {
@@ -115,11 +113,11 @@ impl Invariant for GenerationsStayApart {
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
-        self.members.handle_output(context, output);
+        for child in continued_children(context, output) {
+            self.continued.extend(generations(context, scope(), child));
+        }
         if let Output::View(ViewChange::Child { scope, child, .. }) = output {
             self.record_generations(context, *scope, *child);
-        } else if let Output::Event(Event::ChildContinued { child, .. }) = output {
-            self.continued.extend(generations(context, scope(), *child));
         } else if let Output::Start(start) = output
             && let Some(process) = context.process(start.number)
         {

@@ -1,32 +1,26 @@
 //! S55. A child never returns to a node that knew of its end. Neither does a value of metadata that
 //! the node has replaced.
 //!
-//! A node drops the record of an end once it believes that no member has the child any more. This
+//! A node drops the record of an end after a few seconds, and keeps only a range of stamps. This
 //! check keeps that record for as long as the node runs.
 //!
 //! The end of one process is not the end of a duplicate. So unless the child was terminated, it can
 //! return while a member still claims it, and for good once a node has reported that it continues.
-//!
-//! The cleanup does not wait for a member that was evicted, taken off the list or forgotten. If the
-//! process of such a member keeps running, and another node accepts it again, its old entries look
-//! like new ones. The guide states that limit, and both checks end at that moment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::Message;
 use ordu_core::{
-    Blob, ChildId, ChildOutcome, Command, Event, Generation, Input, Name, Output, Reply, Scope,
-    ViewChange,
+    Blob, ChildId, ChildOutcome, Command, Generation, Input, Name, Output, Reply, Scope, ViewChange,
 };
 
 use crate::base::coverage::Precondition;
-use crate::invariants::children::removed_members::{RemovedMembers, has_stranger};
+use crate::invariants::children::continued_children;
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
 #[derive(Default)]
 pub(crate) struct EndedChildrenNeverReturn {
-    members: RemovedMembers,
     /// The generations of each child that any node has shown.
     generations: BTreeMap<ChildId, BTreeSet<Generation>>,
     /// The children of which a process has outlived an end.
@@ -49,16 +43,13 @@ impl Invariant for EndedChildrenNeverReturn {
             && let Some((scope, child, generation)) = self.nodes.of(context).first
         {
             let is_dropped = !context.node.has_ended(scope, child, generation);
-            context.count_if(is_dropped && !self.members.has_returned, Precondition::ForgottenEnd);
+            context.count_if(is_dropped, Precondition::ForgottenEnd);
         }
         Ok(())
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
-        self.members.handle_output(context, output);
-        if let Output::Event(Event::ChildContinued { child, .. }) = output {
-            self.continued.insert(*child);
-        }
+        self.continued.extend(continued_children(context, output));
         let Output::View(ViewChange::Child { scope, child, .. }) = *output else { return Ok(()) };
         let end_of = |generation| context.node.recorded_end((scope, child), generation);
         let ends = self.nodes.of(context);
@@ -67,13 +58,10 @@ impl Invariant for EndedChildrenNeverReturn {
             let may_continue = end_of(generation).is_some() || self.continued.contains(&child);
             let is_back =
                 ends.all.get(&generation).is_some_and(|is_final| *is_final || !may_continue);
-            if is_back && !self.members.has_returned {
+            if is_back {
                 return Err(format!("{} shows {child} again after its end", context.host));
             }
             known.insert(generation);
-        }
-        if has_stranger(context) {
-            return Ok(());
         }
         for &generation in known.iter().filter(|it| context.node.has_ended(scope, child, **it)) {
             *ends.all.entry(generation).or_default() |=
@@ -89,7 +77,6 @@ type Entry = ((Scope, Name), Blob);
 
 #[derive(Default)]
 pub(crate) struct ReplacedMetadataNeverReturns {
-    members: RemovedMembers,
     /// How often each value was written. Only one that was written once cannot return.
     writes: BTreeMap<Entry, u32>,
     /// The value that each open request replaces.
@@ -112,10 +99,6 @@ impl Invariant for ReplacedMetadataNeverReturns {
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
-        self.members.handle_output(context, output);
-        if self.members.has_returned {
-            return Ok(());
-        }
         if let Output::Reply { request_id, reply } = output
             && let Some(old) = self.requests.of(context).remove(request_id)
             && let Reply::Write(Ok(_)) = reply

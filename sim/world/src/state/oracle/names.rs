@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::{Command, Name, ProcessId, Reply, Scope};
+use ordu_core::{ChildId, Command, Name, ProcessId, Reply, Scope};
 use ordu_sim::Host;
 
 use crate::state::requests::Answered;
@@ -21,6 +21,8 @@ pub(crate) struct NameOracle {
     /// For each registration, the number of register and unregister requests that have not
     /// succeeded so far.
     unsettled: BTreeMap<Registration, usize>,
+    /// The registrations that were given to the child of their process.
+    given: BTreeSet<Registration>,
 }
 
 impl NameOracle {
@@ -30,11 +32,29 @@ impl NameOracle {
         let Some(held) = registration_of(command) else { return };
         let unsettled = self.unsettled.entry(held.clone()).or_default();
         *unsettled += 1;
+        self.given.extend(matches!(command, Command::GiveName { .. }).then(|| held.clone()));
         if let Command::Unregister { .. } = command {
             self.held.remove(&held);
             self.unregistered.insert(held);
         } else if *unsettled == 1 {
             self.unregistered.remove(&held);
+        }
+    }
+
+    /// Records that a request to unregister a given name takes it from all copies of the child.
+    pub(crate) fn remove_gift(
+        &mut self,
+        command: &Command,
+        child_of: impl Fn(&ProcessId) -> Option<ChildId>,
+    ) {
+        let Command::Unregister { scope, name, process } = command else { return };
+        let Some(child) = child_of(process) else { return };
+        let is_removed = |given: &&Registration| {
+            (&given.0, &given.1) == (scope, name) && child_of(&given.2) == Some(child)
+        };
+        for given in self.given.iter().filter(is_removed) {
+            self.held.remove(given);
+            self.unregistered.insert(given.clone());
         }
     }
 

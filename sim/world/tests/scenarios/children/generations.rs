@@ -159,7 +159,7 @@ fn waiting_starts_create_an_ended_child_again() {
     }
 }
 
-/// A member is down, so no node may forget an end.
+/// A journal needs one record for each creator, beside the member and the ranges.
 #[test]
 fn ends_of_one_name_do_not_pile_up() {
     for mut world in clusters(2, 3) {
@@ -169,9 +169,8 @@ fn ends_of_one_name_do_not_pile_up() {
             let child = world.start_child(host, cart()).unwrap().child;
             assert_eq!(world.terminate(host, child), Ok(()));
         }
-        world.run_for(SHORT);
         for (writer, journal) in world.node(N1).unwrap().journals() {
-            assert!(journal.live_count() <= 3, "{writer}: {journal:?}");
+            assert!(journal.live_count() <= 4, "{writer}: {journal:?}");
         }
     }
 }

@@ -99,7 +99,7 @@ fn restart_of_unreachable_or_unknown_child_fails() {
 
         world.terminate(host, child).unwrap();
         assert_eq!(world.restart_child(host, child), Err(ChildError::Unknown { child }));
-        world.assert_converged();
+        world.run_until_converged(SHORT);
     }
 }
 

@@ -60,7 +60,7 @@ fn child_on_an_unknown_node_is_merged_despite_wrong_clocks() {
         for host in [N3, N4] {
             world.set_wall_offset_ms(host, if seed % 2 == 0 { 60_000 } else { -60_000 });
         }
-        world.run_for(LONG * 2);
+        world.run_for(SILENCE + LONG);
         let names: Vec<String> = (0..40).map(|number| format!("name/{number}")).collect();
         for name in &names {
             for (host, more) in [(N1, 1), (N3, 10)] {

@@ -18,7 +18,7 @@ fn restart_apart(world: &mut World, hosts: &[Host], offset_ms: i64) {
             world.set_wall_offset_ms(host, offset_ms);
             world.start(host);
         }
-        world.run_for(secs(15));
+        world.run_for(SILENCE + LONG);
     }
 }
 

@@ -283,3 +283,29 @@ fn members_agree_on_quorum_after_a_joining_node_fails() {
         }
     }
 }
+
+/// To n1, a joiner that is cut off looks like one that has died before it was ever ready, even more
+/// so if a firewall refuses the connections. But that joiner can have become ready, and then has the quorum of the two. So
+/// n1 must go on counting it.
+#[test]
+fn joiner_that_seems_to_have_died_can_have_the_quorum() {
+    let mut hidden_quorums = 0;
+    for cut_after_ms in (0..1_000).step_by(10) {
+        let builder = builder(0, 2, Quorum::Uniform).network(delayed(millis(20)));
+        let mut world = builder.absent(N2).joined();
+        world.start(N2);
+        world.run_for(millis(cut_after_ms));
+        let before = world.members(N1).get(&N2.id()).cloned();
+        world.partition_closed(&[N1], &[N2]);
+        world.run_for(LONG);
+        // A member that n1 knows to be ready has told it its address and its status.
+        let seems_joining = before.is_some_and(|member| {
+            member.address.is_none() || member.status == MemberStatus::Joining
+        });
+        if seems_joining && is_ready(&world, N2) && world.quorum(N2).may_run {
+            assert!(!world.quorum(N1).may_run, "both sides have a quorum");
+            hidden_quorums += 1;
+        }
+    }
+    assert!(0 < hidden_quorums);
+}

@@ -7,6 +7,7 @@ mod joins;
 mod large;
 mod leaves;
 mod link_reports;
+mod long_absences;
 mod overload;
 mod policy;
 mod removed_nodes;

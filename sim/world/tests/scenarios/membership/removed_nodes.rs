@@ -18,7 +18,7 @@ fn end_child_without_n2(world: &mut World, remove: impl FnOnce(&mut World)) -> C
     for host in [N1, N3] {
         let journals = world.node(host).expect("the node runs").journals();
         let entries: usize = journals.map(|(_, journal)| journal.live_count()).sum();
-        assert_eq!(entries, 3, "only two members and the removal remain");
+        assert_eq!(entries, 5, "only two members, their ranges and the removal remain");
     }
     child
 }

@@ -286,7 +286,7 @@ fn configured_metadata_fills_only_missing_keys() {
         // writes, and still lose to the earlier ones.
         world.partition(&[N1, N2], &[N3]);
         world.start(N3);
-        world.run_for(LONG);
+        world.run_for(SILENCE);
         assert_read(&world, &[N3], "colour", Some("n3"));
         heal_within(&mut world, CONVERGENCE + LONG);
         assert_read(&world, &world.up(), "colour", Some("red"));

@@ -198,15 +198,8 @@ fn wrong_messages_are_detected() {
     });
     assert_panics("S3: ", || run_scenario(counting_down));
 
-    let with_stale_entry = editing_deltas(|entries| {
-        let Some(first) = entries.first_mut().filter(|entry| entry.step > 1) else { return };
-        first.step -= 1;
-        let stale = DeltaEntry { step: 1, ..first.clone() };
-        entries.insert(0, stale);
-    });
-    // With this seed the entry was overwritten before it was sent. Otherwise S2 fails first.
-    let builder = World::builder(5, 3).machines(with_stale_entry);
-    assert_panics("S5: ", || run_scenario_in(builder.joined()));
+    let without_last_entry = editing_deltas(|entries| drop(entries.pop()));
+    assert_panics("S5: ", || run_scenario(without_last_entry));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
@@ -30,10 +31,16 @@ impl Discovery for Script {
 
 /// Starts a discovery for each script, on a node with the seed `given`.
 fn start(scripts: &[&'static [&'static str]], is_alone: bool) -> Node {
-    let (node, _) = test_node();
+    let (node, transport) = test_node();
+    let transport: Arc<dyn Transport> = transport;
     node.lifecycle().set(Phase::Ready { is_alone });
     let discoveries = scripts.iter().map(|script| Box::new(Script(script, 0.into())) as _);
-    DiscoveryTask::start_all(&node, vec![Address::new("given").unwrap()], discoveries.collect());
+    Search::start_all(
+        &node,
+        &transport,
+        vec![Address::new("given").unwrap()],
+        discoveries.collect(),
+    );
     node
 }
 
@@ -41,7 +48,9 @@ fn start(scripts: &[&'static [&'static str]], is_alone: bool) -> Node {
 async fn expect(node: &Node, expected: &[&str], seconds: RangeInclusive<u64>) {
     let before = Instant::now();
     let mail = timeout(3_600 * SECOND, node.engine().next()).await;
-    let Ok(Mail::Input(Input::Seeds(seeds))) = mail else { panic!("no seeds") };
+    let Ok(Mail::Input(Input::Seeds(seeds) | Input::SomeSeeds(seeds))) = mail else {
+        panic!("no seeds")
+    };
     assert_eq!(Vec::from_iter(seeds.iter().map(Address::as_str)), expected);
     assert!(seconds.contains(&before.elapsed().as_secs()), "after {:?}", before.elapsed());
 }
