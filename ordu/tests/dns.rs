@@ -170,7 +170,7 @@ async fn unknown_name_lets_a_node_create_a_cluster_and_a_failing_server_does_not
     let start = async |fault: Fault| {
         let seeds = NameServer::with_fault(&[], fault).await.seeds(4000);
         let node = describe("a", (Ipv4Addr::LOCALHOST, 0).into()).discover(seeds);
-        node.failure_timeout(Duration::from_secs(1)).start().await.unwrap()
+        node.start().await.unwrap()
     };
     let waiting = start(|_| Some(ResponseCode::ServFail)).await;
     let creating = start(|_| Some(ResponseCode::NXDomain)).await;

@@ -285,8 +285,8 @@ fn members_agree_on_quorum_after_a_joining_node_fails() {
 }
 
 /// To n1, a joiner that is cut off looks like one that has died before it was ever ready, even more
-/// so if a firewall refuses the connections. But that joiner can have become ready, and then has the quorum of the two. So
-/// n1 must go on counting it.
+/// so if a firewall refuses the connections. But that joiner can have become ready, and then has
+/// the quorum of the two. So n1 must go on counting it.
 #[test]
 fn joiner_that_seems_to_have_died_can_have_the_quorum() {
     let mut hidden_quorums = 0;
