@@ -358,8 +358,15 @@ impl LeaseHolder {
             && reply.part < reply.parts;
         let asked = self.attempts.get_mut(&reply.attempt);
         let Some(attempt) = asked.filter(|_| is_sound) else { return };
-        attempt.is_overtaken |= attempt.head < reply.have;
-        if attempt.head < reply.have || attempt.sent + self.voters.lease <= now {
+        if attempt.head < reply.have {
+            attempt.is_overtaken = true;
+            // A write with the same period as the renewals could overtake each of them.
+            if reply.attempt == self.attempt {
+                self.next = self.next.min(attempt.sent + RETRY_MIN);
+            }
+            return;
+        }
+        if attempt.sent + self.voters.lease <= now {
             return;
         }
         let grants = attempt.replies.get_or_default(from.clone());

@@ -78,6 +78,19 @@ fn new_claim_does_not_wait_for_a_request_that_its_delta_has_overtaken() {
 }
 
 #[test]
+fn renewal_that_a_delta_has_overtaken_is_repeated_before_the_next_period() {
+    let mut holder = holding();
+    holder.handle_timeout(at(1_000), VERSION);
+    let too_new = LeaseReply { have: VERSION + 1, ..grant(2) };
+    assert_eq!(answer(&mut holder, 1_001, &[0, 1, 2], &too_new), []);
+    assert_eq!(holder.poll_timeout(), Some(at(1_100)));
+
+    holder.handle_timeout(at(1_100), VERSION + 1);
+    let reply = LeaseReply { have: VERSION + 1, ..grant(3) };
+    assert_eq!(answer(&mut holder, 1_101, &[0, 1], &reply), [renewed(6_100, &[])]);
+}
+
+#[test]
 fn grants_and_renewals_need_a_majority_and_count_from_the_request() {
     for count in 1..=7 {
         let all = Vec::from_iter(0..count);
