@@ -132,7 +132,7 @@ impl Membership {
         if !matches!(self.phase, JoinPhase::Stopped) {
             self.settings.is_seed = addresses.contains(&self.settings.address);
             let others = addresses.iter().filter(|&address| *address != self.settings.address);
-            self.peers.set_seeds(others, &mut self.outputs);
+            self.peers.set_seeds(self.now, others, &mut self.outputs);
             self.try_to_join();
             self.members.check();
         }

@@ -14,6 +14,9 @@ use crate::types::{Address, Backoff, Map, NodeId, Random, Set, Time};
 /// The first delay before a peer is dialled again after its session ended.
 const REDIAL_MIN: Duration = Duration::from_millis(10);
 
+/// For so long, the first attempt to dial a seed may still be under way.
+const FIRST_DIAL_MAX: Duration = Duration::from_millis(500);
+
 /// The maximum size of a burst of events that report the faults of a single peer. After a burst,
 /// the node reports one event every [`COMPLAINTS_EVERY`].
 const COMPLAINTS_MAX: u32 = 16;
@@ -243,9 +246,15 @@ impl Peers {
         if let Some(before) = before {
             self.hang_up(before, outputs);
         }
-        if dials {
-            outputs.push_back(MembershipOutput::Emit(Output::Dial { address: address.clone() }));
+        if !dials {
+            return;
         }
+        // A seed has been dialled all along, so its backoff can be long. Waiting for it would open
+        // a tunnel, and the direct session would then fail the calls that use the tunnel.
+        if self.seeds.added(address).is_some_and(|added| added + FIRST_DIAL_MAX <= now) {
+            outputs.push_back(MembershipOutput::Emit(Output::HangUp { address: address.clone() }));
+        }
+        outputs.push_back(MembershipOutput::Emit(Output::Dial { address: address.clone() }));
     }
 
     pub(super) fn forget_address(&mut self, node: &NodeId, outputs: &mut Outputs) {
@@ -280,10 +289,11 @@ impl Peers {
     /// peer, and stops dialling removed seeds.
     pub(super) fn set_seeds<'a>(
         &mut self,
+        now: Time,
         addresses: impl Iterator<Item = &'a Address>,
         outputs: &mut Outputs,
     ) {
-        for address in self.seeds.replace(addresses) {
+        for address in self.seeds.replace(now, addresses) {
             self.hang_up(address, outputs);
         }
         self.dial_seeds(outputs);
