@@ -9,6 +9,7 @@ use std::{env, fs, thread};
 
 use ordu::Node;
 use ordu_launcher::{NodeProcess, this_test, wait_for};
+use ordu_tests::harness::namespaces::Network;
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{TIMEOUT, runtime, secret};
@@ -37,7 +38,7 @@ type Setup = (u8, Vec<String>);
 /// number of members.
 fn run_node((host, seeds): Setup) {
     let runtime = runtime(1);
-    let builder = Node::builder(&format!("pod-{host}")).secret(secret()).child::<Tickets>(());
+    let builder = Node::builder(format!("pod-{host}")).secret(secret()).child::<Tickets>(());
     let builder = builder.listen(([127, 0, 0, host], PORT)).seeds(seeds);
     let node = runtime.block_on(async { builder.start().await }).unwrap();
     let own = node.clone();
@@ -98,8 +99,8 @@ fn with_name_servers(
 }
 
 fn isolate(test: &str, servers: &[Ipv4Addr]) {
-    if env::var_os("ORDU_NETWORKS").is_none() {
-        return println!("SKIPPED: run tests/check-networks");
+    if Network::prefix().is_none() {
+        return;
     }
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, String::from_iter(servers.iter().map(|ip| format!("nameserver {ip}\n"))))
