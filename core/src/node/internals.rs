@@ -74,7 +74,7 @@ pub trait NodeInternals {
         generation: Generation,
     ) -> Option<&ChildOutcome>;
 
-    /// Returns the node to which an operator has moved `child`.
+    /// Returns the node to which an operator had moved `child` before this node's own claim.
     fn moved_to(&self, scope: Scope, child: ChildId) -> Option<&NodeId>;
 
     /// Returns whether a process of this node claims `name`, even if another node's claim wins.
@@ -153,7 +153,7 @@ impl NodeInternals for Node {
     }
 
     fn moved_to(&self, scope: Scope, child: ChildId) -> Option<&NodeId> {
-        Some(&self.children.child(&(scope, child))?.preference()?.node)
+        Some(&self.children.child(&(scope, child))?.preference_without(self.cluster().me)?.node)
     }
 
     fn claims_name(&self, scope: Scope, name: &Name) -> bool {

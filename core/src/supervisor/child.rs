@@ -196,8 +196,16 @@ impl Child {
 
     /// Returns an operator's choice of a node, once the run is known that it applies to.
     pub(crate) fn preference(&self) -> Option<&Preference> {
+        self.preference_without(None)
+    }
+
+    /// Returns what [`preference`](Self::preference) was before the claim of `claimant`.
+    ///
+    /// Only the journals count, because all members must agree on the owner. If one remembered a
+    /// run whose records are gone, it could wait for the chosen node, which waits for the ring.
+    pub(crate) fn preference_without(&self, claimant: Option<&MemberId>) -> Option<&Preference> {
         let preference = self.generations.current()?.preference();
-        preference.filter(|preference| preference.epoch <= self.epoch())
+        preference.filter(|preference| preference.epoch <= self.recorded_epoch(claimant))
     }
 
     /// Returns why the child can neither start on `node`, nor stay there.

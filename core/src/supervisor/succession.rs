@@ -154,9 +154,16 @@ impl Child {
 
     /// Returns the highest run number (`epoch`) of all known runs of the child, or 0.
     pub(crate) fn epoch(&self) -> u64 {
-        let claims = self.claims.iter().map(|claim| (claim.entry.generation(), claim.entry.epoch));
-        let handovers = self.handovers.iter().chain(self.overtaken.as_deref());
-        let handovers = handovers.map(|it| (it.entry.generation, it.entry.epoch));
+        let overtaken = self.overtaken.as_deref().map(|last| &last.entry);
+        let overtaken = overtaken.filter(|last| self.generations.end_of(last.generation).is_none());
+        self.recorded_epoch(None).max(overtaken.map_or(0, |last| last.epoch))
+    }
+
+    /// Returns the highest run number in the journals, apart from a claim of `except`.
+    pub(super) fn recorded_epoch(&self, except: Option<&MemberId>) -> u64 {
+        let claims = self.claims.iter().filter(|claim| Some(&claim.member_id) != except);
+        let claims = claims.map(|claim| (claim.entry.generation(), claim.entry.epoch));
+        let handovers = self.handovers.iter().map(|it| (it.entry.generation, it.entry.epoch));
         let runs = claims.chain(handovers).filter(|run| self.generations.end_of(run.0).is_none());
         runs.map(|(_, epoch)| epoch).max().unwrap_or(0)
     }
