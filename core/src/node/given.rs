@@ -125,8 +125,14 @@ impl Node {
         let is_of_child = |claimant: &Claimant| claimant.rank.origin.id == child.1;
         // Another copy of the child holds the name in its own right.
         let is_backed = claimants.iter().any(|it| is_of_child(it) && !it.is_inherited);
-        let is_taken = claimants.iter().any(|it| !is_of_child(it) && !it.is_inherited);
-        if held.is_none() && is_taken && !is_backed {
+        let rival = claimants.iter().position(|it| !is_of_child(it) && !it.is_inherited);
+        // The view can still show the claim of the previous process, which has just lost the name.
+        // If that counted, each new process would claim the name, lose it and restart, without end.
+        let still_contends = |(place, it): (usize, &Claimant)| {
+            let has_lost_here = it.rank.process.member_id == *me && rival < Some(place);
+            is_of_child(it) && !it.is_inherited && !has_lost_here
+        };
+        if held.is_none() && rival.is_some() && !claimants.iter().enumerate().any(still_contends) {
             if occasion == Occasion::Start {
                 self.write_shared_entry(&shared, None);
             }
