@@ -74,6 +74,14 @@
     allow(rustdoc::broken_intra_doc_links, reason = "the text also describes entities")
 )]
 
+// `cargo simulate` sets this variable. Without its flags, it would skip all simulations and pass.
+#[cfg(not(madsim))]
+const _: () = assert!(
+    option_env!("ORDU_SIM_COMMAND").is_none(),
+    "the variable RUSTFLAGS has replaced the flags of the simulations; unset it, or add \
+     `--cfg madsim --cfg tokio_unstable` to it"
+);
+
 mod api;
 mod builder;
 mod call;

@@ -7,12 +7,13 @@
 //!
 //! # Set up
 //!
-//! Add this crate as a development dependency, with the feature `entities` if you have any. It is
-//! built on the crate `madsim`, which needs Linux or macOS, and a flag in `.cargo/config.toml`:
+//! Add this crate to `[target.'cfg(madsim)'.dev-dependencies]`, with the feature `entities` if you
+//! have any, and mark your simulations with `#[cfg(madsim)]`. It needs Linux or macOS, and two
+//! compiler flags. Give those only to the command that runs simulations, because they change what
+//! some libraries do. Ordu's guide shows how to make that an alias, `cargo simulate`.
 //!
-//! ```toml
-//! [build]
-//! rustflags = ["--cfg", "madsim"]
+//! ```sh
+//! RUSTFLAGS="--cfg madsim --cfg tokio_unstable" cargo test
 //! ```
 //!
 //! # A scripted partition
@@ -86,22 +87,25 @@
 //!   [`children_recover`].
 //! * For entities: [`effects_once`], [`linearizable`], [`exactly_once`], [`messages_arrive`] and
 //!   [`jobs_end`].
-//! * For all code: [`calls_recover`], [`retries_back_off`] and [`deterministic`].
+//! * For all code: [`calls_recover`], [`streams_recover`], [`retries_back_off`] and
+//!   [`deterministic`].
 //!
-//! It also fails if code panics, if a node cannot decode a value, if a call reuses an id or names a
-//! method that no longer exists, or if a turn or a job makes a write that Ordu rejects as unsafe.
-//! To check your application's own rules, add [`always`] or [`eventually`].
+//! It also fails if code panics or spins, if a node cannot decode a value, if a call reuses an id
+//! or names a method that no longer exists, or if a turn or a job makes a write that Ordu rejects
+//! as unsafe. To check your application's own rules, add [`always`] or [`eventually`].
 //!
 //! # What is simulated
 //!
-//! Simulated code can use tokio's timers and tasks, the system clocks, and random numbers. Sockets
-//! and threads do not work, so replace each external service with a [`Fake`]. The nodes talk over
-//! the real TCP transport or the in-memory one; see [`Medium`].
+//! Simulated code can use tokio's timers and tasks, the system clocks, and random numbers. On
+//! Linux, it can also use tokio's TCP sockets, host names and `spawn_blocking`, so axum, reqwest
+//! and tonic work unchanged, and never reach the real network. Add the other ends with
+//! [`Simulation::server`] and [`Simulation::users`]. Replace a database with a [`Fake`].
 //!
-//! Madsim does not simulate half-open connections, black holes, resets or back-pressure. On TCP, a
-//! cut link delays the data of its connections for up to ten seconds after the heal, and peers
-//! notice a killed machine at once, even across a cut. All clocks run at one rate, and all links
-//! have the same latency and loss.
+//! The nodes talk over the real TCP transport or the in-memory one; see [`Medium`]. Unlike your own
+//! sockets, their sessions have no half-open connections, resets or backpressure. On TCP, a cut
+//! link delays their data for up to ten seconds after the heal, and peers notice a killed machine
+//! at once, even across a cut. All clocks run at one rate, and all links between nodes have the
+//! same latency and loss.
 //!
 //! The module [`plan`] lists all faults. `embedding`, with the feature of that name, tests a shell
 //! of your own around `ordu-core`.
@@ -121,8 +125,8 @@ compile_error!(
 
 #[cfg(all(feature = "simulator", not(madsim), unix))]
 compile_error!(
-    "`ordu-sim` needs `--cfg madsim`; add it to `build.rustflags` in .cargo/config.toml, and also \
-     to the variable RUSTFLAGS if you set that, because it replaces those flags"
+    "`ordu-sim` needs `--cfg madsim`; move it to [target.'cfg(madsim)'.dev-dependencies], and run \
+     the simulations with RUSTFLAGS=\"--cfg madsim --cfg tokio_unstable\", or as the guide shows"
 );
 
 mod base;
@@ -141,10 +145,11 @@ pub use crate::base::seeds::{SEED_BASE_VARIABLE, SEED_FACTOR_VARIABLE, SEED_VARI
 pub use crate::base::verdict::{Class, Violation};
 #[cfg(all(feature = "simulator", madsim, unix))]
 pub use crate::kit::{
-    Client, Cluster, Counterexample, Expectation, Fake, FakeError, Moment, RandomFault, Service,
-    Simulation, Summary, Testbed, always, at_most_one, at_most_one_per_side, calls_recover,
-    children_recover, consistent_views, deterministic, effects_once, equal, eventually,
-    exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive, retries_back_off,
+    ChildProcess, Client, Cluster, Counterexample, Expectation, Fake, FakeError, Moment, Outsider,
+    RandomFault, Service, Simulation, Summary, Testbed, always, at_most_one, at_most_one_per_side,
+    calls_recover, children_recover, consistent_views, deterministic, effects_once, equal,
+    eventually, exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive,
+    retries_back_off, streams_recover,
 };
 pub use crate::plan::{Fault, ServiceCondition, StoreCondition};
 #[cfg(all(feature = "simulator", madsim, unix))]
@@ -160,8 +165,8 @@ pub mod internal {
     pub use crate::base::locks::locked;
     pub use crate::base::message_order::MessageOrder;
     pub use crate::base::network::{Links, happens};
+    pub use crate::base::panics::catch as catch_silently;
     pub use crate::base::seeds::replay_command;
-    pub use crate::base::silent_panics::catch as catch_silently;
     pub use crate::base::verdict::{Breach, CheckResult, compare};
     pub use crate::plan::dice::{around_zero, host_below, log_uniform, one_of, some_hosts};
     pub use crate::plan::episode::{Episodes, FaultKind, swarm};

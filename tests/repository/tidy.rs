@@ -32,10 +32,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "ordu-conformance",
             "ordu-core",
             "ordu-shards",
+            "ordu-sim-sys",
             "ordu-transport-mem",
             "ordu-transport-tcp",
         ],
     ),
+    ("sim/sys", &[]),
     ("sim/world", &["ordu-core", "ordu-sim"]),
 ];
 

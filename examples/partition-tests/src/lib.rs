@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-#[cfg(test)]
-#[cfg(unix)]
+#[cfg(all(test, madsim, unix))]
 mod partitions;
+#[cfg(test)]
+mod tests;
 
 /// The users that have seen a page. As a child, it runs on both sides of a partition.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -1,11 +1,8 @@
-//! Simulations of the child, and checks of its merge and its encodings.
+//! Simulations of the child, which `cargo simulate` runs.
 
 use std::time::Duration;
 
-use ordu::test::{BrokenLaw, SampleError, Samples, check_merge};
 use ordu_sim::Simulation;
-use proptest::collection::btree_set;
-use proptest::strategy::Strategy;
 
 use crate::Viewers;
 
@@ -45,17 +42,4 @@ fn no_viewer_is_lost_in_a_merge() {
             Ok(())
         })
         .run();
-}
-
-#[test]
-fn merge_keeps_its_laws() -> Result<(), BrokenLaw> {
-    check_merge(btree_set(0..20_u64, 0..5).prop_map(|users| Viewers { users }))
-}
-
-#[test]
-fn released_viewers_stay_readable() -> Result<(), SampleError> {
-    Samples::new("samples/viewers.txt")
-        .state(Viewers { users: [1, 2].into() })
-        .call(|viewers| viewers.add(3), &3)
-        .check()
 }

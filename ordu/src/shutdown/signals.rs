@@ -5,6 +5,7 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{ExitReason, LeaveError};
 use tokio::select;
@@ -65,14 +66,15 @@ impl Node {
     pub fn leave_on_signal(
         &self,
     ) -> io::Result<impl Future<Output = Result<(), LeaveError>> + Send + use<>> {
-        let signal = stop_signal()?;
+        // A simulated machine gets no signals, and Ctrl-C must still end its test.
+        let signal = self.observer().is_none().then(stop_signal).transpose()?;
         let node = self.clone();
         Ok(Box::pin(async move {
             select! {
                 biased;
                 _ = node.lifecycle().stopped() => (),
                 _ = node.lifecycle().early_signal().wait() => node.leave().await?,
-                () = signal => node.leave().await?,
+                Some(()) = OptionFuture::from(signal) => node.leave().await?,
             }
             match node.lifecycle().stopped().await {
                 Some(ExitReason::Left | ExitReason::Evicted) => node.lifecycle().check_leave(),

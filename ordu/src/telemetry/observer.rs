@@ -112,6 +112,8 @@ pub enum Activity {
         /// Whether the caller expects no reply.
         is_send: bool,
     },
+    /// A subscription to this group.
+    Subscription((Scope, Name)),
 }
 
 /// The inputs of a turn that determine the ids of its collections and the positions in its logs.
@@ -204,6 +206,22 @@ pub enum Fact {
     Outcome(Result<Blob, FailedCall>),
     /// A call was made although this member runs its kind without its method.
     TooEarly(NodeId),
+    /// A value has been published.
+    Published {
+        /// The group that gets it.
+        group: (Scope, Name),
+        /// The encoded value.
+        value: Blob,
+        /// The members that it has been sent to.
+        members: usize,
+        /// The members that were out of reach.
+        unreachable: usize,
+    },
+    /// A subscription has yielded a value, or else a gap.
+    Yielded {
+        /// Whether it may have missed values.
+        is_gap: bool,
+    },
     /// The node cannot decode what the text names.
     Undecodable(String),
     /// The activity is over, or was dropped.

@@ -20,6 +20,9 @@ pub const SEED_FACTOR_VARIABLE: &str = "ORDU_SEED_FACTOR";
 /// The environment variable that replaces the number of seeds of every test.
 const SEED_COUNT_VARIABLE: &str = "ORDU_SEED_COUNT";
 
+/// The environment variable with the command that runs the simulations, which a report then names.
+const COMMAND_VARIABLE: &str = "ORDU_SIM_COMMAND";
+
 /// Returns the seeds that a test runs. `ORDU_SEED` selects a single seed. Otherwise there are
 /// `ORDU_SEED_COUNT` seeds from `ORDU_SEED_BASE` on. Their number defaults to `count` times
 /// `ORDU_SEED_FACTOR`, rounded up.
@@ -59,5 +62,6 @@ pub fn replay_command(seed: impl Display) -> String {
     let thread = std::thread::current();
     let test = thread.name().filter(|&name| name != "main").unwrap_or_default();
     let package = package.unwrap_or_default();
-    format!("{SEED_VARIABLE}={seed} cargo test{package} {test}")
+    let command = std::env::var(COMMAND_VARIABLE).unwrap_or_else(|_| "cargo test".to_owned());
+    format!("{SEED_VARIABLE}={seed} {command}{package} {test}")
 }

@@ -12,7 +12,7 @@ use ordu_core::internal::Random;
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
-use crate::kit::fake::{Fake, Service};
+use crate::kit::fake::{Fake, Gateway, Service};
 
 /// At most one value of each type.
 #[derive(Clone, Default)]
@@ -25,8 +25,14 @@ impl SharedValues {
         Arc::clone(value).downcast().expect("the key is the type")
     }
 
+    /// Returns a handle for the code of a user, which can make requests with it.
     pub(super) fn fake<T: Service>(&self) -> Fake<T> {
+        self.get::<Gateway>().note_fake::<T>();
         Fake::new(self.get(), self.get())
+    }
+
+    pub(super) fn fake_state<T: Service>(&self) -> T {
+        Fake::new(self.get(), self.get()).state()
     }
 }
 

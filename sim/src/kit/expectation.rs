@@ -12,6 +12,7 @@ use crate::kit::history::{History, seconds};
 use crate::kit::moment::{Moment, MomentCheck};
 use crate::kit::oracle::{self, Case, Exceptions, Finding};
 use crate::kit::rhythm::{self, Rhythm};
+use crate::kit::silence::{self, Look};
 use crate::kit::{recovery, views};
 
 const EVENTUALLY_WITHIN: Duration = Duration::from_secs(120);
@@ -40,6 +41,8 @@ enum Sort {
     ChildrenRecover(Duration),
     /// The run checks it by running its clients again.
     CallsRecover(Duration),
+    /// The run checks it by waiting for its listeners.
+    StreamsRecover(Duration),
     EffectsOnce,
     History(fn(Case<'_>) -> Result<(), Finding>),
     /// The simulation checks it by a second run.
@@ -48,7 +51,8 @@ enum Sort {
 
 impl Expectation {
     /// Sets the time limit of [`eventually`], [`children_recover`], [`calls_recover`],
-    /// [`messages_arrive`], [`jobs_end`], [`consistent_views`] or [`at_most_one_per_side`].
+    /// [`streams_recover`], [`messages_arrive`], [`jobs_end`], [`consistent_views`] or
+    /// [`at_most_one_per_side`].
     ///
     /// # Panics
     ///
@@ -60,6 +64,7 @@ impl Expectation {
             | Sort::MessagesArrive(within)
             | Sort::ChildrenRecover(within)
             | Sort::CallsRecover(within)
+            | Sort::StreamsRecover(within)
             | Sort::JobsEnd(within) => *within = limit,
             Sort::Always(_)
             | Sort::AtMostOne
@@ -77,12 +82,16 @@ impl Expectation {
     ///
     /// # Panics
     ///
-    /// Panics for [`always`], [`eventually`], [`calls_recover`], [`consistent_views`] and
-    /// [`deterministic`], which know no kinds.
+    /// Panics for [`always`], [`eventually`], [`calls_recover`], [`streams_recover`],
+    /// [`consistent_views`] and [`deterministic`], which know no kinds.
     pub fn except<P: Actor>(mut self) -> Self {
         let is_general = matches!(
             self.sort,
-            Sort::Always(_) | Sort::Eventually(..) | Sort::CallsRecover(_) | Sort::Deterministic
+            Sort::Always(_)
+                | Sort::Eventually(..)
+                | Sort::CallsRecover(_)
+                | Sort::StreamsRecover(_)
+                | Sort::Deterministic
         );
         assert!(!is_general, "{self} does not support `except`");
         self.exceptions.kinds.push(P::KIND);
@@ -120,6 +129,7 @@ impl Expectation {
             | Sort::JobsEnd(_)
             | Sort::ChildrenRecover(_)
             | Sort::CallsRecover(_)
+            | Sort::StreamsRecover(_)
             | Sort::EffectsOnce
             | Sort::History(_)
             | Sort::Deterministic => None,
@@ -145,6 +155,7 @@ impl Expectation {
             | Sort::AtMostOne
             | Sort::OnePerSide(_)
             | Sort::CallsRecover(_)
+            | Sort::StreamsRecover(_)
             | Sort::EffectsOnce
             | Sort::History(_)
             | Sort::Deterministic => None,
@@ -158,6 +169,17 @@ impl Expectation {
     /// Returns how long a client may keep failing, if this is [`calls_recover`].
     pub(super) fn client_limit(&self) -> Option<Duration> {
         if let Sort::CallsRecover(limit) = self.sort { Some(limit) } else { None }
+    }
+
+    /// Returns how to look at the listeners that this expectation covers, and for how long they may
+    /// be neglected.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "the others concern no listeners")]
+    pub(super) fn listeners(&self) -> Option<(Look, Duration)> {
+        match self.sort {
+            Sort::CallsRecover(limit) => Some((silence::sessions, limit)),
+            Sort::StreamsRecover(limit) => Some((silence::streams, limit)),
+            _ => None,
+        }
     }
 
     /// Returns the periodic work that has stopped, if this is [`children_recover`].
@@ -211,9 +233,9 @@ pub fn linearizable() -> Expectation {
 
 /// Expects that the first run, and any failing run, behave identically when run a second time.
 ///
-/// Remove this check if your code depends on a static. All other checks still work, but a failing
-/// seed may no longer reproduce its failure. A `select!` without `biased;`, and a `watch` channel
-/// with several receivers, follow the seed only in a build with `--cfg tokio_unstable`.
+/// A static that is set once and then stays constant is fine. Remove this check if your code
+/// changes a static. All other checks still work, but a failing seed may no longer reproduce its
+/// failure.
 pub fn deterministic() -> Expectation {
     Expectation::new("deterministic()", Sort::Deterministic)
 }
@@ -284,6 +306,8 @@ fn no_old_job(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
 /// * A **client** must not repeat an effect by retrying a request or a call that has failed.
 ///   Otherwise two calls are two pieces of work, and may have the same effect.
 /// * A **job**, a message or a timer of an entity must not repeat an effect in a later attempt.
+/// * A **mock** must not [apply](crate::Fake::apply) an effect twice, whoever has sent the
+///   requests. Put the round into the description of a periodic one.
 ///
 /// A request that changes nothing, such as a poll, is no effect. One that only overwrites the
 /// earlier one, such as raising a fencing token, is no repetition.
@@ -327,9 +351,25 @@ pub fn retries_back_off() -> Expectation {
 /// returns an error, or if its last call fails.
 ///
 /// An error of your own, such as "sold out", can be the right answer forever. It counts only if the
-/// same clients end without errors in a second run that has no faults.
+/// same clients end without errors in a second run that has no faults. The same goes for a
+/// [user](crate::Simulation::users) whose sessions keep returning errors.
 pub fn calls_recover() -> Expectation {
     Expectation::new("calls_recover()", Sort::CallsRecover(EVENTUALLY_WITHIN))
+}
+
+/// Expects that no connection and no subscriber stays silent in a healthy cluster.
+///
+/// Within two minutes after the repair, while the clients and users go on:
+///
+/// * Each [user](crate::Simulation::users) with an open connection gets bytes. If its code gets
+///   pushes, which answer no request, it gets one of those too.
+/// * Each subscription reads something, if its group has publications.
+/// * A child whose subscription has ended at a gap or in a move has subscribed again.
+///
+/// Silence can be correct, as in an empty chat room. So it counts only if all such users or
+/// subscribers are served in a second run that has no faults.
+pub fn streams_recover() -> Expectation {
+    Expectation::new("streams_recover()", Sort::StreamsRecover(EVENTUALLY_WITHIN))
 }
 
 /// Expects that merging two copies of a child keeps the effect of each message exactly once.

@@ -1,6 +1,7 @@
 //! Fake external services, reached over an unreliable connection.
 
 use std::any::type_name;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,13 +11,16 @@ use std::time::Duration;
 use madsim::time::sleep;
 use ordu_core::internal::Random;
 
+use crate::base::host::Host;
 use crate::base::locks::locked;
-use crate::base::silent_panics;
+use crate::base::panics;
 use crate::kit::history::Change;
+use crate::kit::history::traffic::MockEffect;
 use crate::kit::witness::Witness;
 use crate::plan::ServiceCondition;
 use crate::plan::dice::log_uniform;
 use crate::shell::spawn;
+use crate::shell::system::System;
 
 /// The range of one-way latencies to and from a healthy service.
 const WAY_MS: (u64, u64) = (2, 250);
@@ -28,6 +32,9 @@ const HANG: Duration = Duration::from_secs(65);
 /// A child has no such timeout, so its request hangs for as long as Linux retransmits to a dead
 /// peer.
 const HANG_OF_CHILD: Duration = Duration::from_secs(15 * 60);
+
+/// How often a request looks whether its link has healed.
+const CUT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A service remembers the effects of this many descriptions, with two full copies of its state for
 /// each. Half of them are the earliest ones, because a child repeats its setup in each process.
@@ -80,6 +87,10 @@ pub(super) struct Gateway {
     /// Unset during the oracle's replays, because requests cannot be replayed.
     witness: OnceLock<Witness>,
     condition: Mutex<ServiceCondition>,
+    /// The machines that are cut off from a fake, with its name.
+    cuts: Mutex<BTreeSet<(Host, String)>>,
+    /// The names of the fakes to which some code has a handle.
+    fakes: Mutex<BTreeSet<String>>,
     travelling: AtomicUsize,
 }
 
@@ -117,10 +128,12 @@ impl<T: Service> Fake<T> {
         handle: impl FnOnce(&mut T) -> R + Clone + Send + 'static,
     ) -> Result<R, FakeError> {
         let Some(witness) = self.gateway.witness.get() else { return std::future::pending().await };
-        let service = short_name(type_name::<T>());
+        let service = name_of::<T>();
         let what = what.into();
         let request = witness.begin_request(service.clone(), what.clone());
         let hang = if request.is_of_child() { HANG_OF_CHILD } else { HANG };
+        let link = witness.host().map(|host| (host, service.clone()));
+        self.gateway.wait_for(link.as_ref()).await;
         let journey = Journey::draw(*locked(&self.gateway.condition), hang);
         let reply = journey.arrival.map(|delay| {
             let Self { state, gateway } = self.clone();
@@ -136,6 +149,7 @@ impl<T: Service> Fake<T> {
             })
         });
         sleep(journey.end).await;
+        self.gateway.wait_for(link.as_ref()).await;
         if let Some(reply) = reply.filter(|_| journey.is_answered)
             && let Ok(reply) = reply.await
         {
@@ -143,6 +157,30 @@ impl<T: Service> Fake<T> {
             return Ok(reply);
         }
         Err(FakeError { service })
+    }
+
+    /// Runs `handle` at once. A mock [server](crate::Simulation::server) calls this for a request
+    /// that has reached it over the network.
+    ///
+    /// `what` names the effect, as for [`call`](Self::call), and `handle` has the same rules.
+    /// [`effects_once`](crate::effects_once) fails if an effect with that name adds to the state
+    /// twice, whoever has sent the requests.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a simulation.
+    pub fn apply<R>(&self, what: impl Into<String>, handle: impl FnOnce(&mut T) -> R + Clone) -> R {
+        let what = what.into();
+        let requester = System::current().requester();
+        let (reply, change) = self.state.handle(what.clone(), handle);
+        if let Some(witness) = self.gateway.witness.get().filter(|_| change != Change::None) {
+            let service = name_of::<T>();
+            witness.write(|history, at| {
+                let effect = MockEffect { at, requester, service, what, change };
+                history.traffic.mock_effects.push(effect);
+            });
+        }
+        reply
     }
 
     /// Returns a copy of the state, at once and without faults.
@@ -188,13 +226,13 @@ impl<T: Service> Effect<T> {
             both != after && both == before
         };
         // The request may expect something that the service did not have yet.
-        silent_panics::catch(experiment).unwrap_or(false)
+        panics::catch(experiment).unwrap_or(false)
     }
 }
 
 impl<T> fmt::Debug for Fake<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Fake<{}>", short_name(type_name::<T>()))
+        write!(f, "Fake<{}>", name_of::<T>())
     }
 }
 
@@ -205,6 +243,25 @@ impl Gateway {
 
     pub(super) fn set_condition(&self, condition: ServiceCondition) {
         *locked(&self.condition) = condition;
+    }
+
+    pub(super) fn set_cuts(&self, cuts: BTreeSet<(Host, String)>) {
+        *locked(&self.cuts) = cuts;
+    }
+
+    pub(super) fn note_fake<T>(&self) {
+        locked(&self.fakes).insert(name_of::<T>());
+    }
+
+    pub(super) fn fakes(&self) -> BTreeSet<String> {
+        locked(&self.fakes).clone()
+    }
+
+    /// Waits while the `link` between a machine and a fake is cut, as TCP would retransmit.
+    async fn wait_for(&self, link: Option<&(Host, String)>) {
+        while link.is_some_and(|link| locked(&self.cuts).contains(link)) {
+            sleep(CUT_INTERVAL).await;
+        }
     }
 
     /// Returns whether a request can still have an effect.
@@ -241,8 +298,8 @@ impl Journey {
     }
 }
 
-/// Removes the modules from the name of a type.
-fn short_name(full: &str) -> String {
-    let paths = full.split_inclusive(['<', '(', '[', ' ']);
+/// Returns the name of a type without its modules.
+pub(super) fn name_of<T>() -> String {
+    let paths = type_name::<T>().split_inclusive(['<', '(', '[', ' ']);
     paths.filter_map(|path| path.rsplit("::").next()).collect()
 }

@@ -3,11 +3,13 @@
 //! * `simulation` is the builder. It collects a `program`, and draws a plan for each seed.
 //! * `search` runs those plans, each with the `runner`.
 //! * `phases` orders a run, on the machines of a `stage`, which a `script` can control too.
-//! * `witness` writes the `history` of the run. `expectation`, `recovery`, `rhythm` and `oracle`
-//!   check it.
+//!   `outsiders` runs the servers and users around them.
+//! * `witness` writes the `history` of the run, with its `traffic`. `expectation`, `recovery`,
+//!   `rhythm`, `silence` and `oracle` check it.
 //! * `replay` shrinks a failure, and `story` and `timeline` show it in a `counterexample`.
 
 mod client;
+mod code;
 mod counterexample;
 #[cfg(feature = "entities")]
 mod entities;
@@ -20,6 +22,7 @@ mod moment;
 mod no_store;
 mod oracle;
 mod outage;
+mod outsiders;
 mod phases;
 mod program;
 mod random_fault;
@@ -30,6 +33,7 @@ mod rhythm;
 mod runner;
 mod script;
 mod search;
+mod silence;
 mod simulation;
 mod stage;
 #[cfg(feature = "entities")]
@@ -45,12 +49,13 @@ pub use crate::kit::counterexample::Counterexample;
 pub use crate::kit::expectation::{
     Expectation, always, at_most_one, at_most_one_per_side, calls_recover, children_recover,
     consistent_views, deterministic, effects_once, equal, eventually, exactly_once, jobs_end,
-    linearizable, lossless_merges, messages_arrive, retries_back_off,
+    linearizable, lossless_merges, messages_arrive, retries_back_off, streams_recover,
 };
 pub use crate::kit::fake::{Fake, FakeError, Service};
-pub use crate::kit::moment::Moment;
+pub use crate::kit::moment::{ChildProcess, Moment};
 #[cfg(not(feature = "entities"))]
 use crate::kit::no_store as store;
+pub use crate::kit::outsiders::Outsider;
 pub use crate::kit::random_fault::RandomFault;
 pub use crate::kit::script::Cluster;
 pub use crate::kit::simulation::Simulation;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ordu::internal::unpack_state;
 use ordu::{Actor, Child, Node};
-use ordu_core::{ChildId, Scope, Time};
+use ordu_core::{Blob, ChildId, Name, Scope, Time};
 
 use crate::base::host::Host;
 use crate::kit::client::SharedValues;
@@ -35,6 +35,18 @@ pub struct Moment<'a> {
     pub(super) reader: &'a Node,
 }
 
+/// A process of a child, from [`Moment::children`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct ChildProcess<P> {
+    /// The name of the child, if it has one.
+    pub name: Option<String>,
+    /// The machine on which it runs.
+    pub host: Host,
+    /// A copy of its state.
+    pub state: P,
+}
+
 impl Moment<'_> {
     /// Returns the time since the clients and the faults have begun.
     pub fn now(&self) -> Time {
@@ -50,7 +62,7 @@ impl Moment<'_> {
 
     /// Returns a copy of the state of the [fake](crate::Testbed::fake) `T`.
     pub fn fake<T: Service>(&self) -> T {
-        self.values.fake().state()
+        self.values.fake_state()
     }
 
     /// Returns the machine of each process that runs the child `name`, including frozen machines.
@@ -62,7 +74,8 @@ impl Moment<'_> {
     ///
     /// # Errors
     ///
-    /// Fails unless exactly one process with a state runs the child.
+    /// Fails unless exactly one process with a state runs the child. During a partition, use
+    /// [`children`](Self::children).
     pub fn child<P: Child>(&self, name: &str) -> Result<P, String> {
         match &self.live(|process| process.state.clone().filter(|_| is_named(process, name)))[..] {
             [state] => Ok(self.decode(state)),
@@ -70,6 +83,20 @@ impl Moment<'_> {
                 Err(format!("expected one process with state for {name:?}, found {}", states.len()))
             }
         }
+    }
+
+    /// Returns each process of the kind `P` with its state after its last message, the oldest
+    /// first. A child that runs on both sides of a partition appears twice.
+    pub fn children<P: Child>(&self) -> Vec<ChildProcess<P>> {
+        let found = self.live(|process| {
+            let state = process.state.clone().filter(|_| process.kind == P::KIND)?;
+            Some((process.name.clone(), process.host, state))
+        });
+        let decode = |(name, host, state): (Option<Name>, Host, Blob)| {
+            let name = name.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
+            ChildProcess { name, host, state: self.decode(&state) }
+        };
+        found.into_iter().map(decode).collect()
     }
 
     /// Returns the value that [`Testbed::shared`](crate::Testbed::shared) describes.

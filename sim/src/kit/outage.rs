@@ -26,6 +26,8 @@ pub(super) enum Sort {
     Lag,
     Network,
     Services,
+    /// The links of a machine to servers, users or fakes.
+    Outside,
     Store,
 }
 

@@ -7,19 +7,23 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, TryStreamExt as _};
+use ordu_core::Time;
 use ordu_core::internal::Random;
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
 use crate::base::verdict::{Class, Violation};
 use crate::kit::client::Client;
-use crate::kit::expectation::Expectation;
+use crate::kit::code::ClientCode;
+use crate::kit::expectation::{Expectation, calls_recover, streams_recover};
 use crate::kit::history::History;
-use crate::kit::program::{ClientCode, Program};
+use crate::kit::program::Program;
 use crate::kit::recovery::ClientFailure;
 use crate::kit::rhythm::Rhythm;
 use crate::kit::script::{self, SCRIPT_LABEL};
+use crate::kit::silence::{self, Audience, Listener, Standing};
 use crate::kit::stage::{CHECK_INTERVAL, Fixtures, PATIENCE, Stage};
+use crate::plan::dice::one_of;
 use crate::plan::interpreter::{Interpreter, Tier as _};
 use crate::plan::{Action, ClientRequest, Plan};
 use crate::shell::Log;
@@ -36,6 +40,8 @@ const STABLE_FOR: Duration = Duration::from_secs(10);
 /// The time between two runs of a client that has failed, and between two looks at a suspect
 /// effect.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The time between two runs of each client, while a listener has got nothing.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a run goes on to show whether some work is periodic.
 pub(super) const PERIODIC_WITHIN: Duration = Duration::from_secs(180);
 
@@ -51,6 +57,8 @@ pub(super) enum Suspect {
     Client(usize),
     /// This periodic work has stopped, perhaps because it is done.
     Rhythm(Rhythm),
+    /// One of these listeners is not served, perhaps because there is nothing for it.
+    Audience(Audience),
 }
 
 pub(super) struct Phases<'a> {
@@ -72,11 +80,20 @@ impl<'a> Phases<'a> {
     }
 
     pub(super) async fn execute(&mut self) -> Result<Vec<Doubt>, Violation> {
+        self.stage.check_fakes()?;
+        let result = self.run_phases().await;
+        // The panic of a child explains why a call of the script has failed.
+        self.stage.check_panics().and(result)
+    }
+
+    async fn run_phases(&mut self) -> Result<Vec<Doubt>, Violation> {
         let program = self.program;
         let core = match self.script {
             Some(script) => self.run_with_script(script).await?,
             None => Interpreter::run(self.plan, &mut self.stage).await?,
         };
+        self.stage.check_fakes()?;
+        locked(&self.stage.fixtures.planned_fakes).take();
         let core = Vec::from_iter(core);
         // A node may still be leaving.
         self.stage.keep_running(&core);
@@ -95,7 +112,13 @@ impl<'a> Phases<'a> {
             if self.script.is_none() {
                 doubts.extend(self.wait_for_rhythms(expectation).await?);
             }
+            doubts.extend(self.wait_for_listeners(&core, expectation).await?);
             self.wait_until_decided(expectation).await?;
+        }
+        if program.is_control {
+            for expectation in [calls_recover(), streams_recover()] {
+                self.wait_for_listeners(&core, &expectation).await?;
+            }
         }
         Ok(doubts)
     }
@@ -311,6 +334,48 @@ impl<'a> Phases<'a> {
             }
             self.pass(RETRY_INTERVAL).await?;
         }
+    }
+
+    /// Keeps the clients running until each listener is served. Returns those that never are.
+    async fn wait_for_listeners(
+        &mut self,
+        core: &[Host],
+        of: &Expectation,
+    ) -> Result<Vec<Doubt>, Violation> {
+        let Some((look, limit)) = of.listeners() else { return Ok(Vec::new()) };
+        let witness = self.stage.fixtures.witness.clone();
+        let began = witness.now();
+        let since = Time::ZERO + began.since(Time::ZERO).saturating_sub(STABLE_FOR / 2);
+        let mut random = Random::new(self.plan.seed.rotate_left(32) ^ 2);
+        let listeners = loop {
+            let now = witness.now();
+            let listeners = witness.read(|history| look(history, since, now));
+            let waits = |listener: &Listener| match listener.standing {
+                Standing::Served => false,
+                Standing::Idle => now < began + RETRY_INTERVAL,
+                Standing::Neglected(_) => now < began + limit,
+            };
+            if !listeners.iter().any(waits) {
+                break listeners;
+            }
+            let idle = Vec::from_iter(core.iter().copied().filter(|it| !self.stage.is_busy(*it)));
+            for client in (1..=self.program.clients.len()).filter(|_| !idle.is_empty()) {
+                self.stage.run_client((client, one_of(&idle, &mut random)), random.draw(), None);
+            }
+            self.pass(PROBE_INTERVAL).await?;
+        };
+        locked(&self.stage.fixtures.served).extend(silence::served(&listeners));
+        let doubt = |Listener { audience, standing }| {
+            let Standing::Neglected(text) = standing else { return None };
+            let reason = format!(
+                "{}\nWithout the faults, it is served. Look for a loop that ends at an error or a \
+                 gap, and for a wait on a dead connection without a timeout or a heartbeat.",
+                after_repair(&text, limit)
+            );
+            let violation = self.violation(of.label(), reason);
+            Some(Doubt { suspect: Suspect::Audience(audience), violation })
+        };
+        Ok(listeners.into_iter().filter_map(doubt).collect())
     }
 
     async fn wait_until_decided(&mut self, expectation: &Expectation) -> Result<(), Violation> {

@@ -43,8 +43,9 @@ pub enum RandomFault {
     ClockErrors,
     /// For up to 20 s, the store is down, is slow or loses its answers, for one node or for all.
     StoreFaults,
-    /// For up to 30 s, [fakes](crate::Fake) are down, are slow, lose their answers, or fail at
-    /// random. In half of the runs, they also fail at random between these faults.
+    /// For up to 30 s, [fakes](crate::Fake) and [servers](crate::Simulation::server) are down, are
+    /// slow, lose their answers, or fail at random. In half of the runs, they also fail at random
+    /// between these faults. In half, single nodes are cut off from one of them or from a user.
     ServiceFaults,
     /// In one run of five, 25 to 200 clients begin within 100 ms, while the store is slow.
     Overload,
@@ -84,6 +85,10 @@ impl RandomFault {
         .into_iter()
     }
 
+    pub(super) fn hits_fakes(self) -> bool {
+        matches!(self, Self::ServiceFaults | Self::SickNodes | Self::LongOutages)
+    }
+
     /// Returns the episodes to choose from for this kind. The list is empty for kinds that
     /// `add_scheduled` handles.
     fn episodes(self) -> &'static [FaultKind] {
@@ -107,6 +112,31 @@ impl RandomFault {
             | Self::ImpatientClients
             | Self::TinyBounds => &[],
         }
+    }
+}
+
+/// What a program has besides its nodes.
+pub(super) struct Inventory<'a> {
+    pub(super) has_store: bool,
+    /// The names of its fakes and servers.
+    pub(super) services: Vec<&'a str>,
+    pub(super) users: Vec<&'a str>,
+}
+
+impl Inventory<'_> {
+    pub(super) fn can_suffer(&self, kind: RandomFault) -> bool {
+        let has_outsiders = !self.services.is_empty() || !self.users.is_empty();
+        (kind != RandomFault::StoreFaults || self.has_store)
+            && (kind != RandomFault::ServiceFaults || has_outsiders)
+    }
+
+    /// Returns one of the `faults` that the program can feel.
+    fn one_of(&self, faults: &[Fault], random: &mut Random) -> Fault {
+        let is_felt = |fault: &&Fault| {
+            (self.has_store || !matches!(fault, Fault::Store(..)))
+                && (!self.services.is_empty() || !matches!(fault, Fault::Services(_)))
+        };
+        one_of(&Vec::from_iter(faults.iter().filter(is_felt)), random).clone()
     }
 }
 
@@ -144,7 +174,7 @@ pub(super) fn draw(
 
 /// Adds the kinds that have a schedule of their own. The steps of the result are unsorted.
 pub(super) fn add_scheduled(
-    kinds: &[RandomFault],
+    (kinds, inventory): (&[RandomFault], &Inventory<'_>),
     every_ms: u64,
     plan: Plan,
     random: &mut Random,
@@ -152,12 +182,13 @@ pub(super) fn add_scheduled(
     if plan.ends_ms == 0 {
         return plan;
     }
-    let mut schedule = Schedule { plan };
+    let mut schedule = Schedule { plan, inventory };
     // If only a few kinds are selected, each of them occurs more often.
     let occurs = |kind, one_in: u64, random: &mut Random| {
         kinds.contains(&kind) && random.below(one_in.min(kinds.len() as u64)) == 0
     };
-    if kinds.contains(&RandomFault::ServiceFaults) {
+    let ends_ms = schedule.plan.ends_ms;
+    if kinds.contains(&RandomFault::ServiceFaults) && !inventory.services.is_empty() {
         schedule.add_service_faults(every_ms, random);
     }
     if occurs(RandomFault::Overload, 5, random) {
@@ -175,15 +206,34 @@ pub(super) fn add_scheduled(
     if occurs(RandomFault::TinyBounds, 3, random) {
         schedule.plan.setup.tuning.tiny_bounds = Some(random.draw());
     }
+    if kinds.contains(&RandomFault::ServiceFaults) && random.below(2) == 0 {
+        schedule.add_outside_cuts(every_ms, ends_ms, random);
+    }
     schedule.plan
 }
 
 /// A plan that gets further faults.
-struct Schedule {
+struct Schedule<'a> {
     plan: Plan,
+    inventory: &'a Inventory<'a>,
 }
 
-impl Schedule {
+impl Schedule<'_> {
+    /// Cuts one link at a time, until `ends_ms`.
+    fn add_outside_cuts(&mut self, every_ms: u64, ends_ms: u64, random: &mut Random) {
+        let Inventory { services, users, .. } = self.inventory;
+        let sorts = Vec::from_iter([services, users].into_iter().filter(|names| !names.is_empty()));
+        let mut at_ms = random.below(every_ms.saturating_mul(4));
+        while at_ms < ends_ms {
+            let host = host_below(self.plan.setup.hosts, random);
+            let name = one_of(one_of(&sorts, random).as_slice(), random).to_owned();
+            self.plan.steps.push(Step::fault(at_ms, Fault::CutOutside(host, name.clone())));
+            at_ms += log_uniform((500, 30_000), random);
+            self.plan.steps.push(Step::fault(at_ms, Fault::HealOutside(host, name)));
+            at_ms += 1 + random.below(every_ms.saturating_mul(4));
+        }
+    }
+
     fn add_service_faults(&mut self, every_ms: u64, random: &mut Random) {
         let usual = one_of(&[ServiceCondition::Fine, ServiceCondition::Flaky], random);
         let mut at_ms = 0;
@@ -214,7 +264,8 @@ impl Schedule {
         }
         let at_ms = random.below(self.plan.ends_ms);
         let slow = StoreCondition::Slow(log_uniform((100, 1_400), random));
-        self.plan.steps.push(Step::fault(at_ms, Fault::Store(None, slow)));
+        let has_store = self.inventory.has_store;
+        self.plan.steps.extend(has_store.then(|| Step::fault(at_ms, Fault::Store(None, slow))));
         for _ in 0..log_uniform(BURST_RUNS, random) {
             let run = ClientRequest::Client {
                 client: one_of(&clients, random),
@@ -225,7 +276,8 @@ impl Schedule {
             self.plan.steps.push(Step::request(at_ms + random.below(BURST_MS), host, run));
         }
         let end_ms = at_ms + log_uniform((1_000, 15_000), random);
-        self.plan.steps.push(Step::fault(end_ms, Fault::Store(None, StoreCondition::Fine)));
+        let fine = Fault::Store(None, StoreCondition::Fine);
+        self.plan.steps.extend(has_store.then(|| Step::fault(end_ms, fine)));
     }
 
     fn add_impatience(&mut self, random: &mut Random) {
@@ -255,7 +307,7 @@ impl Schedule {
             Fault::WallOffset(host, HOUR_MS),
         ];
         let at_ms = random.below(self.plan.ends_ms) / 2;
-        self.add_lasting(at_ms, one_of(&faults, random));
+        self.add_lasting(at_ms, self.inventory.one_of(&faults, random));
     }
 
     /// Adds a long outage. It starts late so that few clients run into it, because each of them may
@@ -267,7 +319,8 @@ impl Schedule {
             Fault::Store(None, StoreCondition::Down),
             Fault::Kill(host_below(self.plan.setup.hosts, random)),
         ];
-        self.add_lasting(self.plan.ends_ms - self.plan.ends_ms / 8, one_of(&faults, random));
+        let fault = self.inventory.one_of(&faults, random);
+        self.add_lasting(self.plan.ends_ms - self.plan.ends_ms / 8, fault);
         self.plan.ends_ms *= 1 + log_uniform((2, OUTAGE_FACTOR), random);
     }
 

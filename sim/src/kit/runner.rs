@@ -1,23 +1,26 @@
 //! Runs one plan with the code of a user, and judges the result.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use crate::base::locks::locked;
 use crate::base::verdict::Violation;
+use crate::kit::code::ClientCode;
 use crate::kit::fake::Gateway;
 use crate::kit::history::{History, after_ms};
 use crate::kit::logs::Logging;
 use crate::kit::oracle::{Case, Exceptions};
 use crate::kit::phases::{Doubt, PERIODIC_WITHIN, Phases, Suspect};
-use crate::kit::program::{ClientCode, Program};
+use crate::kit::program::Program;
 use crate::kit::rhythm;
 use crate::kit::script::Cluster;
+use crate::kit::silence::Audience;
 use crate::kit::stage::{Fixtures, panicked};
 use crate::plan::shrink::FailedRun;
 use crate::plan::{Action, ClientRequest, Fault, Plan};
 use crate::shell::Log;
-use crate::shell::simulation::simulate_quietly;
+use crate::shell::simulation::simulate_program;
 
 /// A program, and the script that controls its machines if it has one.
 #[derive(Clone, Copy)]
@@ -36,6 +39,15 @@ pub(super) struct Trial {
     pub(super) log: Log,
     /// The clients with a failure among their last runs.
     failing_clients: BTreeSet<usize>,
+    served: BTreeSet<Audience>,
+}
+
+/// The run has ended early, because the program has a fake that its plan was not drawn for.
+pub(super) struct Unplanned {
+    /// The names of all fakes so far.
+    pub(super) fakes: BTreeSet<String>,
+    /// Whether they have appeared before the plan has begun, and so do in each run.
+    pub(super) is_at_boot: bool,
 }
 
 impl Trial {
@@ -46,13 +58,35 @@ impl Trial {
 
 impl Runner<'_> {
     pub(super) fn run(&self, plan: &Plan, logging: Logging) -> Trial {
-        let log = Log::default();
+        self.run_with(&Fixtures::default(), plan, logging)
+    }
+
+    /// Runs a plan that has faults only for `fakes`.
+    pub(super) fn run_for(
+        &self,
+        fakes: &BTreeSet<String>,
+        plan: &Plan,
+        logging: Logging,
+    ) -> Result<Trial, Unplanned> {
         let fixtures = Fixtures::default();
+        *locked(&fixtures.planned_fakes) = Some(fakes.clone());
+        let trial = self.run_with(&fixtures, plan, logging);
+        if !fixtures.has_unplanned_fake() {
+            return Ok(trial);
+        }
+        let is_at_boot = trial.violation.is_some_and(|violation| violation.at_us == 0);
+        Err(Unplanned { fakes: fixtures.values.get::<Gateway>().fakes(), is_at_boot })
+    }
+
+    fn run_with(&self, fixtures: &Fixtures, plan: &Plan, logging: Logging) -> Trial {
+        let log = Log::default();
         let witness = &fixtures.witness;
         fixtures.values.get::<Gateway>().connect(witness);
-        let ended = simulate_quietly(plan.seed, &log, async || {
+        let culprit = witness.clone();
+        let culprit = Arc::new(move || culprit.take_culprit());
+        let ended = simulate_program(plan.seed, &log, culprit, async || {
             let _logging = logging.begin(witness);
-            let mut phases = Phases::boot(self.program, self.script, plan, &log, &fixtures).await;
+            let mut phases = Phases::boot(self.program, self.script, plan, &log, fixtures).await;
             let ended = phases.execute().await;
             (ended, witness.finish(&fixtures.store))
         });
@@ -85,6 +119,7 @@ impl Runner<'_> {
             unjudged_entities: unjudged_entities.into_inner(),
             log,
             failing_clients: failing.map(|((client, _), _)| *client).collect(),
+            served: locked(&fixtures.served).clone(),
         }
     }
 
@@ -99,9 +134,11 @@ impl Runner<'_> {
     }
 
     /// Fails if one of the suspects works in a run without the faults.
-    fn settle_doubts(&self, plan: &Plan, doubts: Vec<Doubt>) -> Result<(), Violation> {
-        // Nothing can take the faults out of a script.
-        if doubts.is_empty() || self.script.is_some() {
+    fn settle_doubts(&self, plan: &Plan, mut doubts: Vec<Doubt>) -> Result<(), Violation> {
+        // Nothing can take the faults out of a script. Users also work without it.
+        let is_of_audience = |doubt: &Doubt| matches!(doubt.suspect, Suspect::Audience(_));
+        doubts.retain(|doubt| self.script.is_none() || is_of_audience(doubt));
+        if doubts.is_empty() {
             return Ok(());
         }
         let mut calm = plan.clone();
@@ -119,13 +156,18 @@ impl Runner<'_> {
         if doubts.iter().any(|doubt| matches!(doubt.suspect, Suspect::Rhythm(_))) {
             calm.ends_ms += PERIODIC_WITHIN.as_millis() as u64;
         }
-        let unchecked =
-            Program { expectations: Vec::new(), final_check: None, ..self.program.clone() };
+        let unchecked = Program {
+            expectations: Vec::new(),
+            final_check: None,
+            is_control: doubts.iter().any(is_of_audience),
+            ..self.program.clone()
+        };
         let control = Runner { program: &unchecked, script: None }.run(&calm, Logging::Muted);
         let endless = rhythm::endless(&control.history, after_ms(calm.ends_ms).at);
         let is_proven = |doubt: &Doubt| match &doubt.suspect {
             Suspect::Client(client) => !control.failing_clients.contains(client),
             Suspect::Rhythm(rhythm) => endless.contains(rhythm),
+            Suspect::Audience(audience) => control.served.contains(audience),
         };
         let proven = doubts.into_iter().find(is_proven).filter(|_| control.violation.is_none());
         proven.map_or(Ok(()), |doubt| Err(doubt.violation))

@@ -1,6 +1,7 @@
 //! The cluster as a script controls it.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -15,18 +16,18 @@ use ordu_core::internal::Random;
 
 use crate::base::host::Host;
 use crate::base::network::topology::Topology;
-use crate::base::silent_panics;
+use crate::base::panics;
 use crate::base::verdict::{Class, Violation};
-use crate::kit::fake::{Fake, Service};
+use crate::kit::code::ClientCode;
+use crate::kit::fake::{self, Fake, Service};
 use crate::kit::history::History;
 use crate::kit::moment::Moment;
 use crate::kit::outage::Sort;
-use crate::kit::program::ClientCode;
+use crate::kit::outsiders::Outsiders;
 use crate::kit::stage::{CHECK_INTERVAL, PATIENCE, Stage};
 use crate::plan::interpreter::{Interpreter, Status, Tier as _};
 use crate::plan::references::retain_hosts_of;
 use crate::plan::{Fault, Plan};
-use crate::shell::tokio_bridge::TokioBridge;
 use crate::shell::{BareCluster, Medium};
 
 pub(super) const SCRIPT_LABEL: &str = "script()";
@@ -52,7 +53,7 @@ pub(super) async fn run(
     plan: &Plan,
 ) -> Result<(), Violation> {
     let witness = stage.fixtures.witness.clone();
-    let tokio = TokioBridge::start_outside(stage.program.tokio_tick);
+    let tokio = Outsiders::start_script(stage.program.tokio_tick);
     let interpreter = Interpreter::begin(plan.setup.hosts, plan.setup.network.clone(), &mut stage);
     let cluster = Cluster {
         stage,
@@ -60,7 +61,7 @@ pub(super) async fn run(
         random: Rc::new(RefCell::new(Random::new(plan.seed))),
     };
     let mut script = pin!(tokio.wrap(code(cluster.clone())));
-    let caught = poll_fn(|context| match silent_panics::catch(|| script.as_mut().poll(context)) {
+    let caught = poll_fn(|context| match panics::catch(|| script.as_mut().poll(context)) {
         Ok(poll) => poll.map_err(|error| (Class::Safety, format!("it returns an error: {error}"))),
         Err(panic) => Poll::Ready(Err((Class::Panic, panic))),
     });
@@ -156,6 +157,26 @@ impl Cluster {
         self.inject(Fault::Cut(Topology::Split { left: hosts(one), right: hosts(other) }));
     }
 
+    /// Cuts the link between `machine` and the [server](crate::Simulation::server) or the
+    /// [user](crate::Simulation::users) `name`, until [`heal`](Self::heal). Their connections hang.
+    ///
+    /// Also panics if the simulation has no such server or user.
+    #[track_caller]
+    pub fn cut(&self, machine: impl Into<Host>, name: &str) {
+        let outsiders = &self.stage.program.outsiders;
+        let found =
+            outsiders.servers().chain(outsiders.users()).find(|it| it.eq_ignore_ascii_case(name));
+        let Some(name) = found else { panic!("the simulation has no server or user {name:?}") };
+        self.inject(Fault::CutOutside(machine.into(), name.to_owned()));
+    }
+
+    /// Cuts the link between `machine` and the fake `T`, until [`heal`](Self::heal). Its requests
+    /// hang, and go on after the heal.
+    #[track_caller]
+    pub fn cut_fake<T: Service>(&self, machine: impl Into<Host>) {
+        self.inject(Fault::CutOutside(machine.into(), fake::name_of::<T>()));
+    }
+
     /// Ends all partitions, and all other faults of the network. The nodes need a few seconds to
     /// find each other again, for which [`wait_converged`](Self::wait_converged) waits.
     pub fn heal(&self) {
@@ -163,6 +184,7 @@ impl Cluster {
         self.inject(Fault::ResetNetwork);
         self.note("the network heals");
         self.change(BareCluster::heal);
+        self.stage.change_outside_cuts(BTreeSet::clear);
     }
 
     /// Kills the node of `machine`, and everything else that runs there.

@@ -1,10 +1,10 @@
 //! The `Simulation` builder, which generates and runs one plan per seed.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt;
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::{Child, NodeBuilder};
@@ -14,14 +14,16 @@ use crate::base::host::Host;
 use crate::base::seeds::selected_seed;
 use crate::base::verdict::Violation;
 use crate::kit::client::{Client, Testbed};
+use crate::kit::code::{ClientCode, boxed};
 use crate::kit::counterexample::Counterexample;
 use crate::kit::expectation::{
     Expectation, at_most_one_per_side, calls_recover, children_recover, deterministic,
     effects_once, exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive,
-    retries_back_off,
+    retries_back_off, streams_recover,
 };
-use crate::kit::program::{ClientCode, Program};
-use crate::kit::random_fault::{self, RandomFault};
+use crate::kit::outsiders::{Outsider, Part};
+use crate::kit::program::Program;
+use crate::kit::random_fault::{self, Inventory, RandomFault};
 use crate::kit::release::Release;
 use crate::kit::runner::Runner;
 use crate::kit::script::Cluster;
@@ -36,10 +38,10 @@ const RUNS_MAX: u64 = 10_000;
 /// A simulation of your own processes on a cluster with faults.
 ///
 /// Each run forms a cluster. Then it runs your [script](Self::script), or [clients](Self::client)
-/// under random [faults](Self::faults) for one minute of virtual time, or both. Afterwards it
-/// repairs all faults, restarts dead nodes, and gives pending work a few minutes to finish. The run
-/// ends once the cluster has stayed healthy for another 10 s. Entities use 6 shards and, by
-/// default, an in-memory [store](Self::store) with 4 ms of latency.
+/// and [users](Self::users) under random [faults](Self::faults) for one minute of virtual time, or
+/// both. Afterwards it repairs all faults, restarts dead nodes, and gives pending work a few
+/// minutes to finish. The run ends once the cluster has stayed healthy for another 10 s. Entities
+/// use 6 shards and, by default, an in-memory [store](Self::store) with 4 ms of latency.
 ///
 /// The closures run on other threads. They must depend only on their arguments.
 #[derive(Clone)]
@@ -75,6 +77,7 @@ impl Simulation {
             at_most_one_per_side(),
             children_recover(),
             calls_recover(),
+            streams_recover(),
             retries_back_off(),
         ];
         Self {
@@ -159,7 +162,7 @@ impl Simulation {
     }
 
     /// Runs `code` each time a node starts, as your `main` would, for example to ensure a child or
-    /// set a schedule. On the initial nodes, it starts at the same time as the clients and faults.
+    /// to serve HTTP. On the initial nodes, it starts at the same time as the clients and faults.
     ///
     /// The code may keep running until its machine dies. An error just ends the code, whereas a
     /// panic fails the simulation. Code added after [`next_release`](Self::next_release) runs only
@@ -170,6 +173,58 @@ impl Simulation {
     ) -> Self {
         let since = self.program.releases.len();
         self.program.start_code.push((since, boxed(code)));
+        self
+    }
+
+    /// Runs `server` on a machine outside the cluster, which all others reach under the host
+    /// `name`. It starts before the nodes, and is usually a mock of an API that binds a
+    /// `tokio::net::TcpListener`. An error fails the simulation. Needs Linux.
+    ///
+    /// The machine survives all faults, but its links get [those of outside
+    /// services](RandomFault::ServiceFaults). To check a mock with [`effects_once`], let it change
+    /// its state with [`Fake::apply`](crate::Fake::apply).
+    ///
+    /// # Panics
+    ///
+    /// Panics if `name` is no host name, or if another machine has it.
+    #[track_caller]
+    pub fn server(
+        mut self,
+        name: &str,
+        server: impl AsyncFn(Outsider) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
+    ) -> Self {
+        self.program.outsiders.add(name, Part::Server(boxed(server)));
+        self
+    }
+
+    /// Adds `count` users, each on a machine outside the cluster. They reach the nodes as `n1`,
+    /// `n2` and so on, or through a [load balancer](Self::load_balancer). Needs Linux.
+    ///
+    /// `session` may last for the whole run. Once it has returned, it begins again within a second,
+    /// as a browser reconnects. So an error only ends this session, unless
+    /// [errors go on](calls_recover) after the repair. A panic fails the simulation.
+    pub fn users(
+        mut self,
+        count: usize,
+        session: impl AsyncFn(Outsider) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
+    ) -> Self {
+        let session = boxed(session);
+        let first = self.program.outsiders.users().count() + 1;
+        for number in first..first + count {
+            self.program.outsiders.add(&format!("u{number}"), Part::User(first, session.clone()));
+        }
+        self
+    }
+
+    /// Adds the host `name`. Each connection to it goes to a random node that is [in
+    /// service](ordu::Node::is_in_service) and listens on its port. Without one, it is refused.
+    ///
+    /// # Panics
+    ///
+    /// Panics like [`server`](Self::server).
+    #[track_caller]
+    pub fn load_balancer(mut self, name: &str) -> Self {
+        self.program.outsiders.add(name, Part::Balancer);
         self
     }
 
@@ -232,7 +287,8 @@ impl Simulation {
     }
 
     /// Selects the kinds of random faults. Each run uses a random subset of them. Default: all, but
-    /// none for a [script](Self::script).
+    /// none for a [script](Self::script). No fault is drawn for something that the program lacks,
+    /// such as a store.
     pub fn faults(self, kinds: impl IntoIterator<Item = RandomFault>) -> Self {
         Self { random_faults: Some(kinds.into_iter().collect()), ..self }
     }
@@ -252,6 +308,13 @@ impl Simulation {
     /// Removes one of the standard expectations.
     pub fn without(mut self, expectation: Expectation) -> Self {
         self.program.expectations.retain(|other| other.label() != expectation.label());
+        self
+    }
+
+    /// Accepts the panics of children, entities and spawned tasks whose message contains `text`.
+    /// Ordu and tokio then handle them as in production.
+    pub fn allow_panic(mut self, text: impl Into<String>) -> Self {
+        self.program.allowed_panics.push(text.into());
         self
     }
 
@@ -344,19 +407,22 @@ impl Simulation {
         draws_first: bool,
     ) -> Result<Passed, Box<Counterexample>> {
         assert!(0 < self.seeds, "a simulation needs at least one seed");
+        let has_users = self.program.outsiders.users().next().is_some();
         assert!(2 <= self.machines, "a simulation needs at least 2 machines");
         assert!(
-            self.script.is_some() || !self.intervals.is_empty(),
-            "a simulation needs a script or a client; add `.script(..)` or `.client(..)`"
+            self.script.is_some() || !self.intervals.is_empty() || has_users,
+            "a simulation needs a script or a client; add `.script(..)`, `.client(..)` or `.users(..)`"
         );
         let search = Search {
             runner: Runner { program: &self.program, script: self.script.as_ref() },
             duration_ms: ms(self.duration),
             shrinks: self.shrinks,
             draws_first,
+            draw: &|seed, fakes| self.plan(seed, fakes),
+            has_faults_for_fakes: self.fault_kinds().iter().any(|kind| kind.hits_fakes()),
             before_shrinking,
         };
-        search.run(self.seeds, &|seed| self.plan(seed))
+        search.run(self.seeds)
     }
 
     /// Returns a line with the address of the file, or with the reason why there is none.
@@ -378,7 +444,21 @@ impl Simulation {
         self.program.releases.last_mut().expect("a simulation has a first release")
     }
 
-    fn plan(&self, seed: u64) -> Plan {
+    fn fault_kinds(&self) -> Vec<RandomFault> {
+        let usual = || RandomFault::all().filter(|_| self.script.is_none()).collect();
+        self.random_faults.clone().unwrap_or_else(usual)
+    }
+
+    fn inventory<'a>(&'a self, fakes: &'a BTreeSet<String>) -> Inventory<'a> {
+        let Program { releases, outsiders, .. } = &self.program;
+        Inventory {
+            has_store: releases.iter().any(|release| release.has_entities),
+            services: fakes.iter().map(String::as_str).chain(outsiders.servers()).collect(),
+            users: outsiders.users().collect(),
+        }
+    }
+
+    fn plan(&self, seed: u64, fakes: &BTreeSet<String>) -> Plan {
         let mut random = Random::new(seed ^ 0x0072_6163_6b65);
         let mut plan = self.plan_without_clients(seed);
         for (client, interval) in (1..).zip(&self.intervals) {
@@ -399,14 +479,14 @@ impl Simulation {
         }
         plan.steps.order_by_key(|step| step.at_ms);
         let every_ms = ms(self.fault_interval).max(1);
-        let has_script = self.script.is_some();
-        let usual = || RandomFault::all().filter(|_| !has_script).collect();
-        let kinds = self.random_faults.clone().unwrap_or_else(usual);
+        let inventory = self.inventory(fakes);
+        let mut kinds = self.fault_kinds();
+        kinds.retain(|kind| inventory.can_suffer(*kind));
         plan.steps.extend(random_fault::draw(&kinds, every_ms, &plan, &mut random));
-        if !has_script {
+        if self.script.is_none() {
             plan.steps.extend(self.draw_deploys(&plan, &mut random));
         }
-        plan = random_fault::add_scheduled(&kinds, every_ms, plan, &mut random);
+        plan = random_fault::add_scheduled((&kinds, &inventory), every_ms, plan, &mut random);
         plan.steps.retain(|step| step.at_ms < plan.ends_ms);
         plan.steps.order_by_key(|step| step.at_ms);
         plan.check().unwrap_or_else(|wrong| panic!("invalid simulation: {wrong}"));
@@ -442,16 +522,6 @@ impl fmt::Debug for Simulation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Simulation").field("machines", &self.machines).finish_non_exhaustive()
     }
-}
-
-fn boxed<C: 'static>(
-    code: impl AsyncFn(C) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
-) -> ClientCode<C> {
-    let code = Arc::new(code);
-    Arc::new(move |argument| {
-        let code = Arc::clone(&code);
-        Box::pin(async move { code(argument).await })
-    })
 }
 
 fn ms(duration: Duration) -> u64 {

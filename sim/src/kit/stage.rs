@@ -17,20 +17,24 @@ use ordu_core::internal::Random;
 use crate::base::host::{Host, N1};
 use crate::base::locks::locked;
 use crate::base::network::Network;
-use crate::base::silent_panics;
+use crate::base::panics::{self, Panic};
 use crate::base::verdict::{Class, Violation};
 use crate::kit::client::{Client, ClientMachine, SharedValues, Testbed};
 use crate::kit::fake::Gateway;
 use crate::kit::moment::{Moment, MomentCheck};
 use crate::kit::outage::{self, Sort};
+use crate::kit::outsiders::OutsideRun;
 use crate::kit::program::Program;
 use crate::kit::recovery::{ClientFailure, ClientRecord};
 use crate::kit::release::Release;
+use crate::kit::silence::Audience;
 use crate::kit::store::{Committed, RunStore, is_failed_call, with_tiny_shard_bounds};
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::{Status, Tier};
 use crate::plan::setup::zone_label;
 use crate::plan::{ClientRequest, Fault, Impatience, Plan, ServiceCondition, StoreCondition};
+use crate::shell::lab::ip;
+use crate::shell::system::System;
 use crate::shell::{BareCluster, Log, MadsimRuntime};
 
 /// How often the invariants are checked.
@@ -49,6 +53,10 @@ pub(super) struct Fixtures {
     pub(super) store: Committed,
     pub(super) values: SharedValues,
     pub(super) clients: Arc<Mutex<ClientRecords>>,
+    /// The audiences that are served at the end of the run.
+    pub(super) served: Arc<Mutex<BTreeSet<Audience>>>,
+    /// While the plan lasts, the fakes that it was drawn for. Another fake ends the run.
+    pub(super) planned_fakes: Arc<Mutex<Option<BTreeSet<String>>>>,
     conditions: Arc<Mutex<Conditions>>,
 }
 
@@ -85,6 +93,8 @@ struct State {
     machines: BTreeMap<Host, Arc<ClientMachine>>,
     /// The machines that are cut off for good.
     isolated: Vec<Host>,
+    /// The machines that are cut off from a server, a user or a fake, with its name.
+    outside_cuts: BTreeSet<(Host, String)>,
     start_seeds: Random,
 }
 
@@ -96,6 +106,14 @@ impl Stage {
         log: &Log,
         fixtures: &Fixtures,
     ) -> Self {
+        let Fixtures { witness, values, .. } = fixtures;
+        let writer = witness.clone();
+        let observer =
+            move |traffic| writer.write(|history, now| history.traffic.add(now, traffic));
+        System::current().with_sockets(|sockets| sockets.observer = Box::new(observer));
+        let outside = OutsideRun { seed: plan.seed, tick: program.tokio_tick, witness, values };
+        program.outsiders.start_servers(&outside);
+
         let store = fixtures.store.open(program.make_store.as_ref());
         let storage = store.storage();
         let shared = fixtures.clone();
@@ -119,6 +137,7 @@ impl Stage {
         let reader = idle_node(&N1.id(), None);
         cluster.wait_converged(PATIENCE).await;
         fixtures.witness.set_zero(cluster.now());
+        program.outsiders.start_users(&outside);
         if tiny_bounds.is_some() {
             fixtures.witness.note("all nodes have tiny internal bounds".to_owned());
         }
@@ -133,6 +152,7 @@ impl Stage {
             wall_offset_ms: 0,
             machines: plan.hosts().map(|host| (host, Arc::default())).collect(),
             isolated: Vec::new(),
+            outside_cuts: BTreeSet::new(),
             // The final check draws the ids of its clients from the plain seed.
             start_seeds: Random::new(!plan.seed),
         };
@@ -162,7 +182,7 @@ impl Stage {
 
     /// Runs `check` on this moment. A panic counts as an error.
     pub(super) fn evaluate(&self, check: &mut MomentCheck) -> Result<(), String> {
-        self.with_moment(|moment| silent_panics::catch(|| check(moment)))?
+        self.with_moment(|moment| panics::catch(|| check(moment)))?
     }
 
     /// Waits without checking anything.
@@ -189,11 +209,60 @@ impl Stage {
         Arc::clone(self.state.borrow_mut().machines.entry(host).or_default())
     }
 
+    /// Fails if some code has panicked since the last call, or has done what is not supported.
+    pub(super) fn check_panics(&self) -> Result<(), Violation> {
+        let is_allowed = |panic: &Panic| {
+            let mut allowed = self.program.allowed_panics.iter();
+            !panic.is_refusal && allowed.any(|text| panic.text.contains(text))
+        };
+        let first = panics::take().into_iter().find(|panic| !is_allowed(panic));
+        first.map_or(Ok(()), |panic| Err(panicked(&panic.text, self.fixtures.witness.now())))
+    }
+
+    /// Changes which machines are cut off from a server, a user or a fake.
+    pub(super) fn change_outside_cuts(&self, change: impl FnOnce(&mut BTreeSet<(Host, String)>)) {
+        change(&mut self.state.borrow_mut().outside_cuts);
+        let cuts = self.state.borrow().outside_cuts.clone();
+        for host in self.cluster().hosts() {
+            let own = cuts.iter().filter(|(other, _)| *other == host);
+            let names = Vec::from_iter(own.map(|(_, name)| name.as_str())).join(", ");
+            let label = (!names.is_empty()).then(|| format!("{host} is cut off from {names}"));
+            self.fixtures.witness.note_outage(Some(host), Sort::Outside, label);
+        }
+        let of_sockets = cuts.iter().map(|(host, name)| (ip(*host), name.clone())).collect();
+        System::current().with_sockets(|sockets| sockets.routes.outside_cuts = of_sockets);
+        self.fixtures.values.get::<Gateway>().set_cuts(cuts);
+    }
+
+    fn set_services(&self, condition: ServiceCondition) {
+        self.fixtures.values.get::<Gateway>().set_condition(condition);
+        System::current().with_sockets(|sockets| sockets.routes.services = condition);
+    }
+
+    /// Probes the nodes, as a load balancer does.
+    fn probe_nodes(&self) {
+        let cluster = self.cluster();
+        let is_in_service = |host: &Host| {
+            cluster.status(*host) == Status::Up
+                && cluster.started(*host).is_some_and(|node| node.is_in_service())
+        };
+        let in_service = cluster.up().into_iter().filter(is_in_service).map(ip).collect();
+        System::current().with_sockets(|sockets| sockets.routes.in_service = in_service);
+    }
+
+    /// Fails if the program has a fake that the plan does not know. The search then draws another.
+    pub(super) fn check_fakes(&self) -> Result<(), Violation> {
+        if !self.fixtures.has_unplanned_fake() {
+            return Ok(());
+        }
+        let now = self.fixtures.witness.now();
+        Err(Violation::new(Class::Safety, "\"the plan fits\"", "a fake has appeared", now))
+    }
+
     fn check(&self) -> Result<(), Violation> {
         let now = self.fixtures.witness.now();
-        if let Some(text) = silent_panics::take_last() {
-            return Err(panicked(&text, now));
-        }
+        self.check_fakes()?;
+        self.check_panics()?;
         if let Some((label, reason)) = self.fixtures.witness.mistake() {
             return Err(Violation::new(Class::Safety, label, reason, now));
         }
@@ -363,6 +432,9 @@ impl Tier for Stage {
     async fn pass_until(&mut self, at: Time) -> Result<(), Violation> {
         loop {
             self.run_start_code();
+            if self.program.outsiders.has_balancer() {
+                self.probe_nodes();
+            }
             self.sleep(at.since(self.now()).min(CHECK_INTERVAL)).await;
             let stopped = self.state.borrow_mut().cluster.take_stopped();
             if !stopped.is_empty() {
@@ -394,8 +466,12 @@ impl Tier for Stage {
                     self.leave(host);
                 }
             }
-            Fault::Services(condition) => {
-                self.fixtures.values.get::<Gateway>().set_condition(condition)
+            Fault::Services(condition) => self.set_services(condition),
+            Fault::CutOutside(host, ref name) => {
+                self.change_outside_cuts(|cuts| _ = cuts.insert((host, name.clone())));
+            }
+            Fault::HealOutside(host, ref name) => {
+                self.change_outside_cuts(|cuts| _ = cuts.remove(&(host, name.clone())));
             }
             Fault::Kill(host) | Fault::CrashSilently(host) => witness.note_death(host),
             Fault::Pause(host) => self.machine(host).count_freeze(),
@@ -421,7 +497,8 @@ impl Tier for Stage {
 
     fn repair_links(&mut self) {
         self.fixtures.witness.note("all faults are repaired".to_owned());
-        self.fixtures.values.get::<Gateway>().set_condition(ServiceCondition::Fine);
+        self.set_services(ServiceCondition::Fine);
+        self.change_outside_cuts(BTreeSet::clear);
         self.record_fault(&Fault::Services(ServiceCondition::Fine));
         self.record_fault(&Fault::Store(None, StoreCondition::Fine));
         self.change_cluster(BareCluster::repair_links);
@@ -443,6 +520,11 @@ impl Tier for Stage {
 }
 
 impl Fixtures {
+    pub(super) fn has_unplanned_fake(&self) -> bool {
+        let is_unplanned = |planned| !self.values.get::<Gateway>().fakes().is_subset(planned);
+        locked(&self.planned_fakes).as_ref().is_some_and(is_unplanned)
+    }
+
     /// Completes the builder of an incarnation.
     fn install(
         &self,

@@ -21,6 +21,8 @@ pub struct Summary {
     unjudged_entities: usize,
     effects: usize,
     failed_requests: usize,
+    connections: usize,
+    failed_connections: usize,
 }
 
 impl Summary {
@@ -87,6 +89,16 @@ impl Summary {
         self.failed_requests
     }
 
+    /// Returns how often some code has begun to connect a socket.
+    pub fn connections(&self) -> usize {
+        self.connections
+    }
+
+    /// Returns the number of connections that were refused or reset, or have timed out.
+    pub fn failed_connections(&self) -> usize {
+        self.failed_connections
+    }
+
     pub(super) fn add(&mut self, trial: &Trial) {
         let history = &trial.history;
         let answered =
@@ -108,6 +120,11 @@ impl Summary {
         self.unjudged_merges += trial.unjudged_merges;
         self.unjudged_entities += trial.unjudged_entities;
         self.effects += history.requests.iter().filter(|request| request.has_effect()).count();
+        self.effects += history.traffic.mock_effects.len();
+        let connections = &history.traffic.connections;
+        self.connections += connections.len();
+        self.failed_connections +=
+            connections.iter().filter(|it| matches!(it.ended, Some((_, Some(_))))).count();
         self.failed_requests += failed_requests;
     }
 }
@@ -127,6 +144,8 @@ impl fmt::Display for Summary {
             unjudged_entities,
             effects,
             failed_requests,
+            connections,
+            failed_connections,
         } = *self;
         write!(
             f,
@@ -136,13 +155,16 @@ impl fmt::Display for Summary {
         if 0 < effects + failed_requests {
             write!(f, ", outside effects: {effects}, failed requests: {failed_requests}")?;
         }
+        if 0 < connections {
+            write!(f, ", connections: {connections}, failed connections: {failed_connections}")?;
+        }
         if 0 < unjudged_entities {
             write!(f, "; linearizable() could not check {unjudged_entities} of the entities")?;
         }
         if 0 < unjudged_merges {
             write!(
                 f,
-                "; lossless_merges() could not check {unjudged_merges} of the merges, whose turns used a fake, a task or a timer"
+                "; lossless_merges() could not check {unjudged_merges} of the merges, whose turns used a fake, a socket, a task or a timer"
             )?;
         }
         match unharmed_runs {

@@ -25,6 +25,8 @@ use ordu_core::{Blob, ChildId, ProcessEvent, ProcessId, Scope, Time};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
+use crate::base::panics::{self, Panic};
+use crate::kit::history::traffic::{PublicationRecord, SubscriptionRecord};
 use crate::kit::history::{
     AttemptRecord, CallRecord, Caller, Change, ChildRecord, ChildTurn, History, MergeRecord,
     RequestRecord, Source, StateChange, Tick, TurnRecord,
@@ -34,6 +36,9 @@ use crate::kit::store::Committed;
 
 /// The history keeps the states before and after a turn of a child, up to this size.
 const KEPT_STATE_BYTES_MAX: usize = 4 << 10;
+
+/// How a node begins the reason for the failure of a process that has panicked.
+const PANIC_PREFIXES: [&str; 2] = ["it panicked: ", "a task of the process panicked: "];
 
 /// The writer of one history. Clones write to the same one.
 #[derive(Clone, Default)]
@@ -45,6 +50,8 @@ struct Testimony {
     /// The record of each activity.
     activities: Vec<Topic>,
     current: Option<usize>,
+    /// The activity that was current last, until a report asks for it.
+    recent: Option<usize>,
     /// The impatient clients, by their activity.
     short_timeouts: BTreeMap<usize, ShortTimeout>,
     /// The simulator's clock time when the plan starts.
@@ -78,6 +85,7 @@ enum Topic {
     Turn(usize),
     Call(usize),
     Process(usize),
+    Subscription(usize),
     /// The history is finished, so later facts about this activity are ignored.
     Closed,
 }
@@ -136,7 +144,8 @@ impl Witness {
         Outage::record(&mut testimony.history.outages, now, (host, sort), label);
     }
 
-    /// Ends the processes of a machine that has died. One without power never drops them.
+    /// Ends the processes and subscriptions of a machine that has died. One without power never
+    /// drops them.
     pub(super) fn note_death(&self, host: Host) {
         let mut testimony = locked(&self.0);
         let now = testimony.tick();
@@ -146,6 +155,8 @@ impl Witness {
                 process.has_crashed = true;
             }
         }
+        let subscriptions = testimony.history.traffic.subscriptions.iter_mut();
+        subscriptions.filter(|it| it.host == host).for_each(|it| _ = it.ended.get_or_insert(now));
     }
 
     /// Runs a client or a script, and attributes every call made while polling it to that code.
@@ -153,9 +164,9 @@ impl Witness {
         let mut client = pin!(client);
         let number = locked(&self.0).add(Topic::Client);
         let polled = poll_fn(|context| {
-            locked(&self.0).current = Some(number);
+            locked(&self.0).enter(Some(number));
             let poll = client.as_mut().poll(context);
-            locked(&self.0).current = None;
+            locked(&self.0).enter(None);
             poll
         });
         (Caller::Client(number), polled.await)
@@ -225,6 +236,33 @@ impl Witness {
         read(&locked(&self.0).history)
     }
 
+    /// Calls `write` with the history and the current moment.
+    pub(super) fn write<T>(&self, write: impl FnOnce(&mut History, Tick) -> T) -> T {
+        let mut testimony = locked(&self.0);
+        let now = testimony.tick();
+        write(&mut testimony.history, now)
+    }
+
+    /// Fails the run under `label`, unless it has a mistake already.
+    pub(super) fn note_mistake(&self, label: &'static str, reason: String) {
+        locked(&self.0).mistake.get_or_insert((label, reason));
+    }
+
+    /// Names the code that is running, or that has run since the last call.
+    pub(super) fn take_culprit(&self) -> Option<String> {
+        let testimony = &mut *locked(&self.0);
+        let recent = testimony.recent.take();
+        let activity = testimony.current.or(recent)?;
+        let current = testimony.current.replace(activity);
+        let (caller, source) = (testimony.caller(), testimony.source());
+        testimony.current = current;
+        match (caller, source) {
+            (Caller::Client(_), None) => Some("a client, the start code or the script".to_owned()),
+            (Caller::Task, None) => None,
+            (_, _) => Some(testimony.history.name_of(caller, source, None)),
+        }
+    }
+
     /// Ends the history, and asks `store` which of its turns have committed.
     pub(super) fn finish(&self, store: &Committed) -> History {
         let mut testimony = locked(&self.0);
@@ -275,6 +313,11 @@ impl Testimony {
             self.last.at = Time::ZERO + (Time::ZERO + clock.elapsed()).since(zero);
         }
         self.last
+    }
+
+    fn enter(&mut self, activity: Option<usize>) -> Option<usize> {
+        self.recent = activity.or(self.recent);
+        std::mem::replace(&mut self.current, activity)
     }
 
     fn add(&mut self, subject: Topic) -> usize {
@@ -362,6 +405,7 @@ impl Testimony {
             | Topic::Attempt(_)
             | Topic::Call(_)
             | Topic::Process(_)
+            | Topic::Subscription(_)
             | Topic::Closed => None,
         }
     }
@@ -410,6 +454,13 @@ impl Testimony {
     }
 
     fn handle_report(&mut self, id: &ProcessId, event: ProcessEvent) {
+        // For a moment, the hook that records panics can be that of the user.
+        if let ProcessEvent::StartFailed { reason: why }
+        | ProcessEvent::Exited { failure: Some(why) } = &event
+            && let Some(text) = PANIC_PREFIXES.iter().find_map(|it| why.strip_prefix(it))
+        {
+            panics::record(Panic { text: text.to_owned(), is_refusal: false });
+        }
         let Some(process) = self.process_mut(id) else { return };
         match event {
             ProcessEvent::Started => process.has_started = true,
@@ -534,19 +585,33 @@ impl Observer for NodeWitness {
                 });
                 Topic::Call(testimony.history.calls.len() - 1)
             }
+            Activity::Subscription(group) => {
+                let source = testimony.source();
+                let subscriptions = &mut testimony.history.traffic.subscriptions;
+                let yields = Vec::new();
+                subscriptions.push(SubscriptionRecord {
+                    began,
+                    host,
+                    source,
+                    group,
+                    yields,
+                    ended: None,
+                });
+                Topic::Subscription(subscriptions.len() - 1)
+            }
         };
         testimony.add(subject)
     }
 
     fn enter(&self, activity: Option<usize>) -> Option<usize> {
-        std::mem::replace(&mut locked(&self.witness.0).current, activity)
+        locked(&self.witness.0).enter(activity)
     }
 
     fn note(&self, activity: Option<usize>, fact: Fact) {
         let testimony = &mut *locked(&self.witness.0);
         let now = testimony.tick();
         let activity = activity.or(testimony.current);
-        let History { turns, calls, processes, attempts, .. } = &mut testimony.history;
+        let History { turns, calls, processes, attempts, traffic, .. } = &mut testimony.history;
         match (activity.map(|number| testimony.activities[number].clone()), fact) {
             (_, Fact::Reported(process, event)) => testimony.handle_report(&process, event),
             (_, Fact::Stopping(process, reason)) => {
@@ -557,6 +622,25 @@ impl Observer for NodeWitness {
             (_, Fact::Undecodable(what)) => {
                 let reason = format!("{} cannot decode {what}", self.host);
                 testimony.mistake.get_or_insert(("\"all values decode\"", reason));
+            }
+            (_, Fact::Published { group, value, members, unreachable }) => {
+                let (caller, source) = (testimony.caller(), testimony.source());
+                testimony.history.traffic.publications.push(PublicationRecord {
+                    at: now,
+                    host: self.host,
+                    caller,
+                    source,
+                    group,
+                    value,
+                    members,
+                    unreachable,
+                });
+            }
+            (Some(Topic::Subscription(number)), Fact::Yielded { is_gap }) => {
+                traffic.subscriptions[number].yields.push((now, is_gap));
+            }
+            (Some(Topic::Subscription(number)), Fact::Ended) => {
+                traffic.subscriptions[number].ended.get_or_insert(now);
             }
             (Some(Topic::Turn(turn)), Fact::Reply(reply)) => turns[turn].reply = Some(reply),
             (Some(Topic::Turn(turn)), Fact::Staged { state, commit }) => {

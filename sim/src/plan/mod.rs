@@ -158,11 +158,18 @@ pub enum Fault {
     EraseDisk(Host),
     /// Makes a node leave, and then starts a release of the user's code. Releases count from 1.
     Deploy(Host, usize),
-    /// Changes how the fakes of outside services work.
+    /// Changes how the outside services work: the fakes, and the links to servers.
     Services(ServiceCondition),
+    /// Cuts the link between a machine of the cluster and one server, user or fake, by its name.
+    CutOutside(Host, String),
+    /// Ends such a cut.
+    HealOutside(Host, String),
 }
 
-/// How the fakes of outside services work.
+/// How the outside services work.
+///
+/// The variants describe requests to a fake. A server gets the same faults on its connections: they
+/// are refused, reset before or after the request has arrived, delayed, or fall silent.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub enum ServiceCondition {
     /// Each request is answered within 500 ms.

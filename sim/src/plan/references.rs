@@ -92,6 +92,8 @@ pub fn retain_hosts_of(fault: &mut Fault, visit: HostVisitor<'_>) -> bool {
         | Fault::WallOffset(host, _)
         | Fault::Store(Some(host), _)
         | Fault::EraseDisk(host)
+        | Fault::CutOutside(host, _)
+        | Fault::HealOutside(host, _)
         | Fault::Deploy(host, _) => visit(host),
         Fault::BreakSession(a, b) | Fault::BulkLag(a, b, _) | Fault::Heal(a, b) => {
             visit(a) && visit(b)

@@ -64,6 +64,8 @@ impl fmt::Display for Fault {
                 ServiceCondition::Mute => f.write_str("the answers of outside services are lost"),
                 ServiceCondition::Flaky => f.write_str("outside services fail or stall at random"),
             },
+            Self::CutOutside(host, name) => write!(f, "{host} is cut off from {name}"),
+            Self::HealOutside(host, name) => write!(f, "{host} reaches {name} again"),
             Self::Deploy(host, release) => write!(f, "{host} leaves, and starts release {release}"),
         }
     }

@@ -23,11 +23,13 @@ use crate::base::network::{Links, Network};
 use crate::base::verdict::Violation;
 use crate::plan::interpreter::{Interpreter, Status, Tier};
 use crate::plan::{ClientRequest, Fault, Plan, StoreCondition};
-use crate::shell::lab::Lab;
+use crate::shell::lab::{Lab, ip};
 use crate::shell::outside::spawn;
 use crate::shell::runtime::MadsimRuntime;
 use crate::shell::simulation::Log;
+use crate::shell::sockets::routes::Role;
 use crate::shell::storage::Storage;
+use crate::shell::system::System;
 use crate::shell::tokio_bridge::{TokioBridge, keep_ticking};
 
 /// The transport between the nodes of a simulation.
@@ -239,6 +241,7 @@ impl BareCluster {
         let others = self.up.iter().filter(|&&other| other != host && other != name);
         let seeds = Vec::from_iter(others.map(|&other| Lab::address(other).to_string()));
         let site = Arc::clone(&self.site);
+        System::current().with_sockets(|it| it.routes.add(ip(host), &host.to_string(), Role::Node));
         self.lab.boot(host, move || Arc::clone(&site).run_main(host, name, seeds.clone()));
     }
 
@@ -426,6 +429,10 @@ impl BareCluster {
         if let Some(storage) = &self.site.storage {
             storage.crash(host);
         }
+        System::current().with_sockets(|sockets| {
+            sockets.routes.silent.remove(&ip(host));
+            sockets.exit(|boot| boot.ip == ip(host));
+        });
         self.lab.kill(host);
         if let Some(hub) = &self.site.hub {
             hub.kill(&host.id());
@@ -462,12 +469,14 @@ impl BareCluster {
     pub fn pause(&self, host: Host) {
         self.note(format_args!("{host} is frozen"));
         self.lab.pause(host);
+        System::current().with_sockets(|sockets| sockets.routes.silent.insert(ip(host)));
     }
 
     /// Resumes a frozen machine.
     pub fn thaw(&self, host: Host) {
         self.note(format_args!("{host} is resumed"));
         self.lab.thaw(host);
+        System::current().with_sockets(|sockets| sockets.routes.silent.remove(&ip(host)));
     }
 
     /// Lets the wall clock of `host` be ahead by `offset_ms`, or behind if that is negative.
@@ -546,6 +555,7 @@ impl BareCluster {
             Fault::CrashSilently(host) => {
                 self.pause(*host);
                 self.set_running(*host, false);
+                System::current().with_sockets(|sockets| sockets.lose_power(ip(*host)));
             }
             Fault::WallOffset(host, ms) => self.set_wall_offset_ms(*host, *ms),
             Fault::Cut(shape) => {
@@ -562,6 +572,7 @@ impl BareCluster {
             Fault::SetNetwork(network) => {
                 self.loss_per_mille = u16::try_from(network.loss_per_mille).unwrap_or(u16::MAX);
                 self.delay = network.delay + network.jitter;
+                System::current().with_sockets(|sockets| sockets.routes.network = network.clone());
                 if self.site.hub.is_none() {
                     NetSim::current().update_config(|config| {
                         config.send_latency = network.delay..self.delay + Duration::from_micros(1);
@@ -599,6 +610,9 @@ impl BareCluster {
     fn apply_links(&mut self) {
         let hosts = self.lab.hosts();
         let net = NetSim::current();
+        let cuts = pairs(&hosts, &hosts).filter(|(from, to)| self.links.is_cut(*from, *to));
+        let cuts = cuts.map(|(from, to)| (ip(from), ip(to))).collect();
+        System::current().with_sockets(|sockets| sockets.routes.cuts = cuts);
         // A heal of the hub also resets the delays and losses.
         self.site.hub.iter().for_each(Hub::heal);
         for (from, to) in pairs(&hosts, &hosts) {
@@ -740,7 +754,7 @@ impl Machine {
 impl Site {
     async fn run_main(self: Arc<Self>, host: Host, name: Host, seeds: Vec<String>) {
         let offset = Arc::clone(locked(&self.machines).wall_offsets_ms.entry(host).or_default());
-        let tokio = self.has_tokio.then(TokioBridge::start);
+        let tokio = self.has_tokio.then(|| TokioBridge::start(ip(host)));
         locked(&self.machines).bridges.extend(tokio.clone().map(|tokio| (host, tokio)));
         let runtime = MadsimRuntime::current().with_wall_offset(offset);
         let runtime = Arc::new(runtime.with_tokio(tokio.clone()));

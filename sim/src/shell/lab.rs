@@ -1,7 +1,7 @@
 //! Simulated machines that run any code.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
@@ -19,7 +19,7 @@ pub struct Lab {
 impl Lab {
     /// Returns the listen address of the node on `host`.
     pub fn address(host: Host) -> SocketAddr {
-        SocketAddr::new(ip(host), PORT)
+        SocketAddr::new(ip(host).into(), PORT)
     }
 
     /// Boots `host`. `main_task` creates its main task at every start. The machine stops when that
@@ -33,7 +33,8 @@ impl Lab {
         F: Future<Output = ()> + 'static,
     {
         let handle = Handle::current();
-        let machine = handle.create_node().name(host.to_string()).ip(ip(host)).init(main_task);
+        let machine =
+            handle.create_node().name(host.to_string()).ip(ip(host).into()).init(main_task);
         let before = self.machines.insert(host, machine.build().id());
         assert!(before.is_none(), "{host} is booted already; restart it instead");
     }
@@ -75,7 +76,7 @@ impl Lab {
     }
 }
 
-fn ip(host: Host) -> IpAddr {
+pub(crate) fn ip(host: Host) -> Ipv4Addr {
     let [high, low] = host.number().to_be_bytes();
-    IpAddr::V4(Ipv4Addr::new(10, 0, high, low))
+    Ipv4Addr::new(10, 0, high, low)
 }

@@ -6,23 +6,31 @@
 //! [`MadsimRuntime`] is the runtime and the network of one node. A [`Storage`] keeps the entities
 //! of a cluster.
 //!
-//! A `Simulation` adds tokio, fakes and checks to such a cluster. Users see only that.
+//! A `Simulation` adds tokio, fakes and checks to such a cluster. Users see only that. The code of
+//! a user runs in a `tokio_bridge`, and its system calls go to the `system`, which has the
+//! `sockets` and the blocking `threads`. `spin` and `watchdog` report code that never waits.
 //!
 //! # Limits
 //!
-//! The front page of the crate lists what madsim does not simulate. Also, a writer never blocks,
-//! and no connection is half closed. Ordu's own tests cover these cases with a simulator of the
-//! state machines alone, with the in-memory transport and with real sockets.
+//! The sessions between nodes use madsim's network, and the front page of the crate lists what that
+//! does not simulate. Ordu's own tests cover those cases with a simulator of the state machines
+//! alone, with the in-memory transport and with real sockets.
 
 mod cluster;
-mod lab;
+pub(crate) mod lab;
 #[cfg(feature = "entities")]
 mod memory_storage;
 mod outside;
 mod runtime;
 pub(crate) mod simulation;
+pub(crate) mod sockets;
+mod spin;
 pub(crate) mod storage;
+pub(crate) mod system;
+mod threads;
+mod timer;
 pub(crate) mod tokio_bridge;
+mod watchdog;
 
 pub use crate::shell::cluster::{BareCluster, Machine, Medium};
 pub use crate::shell::lab::Lab;

@@ -1,23 +1,21 @@
 //! The runtime and the network of a simulated node.
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::task::{Context, Poll, Waker};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use madsim::net::{TcpListener, TcpStream};
 use madsim::rand::{self, RngCore};
 use madsim::runtime::{Handle, NodeHandle};
-use madsim::time::{Sleep, TimeHandle};
+use madsim::time::TimeHandle;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Time, WallTime};
 use ordu_transport_tcp::Net;
 
 use crate::shell::outside::outside_node;
+use crate::shell::timer::sleep_until;
 use crate::shell::tokio_bridge::TokioBridge;
 
 /// The clock, tasks, randomness and sockets of one simulated machine.
@@ -80,17 +78,7 @@ impl Runtime for MadsimRuntime {
     }
 
     fn sleep_until(&self, at: Time) -> BoxFuture<()> {
-        // A sleep counts from its creation, so the first poll creates it.
-        let runtime = self.clone();
-        Box::pin(async move {
-            let left = at.since(runtime.now());
-            if !left.is_zero() {
-                // Madsim's clock counts nanoseconds, `Time` microseconds. One more avoids waking
-                // early.
-                let sleep = madsim::time::sleep(left + Duration::from_micros(1));
-                SingleTimerSleep { sleep, waker: None }.await;
-            }
-        })
+        Box::pin(sleep_until(at))
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
@@ -123,29 +111,5 @@ impl Net for MadsimRuntime {
 
     async fn connect(&self, address: &str) -> io::Result<TcpStream> {
         TcpStream::connect(address).await
-    }
-}
-
-/// A sleep that sets one timer, however often it is polled.
-///
-/// Madsim's own sleep sets another timer at every poll and removes none. A loop that waits for a
-/// message or a distant deadline would accumulate timers without bound.
-struct SingleTimerSleep {
-    sleep: Sleep,
-    waker: Option<Waker>,
-}
-
-impl Future for SingleTimerSleep {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.sleep.is_elapsed() {
-            return Poll::Ready(());
-        }
-        if self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
-            return Poll::Pending;
-        }
-        self.waker = Some(context.waker().clone());
-        Pin::new(&mut self.sleep).poll(context)
     }
 }

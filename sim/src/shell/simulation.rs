@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::panic::resume_unwind;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -12,9 +12,11 @@ use madsim::time::TimeHandle;
 use madsim::{Config, rand};
 
 use crate::base::locks::locked;
+use crate::base::panics;
 use crate::base::seeds::replay_command;
-use crate::base::silent_panics;
 use crate::shell::outside::OUTSIDE;
+use crate::shell::system::{Culprit, System};
+use crate::shell::watchdog;
 
 /// The longest simulated time. A simulation that takes longer is considered stuck.
 const SIMULATED_TIME_MAX: Duration = Duration::from_secs(8 * 24 * 60 * 60);
@@ -65,7 +67,7 @@ pub fn simulate<F: Future<Output: Send>>(
     body: impl FnOnce(Log) -> F + Send,
 ) -> F::Output {
     let log = Log::default();
-    let run = || run_on_this_thread(seed, &log, async || body(log.clone()).await);
+    let run = || run_on_this_thread(seed, &log, None, async || body(log.clone()).await);
     thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|panic| {
         let again = replay_command(seed);
         eprintln!("seed {seed}; replay with: {again}\n{}", log.written().join("\n"));
@@ -95,8 +97,33 @@ pub(crate) fn simulate_quietly<T: Send>(
     log: &Log,
     body: impl AsyncFnOnce() -> T + Send,
 ) -> Result<T, String> {
-    let run = || silent_panics::catch(|| run_on_this_thread(seed, log, body));
+    let run = || panics::catch(|| run_on_this_thread(seed, log, None, body));
     thread::scope(|scope| scope.spawn(run).join().expect("the thread catches its panics"))
+}
+
+/// Like [`simulate_quietly`], for the code of a user. That may use tokio's blocking pool, and
+/// `culprit` names it if it hangs. Something in `body` must always wait for a timer.
+pub(crate) fn simulate_program<T: Send>(
+    seed: u64,
+    log: &Log,
+    culprit: Culprit,
+    body: impl AsyncFnOnce() -> T + Send,
+) -> Result<T, String> {
+    let (sender, clock) = mpsc::channel();
+    let own_culprit = culprit.clone();
+    // The thread owns the sender, because madsim leaks the body after a panic.
+    let run = move || {
+        let body = async || {
+            _ = sender.send(TimeHandle::current());
+            body().await
+        };
+        panics::catch(|| run_on_this_thread(seed, log, Some(own_culprit), body))
+    };
+    thread::scope(|scope| {
+        let run = scope.spawn(run);
+        watchdog::watch(seed, &clock, &culprit);
+        run.join().expect("the thread catches its panics")
+    })
 }
 
 /// Returns the first line in which two runs differ, of each run.
@@ -107,19 +134,28 @@ pub(crate) fn first_difference(first: &[String], second: &[String]) -> Option<(S
 }
 
 /// The thread must not have run a simulation before.
-fn run_on_this_thread<T>(seed: u64, log: &Log, body: impl AsyncFnOnce() -> T) -> T {
+fn run_on_this_thread<T>(
+    seed: u64,
+    log: &Log,
+    culprit: Option<Culprit>,
+    body: impl AsyncFnOnce() -> T,
+) -> T {
     // By default, `fastrand` seeds itself from the thread id.
     fastrand::seed(seed);
     let mut runtime = Runtime::with_seed_and_config(seed, Config::default());
     runtime.set_time_limit(SIMULATED_TIME_MAX);
+    // The system then decides about each thread. Madsim would no longer notice a deadlock.
+    runtime.set_allow_system_thread(culprit.is_some() && ordu_sim_sys::IS_SUPPORTED);
     runtime.create_node().name(OUTSIDE).build();
-    runtime.block_on(async {
+    let run = async {
         let output = body().await;
         log.end();
         // Madsim frees a task that has not finished only if its machine is killed.
         let handle = Handle::current();
         handle.metrics().num_tasks_by_node().keys().for_each(|machine| handle.kill(machine));
         madsim::time::sleep(Duration::from_millis(1)).await;
+        System::current().threads.run();
         output
-    })
+    };
+    System::run(seed, culprit, || runtime.block_on(run))
 }

@@ -1,13 +1,14 @@
-//! Lets code on a simulated machine use the timers and the tasks of the real tokio.
+//! Lets code on a simulated machine use the timers, tasks and sockets of the real tokio.
 //!
 //! Tokio reads the time through the standard library, so it follows madsim's clock. However, it
 //! does not expose when its next timer is due, so the bridge drives it at fixed ticks, as turmoil
-//! does.
+//! does. A socket that becomes ready drives it at once.
 //!
 //! `select!` picks its first branch with a generator of tokio's own, whose seed depends on a
 //! counter that all threads of the program share. Only `--cfg tokio_unstable` allows another seed.
 
 use std::future::poll_fn;
+use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -16,7 +17,11 @@ use std::time::Duration;
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime, RuntimeMetrics};
 use tokio::sync::Notify;
 
+use crate::base::panics;
 use crate::shell::outside::spawn;
+use crate::shell::sockets::Boot;
+use crate::shell::spin::SpinGuard;
+use crate::shell::system::{Running, System};
 
 /// How often a tick runs the ready tasks. A task that yields more often continues in the next one.
 const ROUNDS: usize = 4;
@@ -30,19 +35,28 @@ pub(crate) struct TokioBridge {
     handle: Handle,
     metrics: RuntimeMetrics,
     ticked: Arc<Notify>,
+    system: Arc<System>,
+    boot: Boot,
+}
+
+/// Ends the runtime and the sockets of a machine, when it is dropped with the machine's tasks.
+struct Owner {
+    bridge: TokioBridge,
+    runtime: Option<Arc<Runtime>>,
 }
 
 impl TokioBridge {
-    /// Starts a runtime on the machine of the caller. Something must [`tick`](Self::tick) it.
-    pub(crate) fn start() -> Self {
-        let (bridge, owner) = Self::new();
+    /// Starts a runtime on the machine of the caller, which has the address `ip`. Something must
+    /// [`tick`](Self::tick) it.
+    pub(crate) fn start(ip: Ipv4Addr) -> Self {
+        let (bridge, owner) = Self::new(ip);
         madsim::task::spawn(owner);
         bridge
     }
 
-    /// Starts a runtime that no fault hits, and that ticks by itself.
-    pub(crate) fn start_outside(tick: Duration) -> Self {
-        let (bridge, owner) = Self::new();
+    /// Starts a runtime that no fault stops, and that ticks by itself.
+    pub(crate) fn start_outside(ip: Ipv4Addr, tick: Duration) -> Self {
+        let (bridge, owner) = Self::new(ip);
         let own = bridge.clone();
         spawn(owner);
         keep_ticking(tick, move || own.tick());
@@ -50,22 +64,27 @@ impl TokioBridge {
     }
 
     /// Returns the bridge, and the task that owns its runtime and runs its tasks.
-    fn new() -> (Self, impl Future<Output = ()>) {
+    fn new(ip: Ipv4Addr) -> (Self, impl Future<Output = ()>) {
+        let system = System::current();
+        let ticked = Arc::new(Notify::new());
         let runtime = Arc::new(machine_tokio());
-        let (handle, ticked) = (runtime.handle().clone(), Arc::new(Notify::new()));
         let bridge = Self {
             runtime: Arc::downgrade(&runtime),
-            metrics: handle.metrics(),
-            handle,
-            ticked: Arc::clone(&ticked),
+            metrics: runtime.metrics(),
+            handle: runtime.handle().clone(),
+            boot: system.with_sockets(|sockets| sockets.boot(ip, Arc::clone(&ticked))),
+            ticked,
+            system,
         };
-        let owner = async move {
+        let owner = Owner { bridge: bridge.clone(), runtime: Some(runtime) };
+        let task = async move {
+            let Owner { bridge, .. } = &owner;
             loop {
-                ticked.notified().await;
-                drive(&runtime, ROUNDS);
+                bridge.ticked.notified().await;
+                bridge.run_tasks();
             }
         };
-        (bridge, owner)
+        (bridge, task)
     }
 
     /// Fires the timers that are due. Call this from any machine.
@@ -80,14 +99,46 @@ impl TokioBridge {
         }
     }
 
-    pub(crate) fn enter(&self) -> EnterGuard<'_> {
-        self.handle.enter()
+    pub(crate) fn enter(&self) -> (EnterGuard<'_>, Running<'_>) {
+        (self.handle.enter(), self.system.enter(self.boot))
     }
 
     /// Makes `task` enter this runtime on every poll. The result must be the top-level future of a
     /// madsim task on this machine.
     pub(crate) fn wrap<F: Future + Unpin>(&self, task: F) -> BridgedTask<F> {
-        BridgedTask { bridge: self.clone(), task: Some(task) }
+        BridgedTask { bridge: self.clone(), task: Some(task), guard: SpinGuard::default() }
+    }
+
+    /// Runs `task` on a bridge from [`start_outside`](Self::start_outside).
+    pub(crate) fn spawn_outside(&self, task: impl AsyncFnOnce() + Send + 'static) {
+        let bridge = self.clone();
+        spawn(async move {
+            madsim::task::spawn_local(bridge.wrap(Box::pin(task())));
+        });
+    }
+
+    /// Runs the tasks of tokio that are ready, and then their blocking work.
+    fn run_tasks(&self) {
+        let Some(runtime) = self.runtime.upgrade() else { return };
+        let _running = self.system.enter(self.boot);
+        panics::keep_hook();
+        drive(&runtime, ROUNDS);
+        if self.system.threads.run() {
+            self.ticked.notify_one();
+        }
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        let TokioBridge { system, boot, .. } = &self.bridge;
+        let _running = system.enter(*boot);
+        // A script that kills a frozen machine drops this within a `block_on`. There, a plain drop
+        // of a runtime would panic.
+        if let Some(runtime) = self.runtime.take().and_then(Arc::into_inner) {
+            runtime.shutdown_background();
+        }
+        system.with_sockets(|sockets| sockets.exit(|other| other == *boot));
     }
 }
 
@@ -106,22 +157,56 @@ pub(crate) fn idle_tokio() -> Runtime {
     build(Builder::new_current_thread())
 }
 
-#[cfg(not(tokio_unstable))]
 fn machine_tokio() -> Runtime {
-    idle_tokio()
+    let mut builder = Builder::new_current_thread();
+    #[cfg(tokio_unstable)]
+    use_unstable_options(&mut builder);
+    if !ordu_sim_sys::IS_SUPPORTED {
+        return build(builder);
+    }
+    // Tokio asks for the name just before it spawns a thread.
+    let name = || {
+        System::expect_thread();
+        "blocking".to_owned()
+    };
+    builder
+        .enable_io()
+        .max_blocking_threads(1)
+        .thread_keep_alive(Duration::ZERO)
+        .thread_name_fn(name)
+        .on_thread_start(|| fastrand::seed(madsim::rand::random()));
+    ordu_sim_sys::with_simulated_poller(|| build(builder))
 }
 
+/// Seeds the generator of the runtime, and reports a task of it that spins.
 #[cfg(tokio_unstable)]
-fn machine_tokio() -> Runtime {
-    let seed = madsim::rand::random::<u64>().to_le_bytes();
-    let mut builder = Builder::new_current_thread();
+fn use_unstable_options(builder: &mut Builder) {
+    use std::sync::Mutex;
+
+    use crate::base::locks::locked;
+    use crate::shell::spin::{YIELDS_MAX, report};
+
+    let seed = System::current().draw_seed().to_le_bytes();
     builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed));
-    build(builder)
+    // The task that was polled last, and how often in a row it has used up its budget.
+    let streak = Mutex::new((None, 0, 0));
+    builder.on_after_task_poll(move |task| {
+        let forced = Handle::current().metrics().budget_forced_yield_count();
+        let (last, yields, forced_before) = &mut *locked(&streak);
+        if std::mem::replace(forced_before, forced) == forced {
+            last.take_if(|last| *last == task.id());
+            return;
+        }
+        *yields = if last.replace(task.id()).is_some() { *yields + 1 } else { 1 };
+        if *yields == YIELDS_MAX {
+            report(&format!("the task that {} has spawned", task.spawned_at()));
+        }
+    });
 }
 
 fn build(mut builder: Builder) -> Runtime {
     let built = builder.enable_time().event_interval(POLLS_PER_ROUND).build();
-    built.expect("a runtime without I/O needs nothing from the system")
+    built.expect("the runtime needs at most one file descriptor")
 }
 
 /// Each round runs the ready tasks, and then fires the due timers. A yield never blocks the thread.
@@ -137,26 +222,26 @@ pub(crate) struct BridgedTask<F> {
     bridge: TokioBridge,
     /// `None` only during the drop.
     task: Option<F>,
+    guard: SpinGuard,
 }
 
 impl<F: Future + Unpin> Future for BridgedTask<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { bridge, task } = &mut *self;
+        let Self { bridge, task, guard } = &mut *self;
         let _entered = bridge.enter();
         let mut task = Pin::new(task.as_mut().expect("only the drop takes the task"));
-        let poll = if cfg!(tokio_unstable) {
-            // Tokio installs the runtime's generator in `block_on`, but not in `enter`.
+        panics::keep_hook();
+        // Only `block_on` gives the task the generator of the runtime, and a budget of operations.
+        let poll = guard.poll(context, |context| {
             bridge.handle.block_on(poll_fn(|_| Poll::Ready(task.as_mut().poll(context))))
-        } else {
-            task.poll(context)
-        };
+        });
+        panics::keep_hook();
+        bridge.system.threads.run();
         // A task that this poll has spawned or woken need not wait for the next tick.
-        if 0 < bridge.metrics.global_queue_depth()
-            && let Some(runtime) = bridge.runtime.upgrade()
-        {
-            drive(&runtime, ROUNDS);
+        if 0 < bridge.metrics.global_queue_depth() {
+            bridge.run_tasks();
         }
         poll
     }

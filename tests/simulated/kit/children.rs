@@ -148,7 +148,7 @@ fn periodic_effects_and_those_of_hooks_may_repeat() {
     let long = [(1, Fault::Cut(split.clone())), (70, Fault::Restore(split))];
     assert_eq!(under(office::<Pulse>(), long).run().duplicates(), 1);
     let simulation = office::<Pulse>().script(async |_| Ok(())).faults(RandomFault::all());
-    assert!(0 < simulation.tokio_tick(SECOND).seeds(20).run().duplicates());
+    assert!(0 < simulation.tokio_tick(SECOND).seeds(64).run().duplicates());
 }
 
 #[test]

@@ -2,8 +2,15 @@
 
 mod children;
 mod guide;
+#[cfg(target_os = "linux")]
+mod outsiders;
 mod reports;
 mod scripts;
+#[cfg(target_os = "linux")]
+mod sockets;
+#[cfg(target_os = "linux")]
+mod streams;
+mod verdicts;
 
 use std::collections::BTreeSet;
 use std::panic::catch_unwind;

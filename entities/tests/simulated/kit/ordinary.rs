@@ -75,8 +75,8 @@ impl Desk {
         tokio::net::UdpSocket::bind("127.0.0.1:0").await.ok();
     }
 
-    async fn block(&mut self) {
-        tokio::task::spawn_blocking(|| ()).await.ok();
+    fn block(&mut self) {
+        std::thread::spawn(|| ());
     }
 
     fn spawn_panic(&mut self) {
@@ -191,8 +191,8 @@ fn spawned_task_freezes_and_dies_with_its_machine() {
 #[test]
 fn socket_and_thread_fail_with_their_line_and_the_remedy() {
     let cases = [
-        (desk(|desk| desk.dial()), "UdpSocket::bind", "has no real sockets"),
-        (desk(|desk| desk.block()), "spawn_blocking", "has no threads"),
+        (desk(|desk| desk.dial()), "UdpSocket::bind", "sockets"),
+        (desk(|desk| desk.block()), "thread::spawn", "has no threads"),
     ];
     for (simulation, code, words) in cases {
         let index = include_str!("ordinary.rs").lines().position(|line| line.contains(code));

@@ -33,7 +33,9 @@ jobs:
 
       - name: Simulate
         shell: bash # Sets pipefail, so that `tee` does not hide a failure.
-        run: cargo nextest run --profile ci --color never 2>&1 | tee "$RUNNER_TEMP/tests.log"
+        run: |
+          cargo nextest run --config .cargo/simulate.toml --profile ci --color never 2>&1 |
+            tee "$RUNNER_TEMP/tests.log"
 
       - name: Write the failing seeds to the summary
         if: failure()
@@ -52,3 +54,11 @@ jobs:
         with:
           name: junit
           path: target/nextest/ci/junit.xml
+
+      - uses: actions/upload-artifact@v7
+        if: failure()
+        with:
+          name: timelines
+          # A failure writes its timeline beside the test program.
+          path: target/debug/**/*.svg
+          if-no-files-found: ignore

@@ -35,6 +35,7 @@ use crate::node::operation::{Operation, TIMEOUT, operation};
 use crate::process::context::Context;
 use crate::process::runner::run_function;
 use crate::process::spawn::{ProcessFnOnce, Spawn};
+use crate::telemetry::observer::{Activity, Fact};
 use crate::util::locks::lock;
 
 /// A namespace of process groups, as seen by one node.
@@ -202,11 +203,13 @@ impl Groups {
                 Spawn::with_code(node, Ok(code), |_, process| process).timeout(timeout).await?;
             let mut reader = reader.await.map_err(|_| RequestError::Interrupted)?;
             let replicas = Replicas::One;
+            let key = (scope, group.clone());
             let command = Command::JoinGroup { scope, group, process, metadata, replicas };
             let joined: Result<CausalToken, WriteError> =
                 node.requests().send(command, deadline.since(node.runtime().now())).await;
             joined?;
             reader.await_publishers(deadline).await;
+            reader.watch = node.watch(|| Some(Activity::Subscription(key)));
             Ok(reader)
         })
     }
@@ -300,6 +303,12 @@ impl Groups {
             published.nodes += 1;
             published.members += numbers.len();
         }
+        node.note(|| Fact::Published {
+            group: group.clone(),
+            value: Blob::from(&message[PUBLICATION_HEADER_BYTES..]),
+            members: published.members,
+            unreachable: published.unreachable,
+        });
         published
     }
 

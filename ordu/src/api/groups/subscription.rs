@@ -20,6 +20,7 @@ use crate::node::decoder::take_on;
 use crate::node::local::LocalProcess;
 use crate::node::operation::TIMEOUT;
 use crate::telemetry::drops::Dropped;
+use crate::telemetry::observer::{Fact, Watch};
 
 /// How long a new subscription waits for the other nodes. This covers a round trip around the
 /// world, so in a healthy cluster, it gets all that is published after it has begun.
@@ -79,12 +80,13 @@ pub(super) struct GroupReader {
     interruptions: InterruptionListener,
     /// Waits for the nodes that had not heard of the subscription when it began.
     late_publishers: Option<BoxFuture<()>>,
+    pub(super) watch: Watch,
 }
 
 impl GroupReader {
     pub(super) fn new(local: LocalProcess) -> Self {
         let interruptions = local.node().links().interruptions();
-        Self { local, interruptions, late_publishers: None }
+        Self { local, interruptions, late_publishers: None, watch: Watch::default() }
     }
 
     pub(super) fn id(&self) -> &ProcessId {
@@ -113,6 +115,12 @@ impl GroupReader {
     }
 
     pub(super) async fn next<T: Data>(&mut self) -> Option<Result<T, Gap>> {
+        let next = self.receive().await?;
+        self.watch.note(|| Fact::Yielded { is_gap: next.is_err() });
+        Some(next)
+    }
+
+    async fn receive<T: Data>(&mut self) -> Option<Result<T, Gap>> {
         let next = select! {
             biased;
             // Only from now on can the subscriber read the current state and miss nothing.

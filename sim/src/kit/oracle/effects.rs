@@ -6,6 +6,7 @@ use std::iter::successors;
 use ordu::internal::Cause;
 use ordu_core::{ChildId, Name, Scope};
 
+use crate::kit::history::traffic::MockEffect;
 use crate::kit::history::{
     CallRecord, Caller, Change, EntityId, History, RequestRecord, Source, Tick, line, rough_seconds,
 };
@@ -36,7 +37,26 @@ pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
     if let Some(repeat) = repeat_of_child(history, exceptions) {
         return Err(explain_child(history, repeat));
     }
+    check_mocks(history, exceptions)?;
     retry(history, exceptions).map_or(Ok(()), |repeat| Err(explain_retry(history, repeat)))
+}
+
+/// A connection does not tell which work a request belongs to, so no effect may repeat at all.
+fn check_mocks(history: &History, exceptions: &Exceptions) -> Result<(), Finding> {
+    let mut last = BTreeMap::new();
+    for effect in history.traffic.mock_effects.iter().filter(|it| !exceptions.allows(&it.what)) {
+        let MockEffect { service, what, .. } = effect;
+        let earlier = last.insert((service, what), effect);
+        let Some(earlier) = earlier.filter(|_| effect.change == Change::Adds) else { continue };
+        let claim = format!("two requests have changed {service} with {what:?}:");
+        let lines = [earlier, effect].map(|effect| line(effect.at, effect.describe()));
+        let advice = format!(
+            "A request that gets no answer may still take effect.\n{}",
+            advice_for_repeated(what)
+        );
+        return Err(Finding::new(effect.at, &claim, lines, &advice));
+    }
+    Ok(())
 }
 
 /// Returns whether a child has repeated an effect that may yet turn out to be periodic.
@@ -54,7 +74,7 @@ fn adds_up(repeat: Repeat<'_>) -> bool {
 
 fn is_checked(history: &History, exceptions: &Exceptions, request: &RequestRecord) -> bool {
     !history.kind_of_request(request).is_some_and(|kind| exceptions.kinds.contains(&kind))
-        && !exceptions.effects.iter().any(|allowed| request.what.starts_with(allowed))
+        && !exceptions.allows(&request.what)
 }
 
 /// Finds a request that a job, a turn or a client has repeated after a failure.
@@ -232,15 +252,19 @@ fn explain_child(history: &History, repeat: Repeat<'_>) -> Finding {
         let cause = "The new process did not know what the earlier one had done.";
         (format!("two processes of {child} have each changed {service}"), cause)
     };
+    let advice = format!("{cause}\n{}", advice_for_repeated(what));
+    Finding::new(last_effect(repeat), &format!("{claim} with {what:?}:"), lines, &advice)
+}
+
+fn advice_for_repeated(what: &str) -> String {
     // The rest of a description is usually an id, which differs in each run.
     let words = what.split(' ').take_while(|word| !word.contains(|it: char| it.is_ascii_digit()));
     let prefix = Some(Vec::from_iter(words).join(" ")).filter(|prefix| !prefix.is_empty());
-    let prefix = prefix.as_ref().unwrap_or(what);
-    let advice = format!(
-        "{cause}\nSend an idempotency key that is the same in each attempt and each process. If \
-         the effect may repeat, add `.expect(effects_once().allow({prefix:?}))`."
-    );
-    Finding::new(last_effect(repeat), &format!("{claim} with {what:?}:"), lines, &advice)
+    let prefix = prefix.as_deref().unwrap_or(what);
+    format!(
+        "Send an idempotency key that is the same in each attempt and each process. If the effect \
+         may repeat, add `.expect(effects_once().allow({prefix:?}))`."
+    )
 }
 
 fn last_effect(repeat: Repeat<'_>) -> Tick {

@@ -43,6 +43,12 @@ pub(super) struct Exceptions {
     pub(super) effects: Vec<String>,
 }
 
+impl Exceptions {
+    fn allows(&self, effect: &str) -> bool {
+        self.effects.iter().any(|allowed| effect.starts_with(allowed))
+    }
+}
+
 impl<'a> Case<'a> {
     /// Returns the turns of each entity that the check covers.
     fn entities(self) -> impl Iterator<Item = (&'a EntityId, Vec<&'a TurnRecord>)> {

@@ -12,7 +12,7 @@ use ordu_core::{Blob, CallError, Name, ProcessId};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
-use crate::base::silent_panics::catch;
+use crate::base::panics::catch;
 use crate::kit::client::{SharedValues, Testbed};
 use crate::kit::history::TurnRecord;
 use crate::kit::oracle::Case;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use ordu::internal::{Work, parts_of};
-use ordu_core::internal::Sort as _;
 use ordu_core::{Blob, Time};
 
 use crate::kit::history::{
@@ -14,7 +13,7 @@ use crate::kit::history::{
 
 /// Something that has happened in a run. `Display` writes its line in a report.
 pub(in crate::kit) struct Event {
-    at: Tick,
+    pub(super) at: Tick,
     role: Role,
     /// The children and entities that take part.
     subjects: Vec<String>,
@@ -40,7 +39,12 @@ pub(in crate::kit) enum Role {
 }
 
 impl Event {
-    fn new(at: Tick, role: Role, subjects: impl IntoIterator<Item = String>, text: String) -> Self {
+    pub(super) fn new(
+        at: Tick,
+        role: Role,
+        subjects: impl IntoIterator<Item = String>,
+        text: String,
+    ) -> Self {
         Self {
             at,
             role,
@@ -50,6 +54,10 @@ impl Event {
             cited_as: at.at,
             is_open: false,
         }
+    }
+
+    pub(super) fn with_gist(self, gist: String) -> Self {
+        Self { gist: Some(gist), ..self }
     }
 
     pub(in crate::kit) fn time(&self) -> Time {
@@ -85,7 +93,7 @@ impl fmt::Display for Event {
     }
 }
 
-pub(in crate::kit) fn events(history: &History) -> Vec<Event> {
+pub(super) fn events(history: &History) -> Vec<Event> {
     let note = |role| move |(at, text): &(Tick, String)| Event::new(*at, role, None, text.clone());
     let mut events = Vec::from_iter(history.notes.iter().map(note(Role::Fault)));
     events.extend(history.client_errors.iter().map(note(Role::Failure)));
@@ -110,7 +118,6 @@ pub(in crate::kit) fn events(history: &History) -> Vec<Event> {
     }
     events.extend(history.attempts.iter().flat_map(attempt_events));
     events.extend(history.requests.iter().flat_map(|request| request_events(history, request)));
-    events.order_by_key(|event| event.at);
     events
 }
 

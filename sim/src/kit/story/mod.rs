@@ -1,6 +1,7 @@
 //! The events of a run in their order, and the choice of those that explain a failure.
 
 mod events;
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use ordu_core::internal::Sort as _;
 
 use crate::base::verdict::Violation;
 use crate::kit::history::{History, seconds};
-pub(super) use crate::kit::story::events::{Event, Role, events};
+pub(super) use crate::kit::story::events::{Event, Role};
 
 /// The most events in a report.
 const EVENTS_MAX: usize = 50;
@@ -70,7 +71,12 @@ impl<'a> Cast<'a> {
         let mut culprits = BTreeSet::from_iter(events.iter().flat_map(Event::subjects));
         culprits.retain(|subject| focus.is_some_and(|focus| focus.names(subject)));
         let shared = events.iter().filter(|it| it.subjects().any(|one| culprits.contains(one)));
-        let partners = shared.flat_map(Event::subjects).filter(|one| !culprits.contains(one));
+        // Nothing tells which subscription feeds the connection of a user.
+        let has_user = culprits.iter().any(|one| one.starts_with("user "));
+        let subjects = events.iter().flat_map(Event::subjects);
+        let groups = subjects.filter(|one| has_user && one.starts_with("group "));
+        let partners = shared.flat_map(Event::subjects).chain(groups);
+        let partners = partners.filter(|one| !culprits.contains(one));
         Self { partners: partners.collect(), culprits }
     }
 
@@ -91,6 +97,14 @@ struct Entry<'a> {
     is_cited: bool,
     repeats: usize,
     last: Time,
+}
+
+/// Returns all events of a run, in their order.
+pub(super) fn events(history: &History) -> Vec<Event> {
+    let mut events = events::events(history);
+    events.extend(traffic::events(history));
+    events.order_by_key(|event| event.at);
+    events
 }
 
 /// Returns the lines of a report: the events that have led to the failure.

@@ -402,6 +402,7 @@ impl Canvas<'_> {
             ("effect", shape_of(MarkSort::Effect).1, "outside effect"),
             ("cited", DOT, "named in the report"),
             ("error", shape_of(MarkSort::FailedCall).1, "failed call or request"),
+            ("error gap", shape_of(MarkSort::Gap).1, "gap"),
             ("death", "m0 -7v14", "crash or error"),
             ("cut", BOX, "cut off"),
             ("frozen", BOX, "frozen"),
@@ -435,6 +436,7 @@ fn shape_of(sort: MarkSort) -> (&'static str, &'static str) {
     match sort {
         MarkSort::Turn => ("turn", "m0 -4v8"),
         MarkSort::FailedCall => ("error", "m-3 -3l6 6m0 -6l-6 6"),
+        MarkSort::Gap => ("error gap", "m-4 4l4 -8l4 8z"),
         MarkSort::Effect => ("effect", "m0 -7l6 7l-6 7l-6 -7z"),
     }
 }
@@ -453,7 +455,9 @@ fn shade(outage: &Outage) -> Option<&'static str> {
         Sort::CutOff => Some("cut"),
         Sort::Frozen => Some("frozen"),
         Sort::Down => Some("down"),
-        Sort::Clock | Sort::Lag | Sort::Network | Sort::Services | Sort::Store => None,
+        Sort::Clock | Sort::Lag | Sort::Network | Sort::Services | Sort::Outside | Sort::Store => {
+            None
+        }
     }
 }
 

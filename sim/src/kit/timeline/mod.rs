@@ -1,10 +1,12 @@
 //! Draws a run as a timeline, in one SVG file without scripts, fonts or links.
 //!
-//! `scene` picks what is worth showing, `scale` maps times to positions, and `canvas` draws.
+//! `scene` and `traffic` pick what is worth showing, `scale` maps times to positions, and `canvas`
+//! draws.
 
 mod canvas;
 mod scale;
 mod scene;
+mod traffic;
 
 use crate::base::verdict::Violation;
 use crate::kit::history::History;
@@ -19,7 +21,9 @@ pub(super) fn draw(
     history: &History,
     violation: Option<&Violation>,
 ) -> String {
-    let scene = Scene::of(plan.hosts(), history, violation.map(Focus::of).as_ref());
+    let focus = violation.map(Focus::of);
+    let mut scene = Scene::of(plan.hosts(), history, focus.as_ref());
+    traffic::add(&mut scene, history, focus.as_ref());
     let claim = violation.and_then(|violation| violation.reason.lines().next());
     canvas::draw(&scene, title, claim.unwrap_or_default().trim_end_matches(':'))
 }

@@ -31,7 +31,8 @@ pub(super) struct Scene<'a> {
     pub(super) failed_at: Option<Time>,
 }
 
-/// A process of a child, or the time in which an entity was awake on one machine.
+/// A process of a child, a connection, a subscription, or the time in which an entity was awake on
+/// one machine.
 pub(super) struct Bar {
     pub(super) subject: usize,
     pub(super) host: Host,
@@ -71,6 +72,7 @@ pub(super) struct Mark {
 pub(super) enum MarkSort {
     Turn,
     FailedCall,
+    Gap,
     Effect,
 }
 
@@ -143,7 +145,7 @@ impl<'a> Scene<'a> {
         times
     }
 
-    fn subject(&self, name: &str) -> Option<usize> {
+    pub(super) fn subject(&self, name: &str) -> Option<usize> {
         self.subjects.iter().position(|subject| subject == name)
     }
 
@@ -323,6 +325,10 @@ fn pick_subjects(history: &History, focus: Option<&Focus<'_>>) -> (Vec<String>, 
     let mut counts = BTreeMap::<String, [usize; 4]>::new();
     counts.extend(history.processes.iter().map(|process| (process.describe(), [0; 4])));
     counts.extend(history.entities().into_keys().map(|entity| (show_entity(entity), [0; 4])));
+    // Users and groups are shown only if a failure concerns them.
+    let involved = cast.culprits.iter().chain(&cast.partners);
+    let listeners = involved.filter(|name| name.starts_with("user ") || name.starts_with("group "));
+    counts.extend(listeners.map(|name| ((*name).to_owned(), [0; 4])));
     let mut count = |subject: &str, column: usize| {
         if let Some(counts) = counts.get_mut(subject) {
             counts[column] += 1;

@@ -1,5 +1,7 @@
 //! What the code of a user has done in one run.
 
+pub(super) mod traffic;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use rmpv::Value;
 use rmpv::decode::read_value;
 
 use crate::base::host::Host;
+use crate::kit::history::traffic::TrafficRecords;
 use crate::kit::outage::Outage;
 
 /// Reports truncate values to this many characters.
@@ -39,6 +42,7 @@ pub(super) struct History {
     pub(super) merges: Vec<MergeRecord>,
     pub(super) attempts: Vec<AttemptRecord>,
     pub(super) requests: Vec<RequestRecord>,
+    pub(super) traffic: TrafficRecords,
     /// The simulator's clock time when the plan starts.
     pub(super) zero: Time,
     /// Faults, and what a script notes.
