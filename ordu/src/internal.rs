@@ -101,7 +101,15 @@ pub mod manual {
     pub use crate::process::Termination;
     pub use crate::process::method::{Handler, Method};
     pub use crate::process::runner::FunctionBody;
-    pub use crate::process::state::State;
+    pub use crate::process::state::{MergeHook, State};
+}
+
+/// What the derive `Merge` and the simulator need of the types that merge.
+pub mod merge {
+    pub use crate::merge::lossless::{Conflict, Copies, Loss};
+    pub use crate::merge::plain::without_bookkeeping;
+    pub use crate::merge::probe::{Probe, Replaceable, WithoutMerge};
+    pub use crate::merge::versions::{Dot, Placement, Sides, Stamp};
 }
 
 /// The raw rows, imports and plans behind the console.

@@ -94,6 +94,7 @@ mod instance;
 #[doc(hidden)]
 pub mod internal;
 mod links;
+pub mod merge;
 mod node;
 mod node_methods;
 mod process;
@@ -196,8 +197,8 @@ pub mod admin {
 pub mod test {
     #[cfg(feature = "proptest")]
     pub use crate::builder::test::laws::{
-        BrokenLaw, changes::check_merge_of_changes, check_conflict_rule, check_conflict_rule_with,
-        check_merge,
+        BrokenLaw, calls::MergeCheck, changes::check_merge_of_changes, check_conflict_rule,
+        check_conflict_rule_with, check_merge,
     };
     pub use crate::builder::test::network::Network;
     pub use crate::builder::test::{child, node};
@@ -319,6 +320,38 @@ pub use ordu_core::{
     Address, Blob, CallError, CausalToken, ChildId, Event, FencingToken, Name, NodeId, ProcessId,
     Replicas, Restart, Secret, StartReason, StopReason, Time, WallTime,
 };
+/// Merges a struct field by field, so that a child with this state keeps the changes of both sides
+/// of a partition. The module [`merge`] has the types for the fields, and an example.
+///
+/// A field with `#[merge(fixed)]` can have any type, and keeps the value of the winner. That suits
+/// an argument of `new`. It also suits a cache, which a merge hook can then fill again:
+///
+/// ```
+/// use ordu::Context;
+/// use ordu::merge::Set;
+///
+/// #[derive(serde::Serialize, serde::Deserialize, ordu::Merge)]
+/// struct Room {
+///     #[merge(fixed)]
+///     title: String,
+///     bans: Set<String>,
+/// }
+///
+/// #[ordu::child]
+/// impl Room {
+///     fn new(title: String) -> Self {
+///         Self { title, bans: Set::new() }
+///     }
+///
+///     /// Only needed to tell subscribers of the result.
+///     #[ordu(merge)]
+///     async fn merged(&mut self, other: Self, cx: &mut Context<Self>) {
+///         ordu::Merge::merge(self, other);
+///         _ = cx.node().groups().publish_at_most_once("bans", &*self.bans).await;
+///     }
+/// }
+/// ```
+pub use ordu_macros::Merge;
 /// Implements `Serialize` and `Deserialize` for a type that has versions or removed fields. Use it
 /// for any value other than a whole state: an entry of a map or log, a field of a state, or an
 /// argument.
@@ -467,10 +500,12 @@ pub use ordu_macros::Versioned;
 /// | `#[ordu(merge)] fn(&mut self, other: Self)` | When the process has won a conflict. |
 /// | `#[ordu(inspect)] fn(&self) -> Option<String>` | For [operators](Child::inspect). |
 ///
-/// All except `merge` and `inspect` can be `async` and take the context. `new` and `start` can
-/// return a `Result` with a [`StartError`]. Both sides of a merge can have started from the same
-/// state, so the hook should not count the common part twice: a union of sets is right, and a sum
-/// of counters is not.
+/// All except `inspect` can be `async` and take the context. `new` and `start` can return a
+/// `Result` with a [`StartError`].
+///
+/// A state that derives [`Merge`](macro@Merge) needs no merge hook. If you write one, remember that
+/// both sides can have started from the same state, and don't count the common part twice: a union
+/// of sets is right, and a sum of integers is not.
 ///
 /// If `new` has several parameters, `ensure` takes their values as a tuple.
 pub use ordu_macros::child;
@@ -645,6 +680,7 @@ pub use crate::entity::collections;
 pub use crate::entity::collections::{Log, Map, Position};
 #[cfg(feature = "entities")]
 pub use crate::entity::redaction::marker::Redacted;
+pub use crate::merge::traits::Merge;
 pub use crate::node::Node;
 pub use crate::process::context::{Clock, Context};
 pub use crate::process::handle::Handle;

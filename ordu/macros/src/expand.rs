@@ -220,19 +220,38 @@ fn hooks(actor: &Actor) -> impl Iterator<Item = TokenStream> {
     })
 }
 
-fn state(Actor { ty, options, functions, .. }: &Actor) -> TokenStream {
+fn state(actor: &Actor) -> TokenStream {
+    let Actor { ty, options, functions, .. } = actor;
     if options.is_stateless {
         return quote!(None);
     }
     let versions = options.versions.expand(&ty.to_token_stream());
-    let merge = functions.iter().filter(|hook| hook.role == Role::Merge).map(|hook| &hook.name);
-    quote_spanned! {ty.span()=>
-        Some(
-            ::ordu::internal::manual::State::<#ty>::new()
-                .with_versions(#versions)
-                #(.with_merge(<#ty>::#merge))*
-        )
-    }
+    let derived = (actor.flavor == Flavor::Child).then(|| {
+        quote! {
+            #[allow(unused_imports)]
+            use ::ordu::internal::merge::WithoutMerge as _;
+            let state = state.with_merge(::ordu::internal::merge::Probe::<#ty>::MERGE);
+        }
+    });
+    let hooks = functions.iter().filter(|hook| hook.role == Role::Merge).map(|hook| {
+        let cfgs = &hook.cfgs;
+        let call = call(actor, hook, [quote!(winner), quote!(loser)].into_iter());
+        quote! {
+            #(#cfgs)*
+            let state = state.with_merge_hook(|winner, loser, cx| {
+                ::std::boxed::Box::pin(async move { #call })
+            });
+        }
+    });
+    let state = quote_spanned! {ty.span()=>
+        ::ordu::internal::manual::State::<#ty>::new().with_versions(#versions)
+    };
+    quote!({
+        let state = #state;
+        #derived
+        #(#hooks)*
+        Some(state)
+    })
 }
 
 fn create(value: &TokenStream) -> TokenStream {

@@ -1,13 +1,15 @@
-//! The attributes `#[ordu::child]`, `#[ordu::entity]` and `#[ordu::ordered_key]`, and the derive
-//! `Versioned`. The crate `ordu` exports and documents them.
+//! The attributes `#[ordu::child]`, `#[ordu::entity]` and `#[ordu::ordered_key]`, and the derives
+//! `Merge` and `Versioned`. The crate `ordu` exports and documents them.
 
 mod argument_paths;
 mod byte_lists;
 mod early_exit;
 mod expand;
 mod function;
+mod merge;
 mod ordered_key;
 mod parse;
+mod replacements;
 mod reply_methods;
 mod versioned;
 mod versions;
@@ -39,6 +41,13 @@ pub fn entity_without_feature(_options: TokenStream, _item: TokenStream) -> Toke
 }
 
 #[allow(missing_docs, reason = "the export in `ordu` has the text, with links and tested examples")]
+#[proc_macro_derive(Merge, attributes(merge))]
+pub fn merge(item: TokenStream) -> TokenStream {
+    let input = parse_macro_input!(item as DeriveInput);
+    merge::derive(&input).unwrap_or_else(Error::into_compile_error).into()
+}
+
+#[allow(missing_docs, reason = "the export in `ordu` has the text, with links and tested examples")]
 #[proc_macro_derive(Versioned, attributes(ordu, serde))]
 pub fn versioned(item: TokenStream) -> TokenStream {
     let input = parse_macro_input!(item as DeriveInput);
@@ -60,11 +69,13 @@ fn attribute(flavor: Flavor, options: TokenStream, item: TokenStream) -> TokenSt
         let added = function::expand(options.into(), function);
         return quote!(#item #added).into();
     }
+    let mut checks = None;
     let actor = if let Item::Impl(block) = &mut item {
         let actor = parse::actor(flavor, options.into(), block);
         if let Ok(actor) = &actor {
             byte_lists::warn(actor, block);
             parse::allow_let_else(actor, block);
+            checks = (flavor == Flavor::Child).then(|| replacements::checks(block));
         }
         parse::remove_own_attributes(block);
         actor
@@ -80,5 +91,5 @@ fn attribute(flavor: Flavor, options: TokenStream, item: TokenStream) -> TokenSt
         added.extend(actor.mistakes.iter().map(Error::to_compile_error));
         added
     });
-    quote!(#item #added).into()
+    quote!(#item #added #checks).into()
 }

@@ -511,7 +511,7 @@ fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
         }
         Role::Start | Role::Gap => (count == 0, "(&mut self, cx: &mut Context<Self>)"),
         Role::Stop => (count <= 1, "(&mut self, reason: StopReason, cx: &mut Context<Self>)"),
-        Role::Merge => (count == 1 && is_plain, "(&mut self, other: Self)"),
+        Role::Merge => (count == 1, "(&mut self, other: Self, cx: &mut Context<Self>)"),
         Role::Inspect => (count == 0 && is_plain, "(&self) -> Option<String>"),
         Role::Receive => (count == 1, "(&mut self, message: Message, cx: &mut Context<Self>)"),
     };

@@ -48,6 +48,11 @@ fn list_of_bytes_gets_a_warning_that_names_a_better_type() {
 }
 
 #[test]
+fn state_that_would_not_merge_is_refused_with_advice() {
+    trybuild::TestCases::new().compile_fail("tests/ui/wrong_merges.rs");
+}
+
+#[test]
 fn first_mistakes_name_their_fix() {
     trybuild::TestCases::new().compile_fail("tests/ui/first_mistakes.rs");
 }

@@ -22,6 +22,7 @@ use crate::engine::lifecycle::Phase;
 use crate::instance::current::{Caller, run_as};
 use crate::instance::gate::{Barrier, Gate};
 use crate::instance::kind::Kind;
+use crate::merge::writer::Writer;
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
@@ -59,8 +60,10 @@ pub trait Sandbox: Send {
     /// Runs a method, and returns its reply unless that comes later.
     fn run(&mut self, message: &Blob, missed_periods: u64) -> Result<Option<Blob>, String>;
 
-    /// Merges a packed state, if the process has a merge hook.
-    fn merge(&mut self, _loser: &[u8]) {}
+    /// Merges a packed state, if the process can merge.
+    fn merge(&mut self, _loser: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Returns the packed state; `None` if the value is deleted or stateless. An entity writes its
     /// rows now.
@@ -114,7 +117,7 @@ impl<P: Child> Sandbox for ProcessSandbox<P> {
             None => {
                 *self.cx.preserved() = Preserved::default();
                 let args = decode_on(self.cx.node(), args).map_err(undecodable)?;
-                finish(P::KIND, &self.name, P::create(args, &mut self.cx))?.map_err(not_started)?
+                finish_as(self.cx.writer(), P::KIND, self.cx.create(args))?.map_err(not_started)?
             }
         };
         self.value = Some(value);
@@ -123,7 +126,7 @@ impl<P: Child> Sandbox for ProcessSandbox<P> {
 
     fn start(&mut self) -> Result<(), String> {
         let value = self.value.as_mut().ok_or(NO_VALUE)?;
-        finish(P::KIND, &self.name, value.start(&mut self.cx))?.map_err(not_started)?;
+        finish_as(self.cx.writer(), P::KIND, value.start(&mut self.cx))?.map_err(not_started)?;
         self.check_end()
     }
 
@@ -133,16 +136,17 @@ impl<P: Child> Sandbox for ProcessSandbox<P> {
     }
 
     fn run(&mut self, message: &Blob, _missed_periods: u64) -> Result<Option<Blob>, String> {
+        let writer = self.cx.writer();
         let method = begin_method(&self.kind, message, self.value.as_mut(), &mut self.cx)?;
-        let reply = finish(P::KIND, &self.name, method)?;
+        let reply = finish_as(writer, P::KIND, method)?;
         self.check_end()?;
         encode_reply(reply)
     }
 
-    fn merge(&mut self, loser: &[u8]) {
-        if let Some(value) = &mut self.value {
-            self.cx.merge(value, loser);
-        }
+    fn merge(&mut self, loser: &[u8]) -> Result<(), String> {
+        let value = self.value.as_mut().ok_or(NO_VALUE)?;
+        finish_as(self.cx.writer(), P::KIND, self.cx.merge(value, loser))?;
+        self.check_end()
     }
 
     fn state(&mut self) -> Result<Option<Blob>, String> {
@@ -202,6 +206,16 @@ pub(crate) fn finish<T>(
 ) -> Result<T, String> {
     let caller = Caller::of_entity(kind, name, None, Gate::new(Arc::<Idle>::default()));
     complete(run_as(caller, pin!(work))).ok_or_else(|| WAITS.to_owned())
+}
+
+/// Like [`finish`], for the code of a child.
+pub(crate) fn finish_as<T>(
+    writer: Writer,
+    kind: &str,
+    work: impl Future<Output = T>,
+) -> Result<T, String> {
+    let name = Name::new("sandbox").expect("valid name");
+    writer.run(|| finish(kind, &name, work))
 }
 
 fn complete<T>(work: impl Future<Output = T>) -> Option<T> {

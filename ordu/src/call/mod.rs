@@ -110,6 +110,13 @@ pub struct Call<R> {
     reply: PhantomData<fn() -> R>,
 }
 
+#[cfg(feature = "proptest")]
+impl<R> Call<R> {
+    pub(crate) fn encoded(&self) -> Result<ordu_core::Blob, String> {
+        self.message.encode().map(|bytes| (*bytes).into()).map_err(|error| error.to_string())
+    }
+}
+
 impl<R: Data> IntoFuture for Call<R> {
     type Output = Result<R, CallError>;
     type IntoFuture = BoxFuture<Self::Output>;

@@ -139,6 +139,7 @@ impl Instance {
             UserCode::Method(index) => {
                 (Dropped::Turn, format!("method {:?}", self.kind.method_name(index)))
             }
+            UserCode::Merge => (Dropped::Turn, "merge hook".into()),
             UserCode::Stop => (Dropped::Turn, "stop hook".into()),
         };
         Some((what, format!("the {code} {fate}")))

@@ -141,7 +141,11 @@ impl Instance {
         let is_at_rest = match state.code {
             UserCode::Idle => true,
             UserCode::Method(index) => keeps_state(index),
-            UserCode::Absent | UserCode::Function | UserCode::Start | UserCode::Stop => false,
+            UserCode::Absent
+            | UserCode::Function
+            | UserCode::Start
+            | UserCode::Merge
+            | UserCode::Stop => false,
         };
         state.lease == Expiry::PASSED && state.end.is_none() && is_at_rest
     }

@@ -211,6 +211,8 @@ pub(crate) enum UserCode {
     Idle,
     /// The method with this index.
     Method(usize),
+    /// The merge of a loser's state.
+    Merge,
     /// The stop hook.
     Stop,
 }

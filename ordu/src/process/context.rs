@@ -16,13 +16,14 @@ use crate::encoding::Data;
 use crate::encoding::loss::Loss;
 use crate::encoding::preserved::Preserved;
 use crate::instance::current::current_call;
+use crate::merge::writer::{self, Writer};
 use crate::node::Node;
 use crate::node::layer::LayerSlot;
 use crate::node::local::LocalProcess;
-use crate::process::Child;
 use crate::process::handle::Handle;
 use crate::process::state::StateOwner;
 use crate::process::timers::{self, PERIOD_MIN, Timer};
+use crate::process::{Child, StartError};
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Observer, Reading};
 
@@ -75,8 +76,22 @@ impl<P: Child> Context<P> {
         self.local = local;
     }
 
+    /// Returns what attributes changes of the state to this process.
+    pub(crate) fn writer(&self) -> Writer {
+        let clock = self.clock();
+        Writer::new(self.process_id(), move || clock.wall_time())
+    }
+
+    /// Runs `new`.
+    pub(crate) async fn create(&mut self, args: P::Args) -> Result<P, StartError> {
+        writer::set_creating(true);
+        let created = P::create(args, self).await;
+        writer::set_creating(false);
+        created
+    }
+
     /// Adds the state of a loser to `state`. Returns `false` if any part of it is lost.
-    pub(crate) fn merge(&mut self, state: &mut P, loser: &[u8]) -> bool {
+    pub(crate) async fn merge(&mut self, state: &mut P, loser: &[u8]) -> bool {
         let Some(codec) = P::STATE else { return false };
         let Some(merge) = codec.merge else { return false };
         // Processes of two kinds can claim one name. That loses a state, but no type is wrong.
@@ -87,7 +102,7 @@ impl<P: Child> Context<P> {
         let Ok((other, preserved)) = codec.unpack(self.node(), loser).map_err(report) else {
             return false;
         };
-        merge(state, other);
+        merge.run(state, other, self).await;
         self.preserved.covers(&preserved)
     }
 

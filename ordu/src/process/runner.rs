@@ -54,6 +54,10 @@ pub(crate) fn process_code<P: Child>() -> Arc<ProcessFn> {
 pub(crate) fn run_child<P: Child>(local: LocalProcess, args: Blob) -> BoxFuture<ProcessEvent> {
     let watch = local.watch_task(P::FUNCTION.is_none());
     let Some(body) = P::FUNCTION else {
+        if can_merge::<P>() {
+            let writer = Context::<P>::new(local.clone()).writer();
+            return watch.around(writer.around(Box::pin(run_process::<P>(local, args))));
+        }
         return watch.around(Box::pin(run_process::<P>(local, args)));
     };
     watch.around(Box::pin(async move {
@@ -134,7 +138,7 @@ impl<P: Child> Drop for Runner<'_, P> {
 
 impl<'a, P: Child> Runner<'a, P> {
     async fn start(local: &'a LocalProcess, args: Blob) -> Result<Self, StartError> {
-        let mut cx = Context::new(local.clone());
+        let mut cx = Context::<P>::new(local.clone());
         let instance = local.instance();
         let state = instance.take_initial_state();
         let watch = watch_child(local, &args, state.as_ref());
@@ -144,7 +148,7 @@ impl<'a, P: Child> Runner<'a, P> {
                 cx.unpack(&state).map_err(|error| undecodable(&cx, "the state", &error))?
             }
             None => {
-                let process = P::create(decode_args(&cx, &args)?, &mut cx).await?;
+                let process = cx.create(decode_args(&cx, &args)?).await?;
                 if P::STATE.is_some() {
                     instance.keep_timers_of_creation();
                 }
@@ -177,7 +181,7 @@ impl<'a, P: Child> Runner<'a, P> {
                 Ok(Incoming::Question(question)) => {
                     question.answer(shown_state(|| self.process.inspect()))
                 }
-                Ok(Incoming::Merge(loser)) => self.merge(&loser),
+                Ok(Incoming::Merge(loser)) => Box::pin(self.merge(&loser)).await,
                 // No later process would read the messages.
                 Ok(Incoming::Stop(StopReason::Leaving))
                     if !has_read_backlog
@@ -211,23 +215,30 @@ impl<'a, P: Child> Runner<'a, P> {
         }
     }
 
-    fn merge(&mut self, loser: &Blob) {
-        /// Answers even if the hook panics. Otherwise the loser would offer the same state again,
-        /// and make each restart of the winner panic too.
-        struct Answer<'a> {
-            local: &'a LocalProcess,
-            is_merged: bool,
-        }
+    async fn merge(&mut self, loser: &Blob) {
+        /// Answers if the hook panics. Otherwise the loser would offer the same state again, and
+        /// make each restart of the winner panic too.
+        struct Refusal<'a>(&'a LocalProcess);
 
-        impl Drop for Answer<'_> {
+        impl Drop for Refusal<'_> {
             fn drop(&mut self) {
-                self.local.report_merge(self.is_merged);
+                if std::thread::panicking() {
+                    self.0.report_merge(false);
+                }
             }
         }
 
         self.watch.note(|| Fact::Merged(loser.clone()));
-        let mut answer = Answer { local: self.local, is_merged: false };
-        answer.is_merged = self.cx.merge(&mut self.process, loser);
+        let instance = self.local.instance();
+        instance.set_code(UserCode::Merge);
+        let refusal = Refusal(self.local);
+        let span = turn_span(instance, "#merge", None);
+        let hook = Box::pin(self.cx.merge(&mut self.process, loser));
+        let mut hook = spans::around(span.as_deref(), hook);
+        let is_merged = run_as(Caller::new(instance.id(), None), hook.as_mut()).await;
+        drop(refusal);
+        instance.set_code(UserCode::Idle);
+        self.local.report_merge(is_merged);
     }
 
     /// Handles a message of the start or of a timer.

@@ -2,6 +2,7 @@
 
 use std::mem;
 
+use futures_util::future::BoxFuture;
 use ordu_core::Blob;
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::wire::PackedState;
@@ -22,14 +23,42 @@ pub(crate) const UNFINISHED_IMPORT: &str = "ordu/import";
 
 /// Declares that the value of `P` is its state, in [`Actor::STATE`].
 #[derive(Debug)]
-pub struct State<P: 'static> {
+pub struct State<P: Actor> {
     encode: fn(Form, &P) -> Result<Vec<u8>, EncodingError>,
     decode: fn(&[u8]) -> Result<P, EncodingError>,
     codec: Codec,
     pub(crate) written_names: fn(&P) -> Option<Vec<&'static str>>,
-    pub(crate) merge: Option<fn(&mut P, P)>,
+    pub(crate) merge: Option<MergeFn<P>>,
     versions: Versions<P>,
 }
+
+/// A merge hook, which gets the winner, the loser and the context.
+pub type MergeHook<P> =
+    for<'a> fn(&'a mut P, P, &'a mut <P as Actor>::Context) -> BoxFuture<'a, ()>;
+
+/// How the winner of a conflict adds the state of the loser.
+#[derive(Debug)]
+pub(crate) enum MergeFn<P: Actor> {
+    Plain(fn(&mut P, P)),
+    Hook(MergeHook<P>),
+}
+
+impl<P: Actor> MergeFn<P> {
+    pub(crate) async fn run(self, winner: &mut P, loser: P, cx: &mut P::Context) {
+        match self {
+            Self::Plain(merge) => merge(winner, loser),
+            Self::Hook(hook) => hook(winner, loser, cx).await,
+        }
+    }
+}
+
+impl<P: Actor> Clone for MergeFn<P> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<P: Actor> Copy for MergeFn<P> {}
 
 impl<P: Actor> State<P> {
     /// Declares a state that is not merged, and reads no other version. The winner of a conflict
@@ -49,9 +78,17 @@ impl<P: Actor> State<P> {
         }
     }
 
-    /// Lets the winner of a conflict add the state of the loser by `merge`.
-    pub const fn with_merge(self, merge: fn(&mut P, P)) -> Self {
-        Self { merge: Some(merge), ..self }
+    /// Lets the winner of a conflict add the state of the loser by `merge`, if there is one.
+    pub const fn with_merge(self, merge: Option<fn(&mut P, P)>) -> Self {
+        match merge {
+            Some(merge) => Self { merge: Some(MergeFn::Plain(merge)), ..self },
+            None => self,
+        }
+    }
+
+    /// Like [`with_merge`](Self::with_merge), for a hook that can wait, and takes the context.
+    pub const fn with_merge_hook(self, hook: MergeHook<P>) -> Self {
+        Self { merge: Some(MergeFn::Hook(hook)), ..self }
     }
 
     /// Reads the earlier `versions`, writes the previous one too, and drops their removed fields.

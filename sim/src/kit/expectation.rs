@@ -375,8 +375,9 @@ pub fn streams_recover() -> Expectation {
 /// Expects that merging two copies of a child keeps the effect of each message exactly once.
 ///
 /// A message counts as lost if the merge gives the same result with and without it, although
-/// handling it after the merge would change the state. This is allowed if a single process could
-/// reach the merged state by handling all messages, either one copy's first or in time order.
+/// handling it after the merge would change the state. This is allowed if a message of the other
+/// copy overwrites it, or if a single process could reach the merged state by handling all
+/// messages. The property tests in `ordu::test` use the same definition.
 ///
 /// The merge must also be idempotent: merging the loser's state again must change nothing. State
 /// lost in a crash does not fail this check, because no merge is involved.

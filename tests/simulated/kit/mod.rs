@@ -2,6 +2,7 @@
 
 mod children;
 mod guide;
+mod merges;
 #[cfg(target_os = "linux")]
 mod outsiders;
 mod reports;

@@ -87,7 +87,7 @@ impl Drop for Presence {
 
 impl<const KIND: usize> Actor for Worker<KIND> {
     const KIND: &'static str = if KIND < KINDS.len() { KINDS[KIND].name } else { "" };
-    const STATE: Option<State<Self>> = Some(State::new().with_merge(Self::merge));
+    const STATE: Option<State<Self>> = Some(State::new().with_merge(Some(Self::merge)));
     const METHODS: &'static [Handler<Self>] = &[
         Handler::of::<Add>(),
         Handler::of::<Publication>(),

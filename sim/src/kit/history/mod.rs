@@ -5,6 +5,7 @@ pub(super) mod traffic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ordu::internal::merge::without_bookkeeping;
 use ordu::internal::{
     Cause, FailedCall, Reading, StagedCommit, TurnSeed, Work, digest, fields_of, parts_of,
 };
@@ -506,17 +507,22 @@ pub(super) fn after_ms(ms: u64) -> Tick {
     Tick { order: 0, at: Time::ZERO + Duration::from_millis(ms) }
 }
 
-/// Returns whether two packed states are equal, apart from the order within collections.
+/// Returns whether two packed states are equal, apart from the order within collections, and the
+/// bookkeeping of the types that merge.
 pub(super) fn is_same_state(a: Option<&Blob>, b: Option<&Blob>) -> bool {
     digest_of_state(a) == digest_of_state(b)
 }
 
+fn visible_fields(state: &Blob) -> Option<Blob> {
+    fields_of(state).map(without_bookkeeping)
+}
+
 pub(super) fn digest_of_state(state: Option<&Blob>) -> Option<u64> {
-    state.and_then(|state| fields_of(state)).map(|fields| digest(&fields))
+    state.and_then(visible_fields).map(|fields| digest(&fields))
 }
 
 pub(super) fn show_state(state: Option<&Blob>) -> String {
-    state.and_then(|state| fields_of(state)).map_or("no state".to_owned(), |fields| show(&fields))
+    state.and_then(visible_fields).map_or("no state".to_owned(), |fields| show(&fields))
 }
 
 pub(super) fn show_message(message: &Blob) -> String {
@@ -536,7 +542,7 @@ pub(super) fn show_change(before: Option<&Blob>, after: Option<&Blob>) -> Option
     if is_same_state(before, after) {
         return None;
     }
-    let decode = |state: Option<&Blob>| read_value(&mut &fields_of(state?)?[..]).ok();
+    let decode = |state: Option<&Blob>| read_value(&mut &visible_fields(state?)?[..]).ok();
     let (Some(Value::Map(old)), Some(Value::Map(mut new))) = (decode(before), decode(after)) else {
         return Some(format!("leaves {}", show_state(after)));
     };

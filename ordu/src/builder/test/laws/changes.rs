@@ -1,37 +1,22 @@
 //! Checks a merge against the changes that two sides of a partition have made.
 
 use std::fmt::Debug;
-use std::ptr;
+use std::marker::PhantomData;
 
-use ordu_core::{Incarnation, MemberId, NodeId, ProcessId};
-use proptest::collection::vec;
-use proptest::strategy::{Strategy, Union};
+use ordu_core::{Blob, ProcessId};
+use proptest::strategy::Strategy;
 
-use crate::builder::test::laws::{BrokenLaw, Merger, expect, search_cases};
+use crate::builder::test::laws::BrokenLaw;
+use crate::builder::test::laws::merger::Merger;
+use crate::builder::test::laws::splits::{self, Author, Subject};
 use crate::encoding::Data;
 use crate::process::Child;
 
-/// The most changes before the split.
-const PAST_MAX: usize = 64;
-/// About one case in fifty splits just below a given limit, so these miss it once in a billion
-/// runs.
-const CASES: u32 = 1_024;
-
-/// A change, and the process that makes it.
-type Step<'a, C> = (&'a ProcessId, &'a C);
-
-/// Checks that the merge hook of `P` keeps the changes of both sides, and each of them once.
+/// Like a [`MergeCheck`](super::calls::MergeCheck), for changes that a function makes to the
+/// default state.
 ///
-/// Two processes share the state that up to 64 generated changes have produced, so a limit of that
-/// size is within reach. Then each makes up to three more. `apply` makes a change, and is told
-/// which process does so. `value` returns what callers see of a state, without bookkeeping such as
-/// version vectors. That value must not depend on which side wins the merge, nor change if a state
-/// arrives twice.
-///
-/// If the order of the two sides' changes makes no difference, the merge must have exactly that
-/// value. Otherwise the changes conflict, and it is up to you whether one wins or both stay, as in
-/// a multi-value register. But the merge must not drop both, and must not keep two changes of which
-/// one process would have refused one, such as two sales of the last seat.
+/// `apply` makes a change, and is told which process does so. `value` returns what callers see of a
+/// state, without bookkeeping such as version vectors.
 ///
 /// The maximum of two counters passes [`check_merge`](super::check_merge), but not this check. A
 /// counter with an entry for each process passes both. This is the *principle of permutation
@@ -46,105 +31,42 @@ pub fn check_merge_of_changes<P: Child + Data + Default, C: Debug, V: Debug + Pa
     apply: impl Fn(&mut P, &ProcessId, &C),
     value: impl Fn(&P) -> V,
 ) -> Result<(), BrokenLaw> {
-    let merger = Merger::<P>::new()?;
-    let processes = [process_on("a"), process_on("b")];
-    let changed = |state: &P, steps: &[Step<'_, C>]| {
-        let mut state = merger.copy(state)?;
-        steps.iter().for_each(|(process, change)| apply(&mut state, process, change));
-        merger.copy(&state)
-    };
-    let few = || vec(&changes, 0..4);
-    let past = Union::new_weighted(vec![(1, few()), (3, vec(&changes, 0..=PAST_MAX))]);
-    search_cases("merge", CASES, (past, few(), few()), |(shared, ours, theirs)| {
-        let history = format!(
-            "changes before the split = {shared:?}\n\
-             changes of a = {ours:?}\nchanges of b = {theirs:?}"
-        );
-        let base = changed(&P::default(), &Vec::from_iter(processes.iter().cycle().zip(&shared)))?;
-        let ours = Vec::from_iter(ours.iter().map(|change| (&processes[0], change)));
-        let theirs = Vec::from_iter(theirs.iter().map(|change| (&processes[1], change)));
-        let a = changed(&base, &ours)?;
-        let b = changed(&base, &theirs)?;
-        let merged = merger.merge(&a, &b)?;
-        let result = value(&merged);
-        let expect_result = |law: &str, name: &str, other: &V| {
-            expect(&format!("{law}\n{history}"), &[("merge(a, b)", &result), (name, other)], (0, 1))
-        };
-
-        let law = "not commutative: the result depends on which side wins";
-        expect_result(law, "merge(b, a)", &value(&merger.merge(&b, &a)?))?;
-        let law = "not idempotent: a state that arrives twice counts twice";
-        expect_result(law, "merge(merge(a, b), b)", &value(&merger.merge(&merged, &b)?))?;
-
-        let value_after = |steps: &[Step<'_, C>]| changed(&base, steps).map(|state| value(&state));
-        let orders = interleavings(&ours, &theirs);
-        let values =
-            orders.iter().map(|steps| value_after(steps)).collect::<Result<Vec<_>, _>>()?;
-        if values.contains(&result) {
-            return Ok(());
-        }
-        if values.iter().any(|other| *other != values[0]) {
-            // A set in which additions win can have a value that no interleaving has: each side
-            // adds one item and then removes the other's, and both items stay.
-            for steps in permutations(&orders[0]) {
-                if value_after(&steps)? == result {
-                    return Ok(());
-                }
-            }
-            let drops_all = result == value(&base) || result == value(&P::default());
-            let merged_without = |left_out: &Step<'_, C>| {
-                let [a, b] = [&ours, &theirs].map(|side| {
-                    let others = side.iter().copied().filter(|step| !ptr::eq(step.1, left_out.1));
-                    changed(&base, &Vec::from_iter(others))
-                });
-                merger.merge(&a?, &b?).map(|merged| value(&merged))
-            };
-            // An overwritten value and a refused sale both vanish in each order. But only the sale
-            // leaves the state as it was.
-            let refuses_a_kept_change = |order: &Vec<Step<'_, C>>| {
-                let mut state = merger.copy(&base)?;
-                for step in order {
-                    let before = merger.digest(&state)?;
-                    apply(&mut state, step.0, step.1);
-                    if merger.digest(&state)? == before && merged_without(step)? != result {
-                        return Ok(true);
-                    }
-                }
-                Ok::<_, String>(false)
-            };
-            let refusals = orders.iter().map(refuses_a_kept_change);
-            if !drops_all && refusals.collect::<Result<Vec<_>, _>>()?.contains(&false) {
-                return Ok(());
-            }
-        }
-        let law = "inexact: it must keep each change of both sides once";
-        expect_result(law, "all changes", &values[0])
-    })
+    let subject = Applied { merger: Merger::without_env()?, apply, change: PhantomData };
+    splits::check(&subject, changes, value)
 }
 
-fn process_on(node: &str) -> ProcessId {
-    let node = NodeId::new(node).expect("the name is valid");
-    ProcessId { member_id: MemberId::new(node, Incarnation { counter: 1, nonce: 1 }), number: 1 }
+struct Applied<P: Child, C, F> {
+    merger: Merger<P>,
+    apply: F,
+    change: PhantomData<C>,
 }
 
-/// Returns all ways to mix two sequences that keep the order within each.
-fn interleavings<T: Copy>(left: &[T], right: &[T]) -> Vec<Vec<T>> {
-    let (Some((first_left, other_left)), Some((first_right, other_right))) =
-        (left.split_first(), right.split_first())
-    else {
-        return vec![[left, right].concat()];
-    };
-    let after = |first: T, tails: Vec<Vec<T>>| {
-        tails.into_iter().map(move |tail| [vec![first], tail].concat())
-    };
-    let left_first = after(*first_left, interleavings(other_left, right));
-    left_first.chain(after(*first_right, interleavings(left, other_right))).collect()
-}
+impl<P, C, F> Subject<P> for Applied<P, C, F>
+where
+    P: Child + Data + Default,
+    C: Debug,
+    F: Fn(&mut P, &ProcessId, &C),
+{
+    type Change = C;
 
-fn permutations<T: Copy>(items: &[T]) -> Vec<Vec<T>> {
-    items.iter().fold(vec![Vec::new()], |shorter, item| {
-        shorter.iter().flat_map(|order| interleavings(order, &[*item])).collect()
-    })
+    fn merger(&self) -> &Merger<P> {
+        &self.merger
+    }
+
+    fn create(&self, _: Author) -> Result<P, String> {
+        Ok(P::default())
+    }
+
+    fn resume(&self, state: &Blob, _: Author) -> Result<P, String> {
+        self.merger.decode(state)
+    }
+
+    fn change(&self, state: &mut P, change: &C, by: Author) -> Result<(), String> {
+        // `apply` sees the same two ids before and after the split, which asks more of a merge.
+        let visible = self.merger.process(by.side, 1);
+        self.merger.writer(by.side, by.number()).run(|| (self.apply)(state, &visible, change));
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -267,11 +189,5 @@ mod tests {
             let buyers = |of: &Counter| of.0.clone();
             assert!(check_merge_of_changes(any::<bool>(), sell, buyers).is_err(), "{seats} seats");
         }
-    }
-
-    #[test]
-    fn all_orders_are_generated() {
-        assert_eq!(interleavings(&[1, 2], &[3]), [[1, 2, 3], [1, 3, 2], [3, 1, 2]]);
-        assert_eq!(BTreeSet::from_iter(permutations(&[1, 2, 3, 4])).len(), 24);
     }
 }

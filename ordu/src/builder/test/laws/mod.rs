@@ -1,11 +1,14 @@
 //! Property tests of the two halves of conflict resolution: the rule, and the merge.
 
+pub(crate) mod calls;
 pub(crate) mod changes;
+mod merger;
 mod similar;
+mod splits;
 
+use std::any::TypeId;
 use std::fmt::{self, Debug};
 
-use ordu_core::NodeId;
 use ordu_core::resolution::laws::check_rule;
 use ordu_core::resolution::strategies::{claims, claims_with};
 use ordu_core::resolution::{ConflictRule, Rank};
@@ -13,12 +16,9 @@ use proptest::collection::vec;
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, TestCaseError, TestError, TestRunner};
 
-use crate::builder::sandbox::idle_node;
+use crate::builder::test::laws::merger::Merger;
 use crate::builder::test::laws::similar::{Related, Small};
-use crate::encoding::parts::digest;
-use crate::encoding::{Data, encode};
-use crate::node::Node;
-use crate::node::decoder::decode_on;
+use crate::encoding::Data;
 use crate::process::Child;
 
 /// A law that a merge or a conflict rule breaks, with the smallest values found that break it.
@@ -39,6 +39,7 @@ impl Debug for BrokenLaw {
 /// States are compared with `==`, so the order of a `Vec` matters and that of a `HashSet` does not.
 /// Besides independent states, the check tries similar ones, which have ties and close values. It
 /// also tries the results of earlier merges, which can be large enough to reach a size limit.
+/// A hook that needs the child's environment can only run in a [`MergeCheck`](calls::MergeCheck).
 /// Proptest's variables apply, such as `PROPTEST_CASES` (default: 256) and `PROPTEST_RNG_SEED`.
 ///
 /// # Errors
@@ -49,7 +50,9 @@ pub fn check_merge<P>(states: impl Strategy<Value = P>) -> Result<(), BrokenLaw>
 where
     P: Child + Data + Default + Debug + PartialEq,
 {
-    let merger = Merger::<P>::new()?;
+    let merger = Merger::<P>::without_env()?;
+    // Otherwise no process has the default value, so it never wins.
+    let starts_from_default = TypeId::of::<P::Args>() == TypeId::of::<()>();
     let merge = |a: &P, b: &P| merger.merge(a, b);
     let check = |(a, b, c): (P, P, P)| {
         // Fields that serde skips, such as caches, are not part of the state.
@@ -58,9 +61,10 @@ where
         expect(law, &[("a", &a), ("merge(a, a)", &merge(&a, &a)?)], (0, 1))?;
         let law = "lossy: a merge with a new process loses what the other side has added";
         let won = merge(&a, &P::default())?;
-        let lost = merge(&P::default(), &a)?;
         expect(law, &[("a", &a), ("merge(a, new)", &won)], (0, 1))?;
-        expect(law, &[("a", &a), ("merge(new, a)", &lost)], (0, 1))?;
+        if starts_from_default {
+            expect(law, &[("a", &a), ("merge(new, a)", &merge(&P::default(), &a)?)], (0, 1))?;
+        }
         let law = "not commutative: the result depends on which side wins";
         let ab = merge(&a, &b)?;
         let ba = merge(&b, &a)?;
@@ -74,9 +78,12 @@ where
     search("merge", (&states, &states, &states), check)?;
     search("merge", (Small(&states), Small(&states), Small(&states)), check)?;
     search("merge", Related(&states), check)?;
-    let merge_all =
-        |parts: Vec<P>| parts.iter().try_fold(P::default(), |all, part| merge(&all, part));
-    search("merge", (vec(&states, 0..16), vec(&states, 0..4), &states), |(a, b, c)| {
+    let merge_all = |parts: Vec<P>| {
+        let mut parts = parts.into_iter();
+        let first = parts.next().expect("each list has a state");
+        parts.try_fold(first, |all, part| merge(&all, &part))
+    };
+    search("merge", (vec(&states, 1..16), vec(&states, 1..4), &states), |(a, b, c)| {
         check((merge_all(a)?, merge_all(b)?, c))
     })
 }
@@ -158,37 +165,6 @@ fn expect<P: Debug + PartialEq>(
     Err(values
         .iter()
         .fold(law.to_owned(), |text, (name, value)| format!("{text}\n{name} = {value:?}")))
-}
-
-struct Merger<P> {
-    hook: fn(&mut P, P),
-    node: Node,
-}
-
-impl<P: Child + Data> Merger<P> {
-    fn new() -> Result<Self, BrokenLaw> {
-        let missing = || BrokenLaw(format!("the kind {:?} has no `#[ordu(merge)]`", P::KIND));
-        let hook = P::STATE.and_then(|state| state.merge).ok_or_else(missing)?;
-        Ok(Self { hook, node: idle_node(&NodeId::new("test").expect("valid name"), None) })
-    }
-
-    /// Returns the state as it arrives on another node.
-    fn copy(&self, state: &P) -> Result<P, String> {
-        let copy = encode(state).and_then(|bytes| decode_on(&self.node, &bytes));
-        copy.map_err(|error| format!("a state cannot travel: {error}"))
-    }
-
-    /// Returns a hash of the state, for types that cannot be compared.
-    fn digest(&self, state: &P) -> Result<u64, String> {
-        let bytes = encode(state).map_err(|error| format!("a state cannot travel: {error}"))?;
-        Ok(digest(&bytes))
-    }
-
-    fn merge(&self, winner: &P, loser: &P) -> Result<P, String> {
-        let mut winner = self.copy(winner)?;
-        (self.hook)(&mut winner, self.copy(loser)?);
-        self.copy(&winner)
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,40 @@
+use std::mem;
+
+use ordu::merge::{Map, Set};
+use serde::{Deserialize, Serialize};
+
+#[derive(ordu::Merge)]
+struct Chat {
+    messages: Vec<String>,
+}
+
+#[derive(ordu::Merge)]
+struct Scores {
+    points: Map<String, u32>,
+}
+
+#[derive(ordu::Merge)]
+enum Phase {
+    Open,
+}
+
+#[derive(Default, Serialize, Deserialize, ordu::Merge)]
+struct Cart {
+    items: Set<u8>,
+    #[merge(fixed)]
+    cache: Vec<u8>,
+}
+
+#[ordu::child]
+impl Cart {
+    fn empty(&mut self) {
+        self.items = Set::new();
+        self.cache = Vec::new();
+    }
+
+    fn check_out(&mut self) -> Set<u8> {
+        mem::take(&mut self.items)
+    }
+}
+
+fn main() {}

@@ -1,0 +1,200 @@
+//! What it means that a merge loses nothing. The property tests and the simulator both ask here.
+//!
+//! A merge is lossless if it counts no change twice, and loses none.
+//!
+//! * It counts a change twice if merging the loser's state again changes the result.
+//! * It loses no change if one process can reach the result by making the changes of both copies.
+//! * Otherwise it loses each change that it ignores, although the change would have an effect on
+//!   the result. There is one exception: if the changes of the other copy overwrite this one,
+//!   either may win.
+
+use ordu_core::Blob;
+
+/// Runs the code of one child. A state is encoded, and a change is a number of the implementation.
+/// An error says why the code could not run.
+pub trait Copies {
+    /// What is compared of two states.
+    type Value: PartialEq;
+
+    /// Returns the state of a process that starts from `state`, and makes `changes`.
+    fn after(&mut self, state: &Blob, changes: &[usize]) -> Result<Blob, String>;
+
+    /// Returns the state of the winner after a merge.
+    fn merged(&mut self, winner: &Blob, loser: &Blob) -> Result<Blob, String>;
+
+    /// Returns the value of `state`.
+    fn value(&mut self, state: &Blob) -> Result<Self::Value, String>;
+
+    /// Returns whether callers see a difference between two states whose values differ. They may
+    /// not if the values include bookkeeping, such as a version.
+    fn is_visible(&mut self, _states: [&Blob; 2]) -> Result<bool, String> {
+        Ok(true)
+    }
+
+    /// Returns some changes that a process could have made in place of `change`.
+    fn alternatives(&self, _change: usize) -> Vec<usize> {
+        Vec::new()
+    }
+}
+
+/// A merge and its past.
+#[derive(Debug)]
+pub struct Conflict {
+    /// The state from which both copies have come.
+    pub base: Blob,
+    /// The winner and the loser, each with its changes since then. They can share some.
+    pub sides: [(Blob, Vec<usize>); 2],
+    /// The merged state.
+    pub result: Blob,
+    /// The orders in which one process could have made all changes, besides one copy's first.
+    pub orders: Vec<Vec<usize>>,
+}
+
+/// What [`Conflict::find_loss`] has found.
+#[derive(Debug, Default)]
+pub struct Loss {
+    /// A change that the merge has lost.
+    pub change: Option<usize>,
+    /// The first error of the code. The search leaves out the changes that cannot be repeated.
+    pub error: Option<String>,
+}
+
+impl Loss {
+    fn unless_failed<T>(&mut self, result: Result<T, String>) -> Option<T> {
+        result.map_err(|error| _ = self.error.get_or_insert(error)).ok()
+    }
+}
+
+impl Conflict {
+    /// Returns the result of merging the loser's state again, if that differs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the code does.
+    pub fn find_double_count(&self, copies: &mut impl Copies) -> Result<Option<Blob>, String> {
+        let again = copies.merged(&self.result, &self.sides[1].0)?;
+        Ok((!is_same(copies, &again, &self.result)?).then_some(again))
+    }
+
+    /// Searches for a change that the merge has lost.
+    pub fn find_loss(&self, copies: &mut impl Copies) -> Loss {
+        let mut loss = Loss::default();
+        if self.is_sequential(copies) {
+            return loss;
+        }
+        for side in [0, 1] {
+            let changes = &self.sides[side].1;
+            let mut state = self.base.clone();
+            for (at, change) in changes.iter().enumerate() {
+                let Some(next) = loss.unless_failed(copies.after(&state, &[*change])) else {
+                    continue;
+                };
+                let before = std::mem::replace(&mut state, next);
+                let step = Step { side, past: &changes[..at], change: *change, before };
+                if loss.unless_failed(self.is_lost(copies, &step, &state)) == Some(true) {
+                    loss.change = Some(*change);
+                    return loss;
+                }
+            }
+        }
+        loss
+    }
+
+    /// Returns whether one process can reach the result.
+    pub fn is_sequential(&self, copies: &mut impl Copies) -> bool {
+        let mut reaches = |state: &Blob, changes: &[usize]| {
+            let reached = copies.after(state, changes);
+            reached.and_then(|state| is_same(copies, &state, &self.result)) == Ok(true)
+        };
+        let [(ours, our_changes), (theirs, their_changes)] = &self.sides;
+        reaches(ours, &without(their_changes, our_changes))
+            || reaches(theirs, &without(our_changes, their_changes))
+            || self.orders.iter().any(|order| reaches(&self.base, order))
+    }
+
+    /// `after` is the state of the copy after the change.
+    fn is_lost(
+        &self,
+        copies: &mut impl Copies,
+        step: &Step<'_>,
+        after: &Blob,
+    ) -> Result<bool, String> {
+        let (other, their_changes) = &self.sides[1 - step.side];
+        if their_changes.contains(&step.change) || is_same(copies, &step.before, after)? {
+            return Ok(false);
+        }
+        let merged_without = step.merged(copies, &step.before, other)?;
+        let merged_with = step.merged(copies, after, other)?;
+        if !is_same(copies, &merged_with, &merged_without)? {
+            return Ok(false);
+        }
+        let repeated = copies.after(&merged_without, &[step.change])?;
+        if is_same(copies, &repeated, &merged_without)? {
+            return Ok(false);
+        }
+        // The other copy is no excuse for a change that is also lost if that copy does nothing.
+        let unopposed = step.merged(copies, after, &step.before)?;
+        if !is_same(copies, &unopposed, after)? {
+            return Ok(true);
+        }
+        let concurrent = without(their_changes, step.past);
+        for writes in [&concurrent[..]].into_iter().chain(concurrent.rchunks(1)) {
+            if step.is_overwritten(copies, after, writes)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// One change of one copy.
+struct Step<'a> {
+    side: usize,
+    /// The changes that the copy has made before.
+    past: &'a [usize],
+    change: usize,
+    before: Blob,
+}
+
+impl Step<'_> {
+    /// Merges a state of this copy with one of the other.
+    fn merged(&self, copies: &mut impl Copies, own: &Blob, other: &Blob) -> Result<Blob, String> {
+        if self.side == 0 { copies.merged(own, other) } else { copies.merged(other, own) }
+    }
+
+    /// Returns whether `writes` would have overwritten the change, if they had followed it.
+    fn is_overwritten(
+        &self,
+        copies: &mut impl Copies,
+        after: &Blob,
+        writes: &[usize],
+    ) -> Result<bool, String> {
+        let with = copies.after(after, writes)?;
+        let without = copies.after(&self.before, writes)?;
+        if is_same(copies, &with, &without)? {
+            return Ok(true);
+        }
+        if copies.is_visible([&with, &without])? {
+            return Ok(false);
+        }
+        // A version still tells that there was a change, but not which one. A counter that takes
+        // the greater count looks similar, but all its changes are alike from the start.
+        let last_write = writes.last().copied();
+        for alternative in last_write.into_iter().chain(copies.alternatives(self.change)) {
+            let instead = copies.after(&self.before, &[alternative])?;
+            let overwritten = copies.after(&instead, writes)?;
+            if !is_same(copies, &instead, after)? && is_same(copies, &overwritten, &with)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn is_same(copies: &mut impl Copies, one: &Blob, other: &Blob) -> Result<bool, String> {
+    Ok(copies.value(one)? == copies.value(other)?)
+}
+
+fn without(changes: &[usize], known: &[usize]) -> Vec<usize> {
+    changes.iter().copied().filter(|change| !known.contains(change)).collect()
+}
