@@ -13,9 +13,18 @@ afterEach(() => assert.deepEqual(errors.splice(0), []));
 const button = (name, within = page) => within.getByRole("button", { name, exact: true });
 const link = (name, within = page) => within.getByRole("link", { name, exact: true });
 const member = (id) => page.locator(`.member[data-node="${id}"]`);
-const sees = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
 const focuses = (selector, hasText) => sees(`${selector}:focus`, hasText);
 const shows = (id, word) => sees(`.member[data-node="${id}"][aria-label*="${word}"]`);
+
+/** Waits for an element. After a timeout, the error has the text that the page shows instead. */
+async function sees(selector, hasText) {
+  try {
+    await page.locator(selector, { hasText }).first().waitFor();
+  } catch (cause) {
+    const texts = await page.locator(selector).allInnerTexts();
+    throw new Error(`${selector} shows ${JSON.stringify(texts)}`, { cause });
+  }
+}
 
 async function press(...keys) {
   for (const key of keys) await page.keyboard.press(key);
