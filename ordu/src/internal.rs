@@ -106,10 +106,11 @@ pub mod manual {
 
 /// What the derive `Merge` and the simulator need of the types that merge.
 pub mod merge {
-    pub use crate::merge::lossless::{Conflict, Copies, Loss};
+    pub use crate::merge::lossless::{ADVICE, Conflict, Copies, Loss};
+    pub use crate::merge::placement::Placement;
     pub use crate::merge::plain::without_bookkeeping;
-    pub use crate::merge::probe::{Probe, Replaceable, WithoutMerge};
-    pub use crate::merge::versions::{Dot, Placement, Sides, Stamp};
+    pub use crate::merge::probe::{HasHistory, Probe, Replaceable, WithoutMerge};
+    pub use crate::merge::versions::{Dot, Sides, Stamp};
 }
 
 /// The raw rows, imports and plans behind the console.

@@ -1,9 +1,9 @@
 //! The derive `Merge`.
 
 use proc_macro2::TokenStream;
-use quote::{format_ident, quote, quote_spanned};
+use quote::{ToTokens, format_ident, quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{Data, DeriveInput, Error, Field, Generics, Member, Result, Type, parse_quote};
+use syn::{Data, DeriveInput, Error, Field, Generics, Ident, Member, Result, Type, parse_quote};
 
 pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let Data::Struct(data) = &input.data else {
@@ -38,7 +38,7 @@ fn merge_impl(input: &DeriveInput, fields: &[(Member, &Type)]) -> TokenStream {
     let mut generics = input.generics.clone();
     // Without parameters, the error of a field points at that field.
     if !generics.params.is_empty() {
-        add_bounds(&mut generics, fields, &quote!(::ordu::Merge));
+        add_bounds(&mut generics, name, fields, &quote!(::ordu::Merge));
     }
     let (parameters, arguments, bounds) = generics.split_for_impl();
     let merges = fields.iter().map(|(member, ty)| {
@@ -46,6 +46,8 @@ fn merge_impl(input: &DeriveInput, fields: &[(Member, &Type)]) -> TokenStream {
         quote!(#merge(&mut self.#member, other.#member);)
     });
     quote! {
+        impl #parameters ::ordu::internal::merge::HasHistory for #name #arguments #bounds {}
+
         #[automatically_derived]
         impl #parameters ::ordu::Merge for #name #arguments #bounds {
             #[allow(unused_variables)]
@@ -60,18 +62,19 @@ fn map_value_impl(input: &DeriveInput, fields: &[(Member, &Type)]) -> TokenStrea
     let name = &input.ident;
     let map_value = quote!(::ordu::merge::MapValue);
     let mut generics = input.generics.clone();
-    add_bounds(&mut generics, fields, &map_value);
+    add_bounds(&mut generics, name, fields, &map_value);
     let serialize = parse_quote!(for<'any> Self: ::ordu::internal::serde::Serialize);
     generics.make_where_clause().predicates.push(serialize);
     let (parameters, arguments, bounds) = generics.split_for_impl();
     let members = Vec::from_iter(fields.iter().map(|(member, _)| member));
+    let names = members.iter().map(|member| member.to_token_stream().to_string());
     let others = Vec::from_iter((0..fields.len()).map(|at| format_ident!("other_{at}")));
     quote! {
         #[automatically_derived]
         #[allow(unused_variables)]
         impl #parameters #map_value for #name #arguments #bounds {
             fn place(&mut self, placement: ::ordu::internal::merge::Placement) {
-                #(#map_value::place(&mut self.#members, placement);)*
+                #(#map_value::place(&mut self.#members, placement.within(#names));)*
             }
 
             fn join(
@@ -94,9 +97,18 @@ fn map_value_impl(input: &DeriveInput, fields: &[(Member, &Type)]) -> TokenStrea
     }
 }
 
-/// `for<'any>` makes the implementation conditional, where a plain bound would be an error.
-fn add_bounds(generics: &mut Generics, fields: &[(Member, &Type)], bound: &TokenStream) {
+/// `for<'any>` makes the implementation conditional, where a plain bound would be an error. A field
+/// that contains the struct `name` itself gets no bound, because that would never resolve.
+fn add_bounds(
+    generics: &mut Generics,
+    name: &Ident,
+    fields: &[(Member, &Type)],
+    bound: &TokenStream,
+) {
     for (_, ty) in fields {
-        generics.make_where_clause().predicates.push(parse_quote!(for<'any> #ty: #bound));
+        let mut tokens = ty.to_token_stream().into_iter().map(|token| token.to_string());
+        if !tokens.any(|token| *name == token || token == "Self") {
+            generics.make_where_clause().predicates.push(parse_quote!(for<'any> #ty: #bound));
+        }
     }
 }

@@ -20,16 +20,19 @@ pub(crate) fn checks(block: &mut ItemImpl) -> TokenStream {
             checks.extend(search.fields.iter().map(|(span, path)| {
                 let span = Span::call_site().located_at(*span);
                 quote_spanned! {span=>
-                    ::ordu::internal::merge::Probe::of(&(*state) #(.#path)*).check_replacement(());
+                    Probe::of(&raw const (*state) #(.#path)*).check_replacement(());
                 }
             }));
         }
     }
+    if checks.is_empty() {
+        return TokenStream::new();
+    }
     let ty = &block.self_ty;
     quote! {
-        #[allow(unused, deprecated, clippy::all, clippy::pedantic)]
+        #[allow(unused_imports, clippy::all)]
         const _: fn(&#ty) = |state| {
-            use ::ordu::internal::merge::WithoutMerge as _;
+            use ::ordu::internal::merge::{Probe, WithoutMerge as _};
             #(#checks)*
         };
     }
@@ -44,6 +47,9 @@ struct Search {
 
 impl Search {
     fn add(&mut self, place: &Expr) {
+        if let Expr::Tuple(places) = place {
+            places.elems.iter().for_each(|place| self.add(place));
+        }
         self.fields.extend(path_from_self(place).map(|path| (place.span(), path)));
     }
 }

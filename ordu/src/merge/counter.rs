@@ -6,9 +6,12 @@ use std::ops::{AddAssign, SubAssign};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::merge::placement::Placement;
 use crate::merge::plain::Frame;
+use crate::merge::probe::HasHistory;
+use crate::merge::source::{Source, Versioned};
 use crate::merge::traits::{MapValue, Merge};
-use crate::merge::versions::{Dot, Placement, Sides, Source, Stamp, Versioned, Writes};
+use crate::merge::versions::{Dot, Sides, Stamp, Writes};
 
 /// An integer that keeps the additions and subtractions of all copies.
 ///
@@ -34,8 +37,9 @@ use crate::merge::versions::{Dot, Placement, Sides, Source, Stamp, Versioned, Wr
 #[derive(Clone, Default)]
 pub struct Counter {
     source: Source,
-    /// What the counter was last set to. It has several values if copies did so concurrently.
-    bases: Writes<i64>,
+    /// What the counter was last set to, and whether that was more than an initial value. It has
+    /// several if copies did so concurrently.
+    bases: Writes<(bool, i64)>,
     /// The sum that each process has added since.
     sums: Writes<i64>,
 }
@@ -48,19 +52,19 @@ impl Counter {
 
     /// Returns the value.
     pub fn get(&self) -> i64 {
-        let base = self.bases.values().max();
+        let base = self.bases.values().max().map(|(_, base)| base);
         clamp(base.into_iter().chain(self.sums.values()).copied().map(i128::from).sum())
     }
 
     /// Replaces the value. What another copy adds meanwhile is added to the new value. If both
     /// copies set the counter, the greater value wins.
     pub fn set(&mut self, value: i64) {
-        let dot = self.next_dot();
-        self.write(dot, value);
+        let stamp = self.next_dot().now();
+        self.write(stamp, value);
     }
 
-    fn write(&mut self, dot: Dot, value: i64) {
-        self.bases = Writes::one(dot, value);
+    fn write(&mut self, Stamp(dot, time): Stamp, value: i64) {
+        self.bases = Writes::one(dot, (time != 0, value));
         self.sums = Writes::default();
     }
 
@@ -95,9 +99,11 @@ operators!(i8, i16, i32, i64, isize, u8, u16, u32, u64, usize);
 
 impl From<i64> for Counter {
     fn from(value: i64) -> Self {
-        Self { bases: Writes::one(Dot::default(), value), ..Self::default() }
+        Self { bases: Writes::one(Dot::default(), (false, value)), ..Self::default() }
     }
 }
+
+impl HasHistory for Counter {}
 
 impl Merge for Counter {
     fn merge(&mut self, other: Self) {
@@ -126,9 +132,9 @@ impl Versioned for Counter {
         &mut self.source
     }
 
-    fn rewrite(&mut self, Stamp(dot, _): Stamp) {
+    fn rewrite(&mut self, stamp: Stamp) {
         if !self.is_blank() {
-            self.write(dot, self.get());
+            self.write(stamp, self.get());
         }
     }
 }

@@ -10,6 +10,13 @@
 
 use ordu_core::Blob;
 
+/// What a report advises if a merge is not lossless.
+pub const ADVICE: &str = "Each copy decides without knowing of the other, and a replacement starts \
+    from its arguments. So a method must not rely on what it reads before it writes, such as a \
+    limit, a ban or the previous value of a `Register`. Record each request, and apply the rule \
+    when you read. The guide has examples under \"What no merge can do\". If a rule must hold at \
+    each moment, use an exclusive supervisor.";
+
 /// Runs the code of one child. A state is encoded, and a change is a number of the implementation.
 /// An error says why the code could not run.
 pub trait Copies {
@@ -141,6 +148,16 @@ impl Conflict {
         for writes in [&concurrent[..]].into_iter().chain(concurrent.rchunks(1)) {
             if step.is_overwritten(copies, after, writes)? {
                 return Ok(false);
+            }
+        }
+        // This copy may refuse a write that the other has accepted, so try them there too.
+        let there = Step { before: other.clone(), ..*step };
+        let after = copies.after(other, &[step.change])?;
+        if !is_same(copies, &after, other)? {
+            for write in concurrent.rchunks(1) {
+                if there.is_overwritten(copies, &after, write)? {
+                    return Ok(false);
+                }
             }
         }
         Ok(true)

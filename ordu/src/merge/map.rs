@@ -8,9 +8,12 @@ use std::{fmt, mem};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::merge::keys::{Keys, join_maps};
+use crate::merge::placement::{Action, Placement};
 use crate::merge::plain::Frame;
+use crate::merge::probe::HasHistory;
+use crate::merge::source::{Source, Versioned, initial_dot};
 use crate::merge::traits::{MapValue, Merge};
-use crate::merge::versions::{Placement, Sides, Source, Stamp, Versioned};
+use crate::merge::versions::{Sides, Stamp, Vector};
 
 /// An ordered map that keeps the changes of all copies. It dereferences to a [`BTreeMap`] for
 /// reading. Its values are [other types that merge](MapValue), such as counters or maps.
@@ -43,8 +46,14 @@ pub struct Map<K, V> {
     orphans: BTreeMap<K, V>,
     /// The stamp of the last write since the last merge.
     last: Stamp,
-    /// Whether that write has happened in this value, and not in the one that it is a copy of.
-    has_written: bool,
+    /// The values that this write may have lent to the user.
+    lent: Lent<K>,
+}
+
+enum Lent<K> {
+    None,
+    One(K),
+    All,
 }
 
 impl<K, V> Map<K, V> {
@@ -56,7 +65,7 @@ impl<K, V> Map<K, V> {
             keys: Keys::default(),
             orphans: BTreeMap::new(),
             last: Stamp::default(),
-            has_written: false,
+            lent: Lent::None,
         }
     }
 }
@@ -68,7 +77,8 @@ impl<K: Clone + Ord + Serialize, V: MapValue> Map<K, V> {
     }
 
     /// Replaces the value of `key`, and returns the previous one. If both copies insert a key,
-    /// their values merge.
+    /// their values merge, and a counter keeps the greater value, as after
+    /// [`set`](super::Counter::set). To add to a counter, use [`entry`](Self::entry).
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let stamp = self.begin_write();
         self.put(key, value, stamp)
@@ -79,16 +89,16 @@ impl<K: Clone + Ord + Serialize, V: MapValue> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.values.get(key)?;
+        let owned = self.values.get_key_value(key)?.0.clone();
         let stamp = self.begin_write();
         let value = self.values.get_mut(key)?;
-        value.place(Placement::Lent(stamp));
+        value.place(Action::Lent(stamp).at(&owned));
+        self.lent = Lent::One(owned);
         Some(value)
     }
 
     /// Returns all entries, to change their values like [`get_mut`](Self::get_mut).
     pub fn iter_mut(&mut self) -> btree_map::IterMut<'_, K, V> {
-        self.begin_write();
         self.lend_all();
         self.values.iter_mut()
     }
@@ -117,7 +127,6 @@ impl<K: Clone + Ord + Serialize, V: MapValue> Map<K, V> {
 
     /// Removes the entries for which `keeps` returns `false`.
     pub fn retain(&mut self, keeps: impl FnMut(&K, &mut V) -> bool) {
-        self.begin_write();
         self.lend_all();
         self.values.retain(keeps);
         self.keys.retain(|key| self.values.contains_key(key));
@@ -129,30 +138,46 @@ impl<K: Clone + Ord + Serialize, V: MapValue> Map<K, V> {
     }
 
     fn begin_write(&mut self) -> Stamp {
-        if !mem::replace(&mut self.has_written, true) {
-            self.lend_all();
-        }
+        self.settle();
         self.last = self.next_dot().now();
         self.orphans.clear();
         self.last
     }
 
     fn put(&mut self, key: K, mut value: V, stamp: Stamp) -> Option<V> {
-        value.place(Placement::Inserted(stamp));
+        value.place(Action::Inserted(stamp).at(&key));
         self.keys.insert(key.clone(), stamp.0);
         self.values.insert(key, value).map(removed)
     }
 
-    /// Lends the last stamp to all values. That also records the values that a user has assigned
-    /// through a `&mut V`. Each copy does so before it writes or merges, so that all of them record
-    /// the same write.
     fn lend_all(&mut self) {
-        self.values.values_mut().for_each(|value| value.place(Placement::Lent(self.last)));
+        let stamp = self.begin_write();
+        tell_all(&mut self.values, Action::Lent(stamp));
+        self.lent = Lent::All;
+    }
+
+    /// Records the values that the user has assigned through a `&mut V` as a part of the last
+    /// write. Each copy does so before it writes or merges, so that all of them record the same.
+    fn settle(&mut self) {
+        let action = Action::Lent(self.last);
+        match mem::replace(&mut self.lent, Lent::None) {
+            Lent::None => {}
+            Lent::One(key) => {
+                if let Some(value) = self.values.get_mut(&key) {
+                    value.place(action.at(&key));
+                }
+            }
+            Lent::All => tell_all(&mut self.values, action),
+        }
     }
 }
 
+fn tell_all<K: Serialize, V: MapValue>(values: &mut BTreeMap<K, V>, action: Action) {
+    values.iter_mut().for_each(|(key, value)| value.place(action.at(key)));
+}
+
 fn removed<V: MapValue>(mut value: V) -> V {
-    value.place(Placement::Removed);
+    value.place(Action::Removed.at(&()));
     value
 }
 
@@ -183,11 +208,12 @@ impl<'a, K: Clone + Ord + Serialize, V: MapValue> Entry<'a, K, V> {
         let stamp = map.begin_write();
         let value = map.values.entry(key.clone()).or_insert_with(|| {
             let mut value = create();
-            value.place(Placement::Inserted(Stamp(stamp.0, 0)));
+            value.place(Action::Inserted(Stamp(stamp.0, 0)).at(&key));
             value
         });
-        map.keys.insert(key, stamp.0);
-        value.place(Placement::Lent(stamp));
+        value.place(Action::Lent(stamp).at(&key));
+        map.keys.insert(key.clone(), stamp.0);
+        map.lent = Lent::One(key);
         value
     }
 }
@@ -204,16 +230,15 @@ impl<K, V> Default for Map<K, V> {
     }
 }
 
-impl<K: Clone, V: Clone> Clone for Map<K, V> {
+impl<K: Clone + Serialize, V: Clone + MapValue> Clone for Map<K, V> {
     fn clone(&self) -> Self {
-        Self {
-            source: self.source.clone(),
-            values: self.values.clone(),
-            keys: self.keys.clone(),
-            orphans: self.orphans.clone(),
-            last: self.last,
-            has_written: false,
-        }
+        let [values, orphans] = [&self.values, &self.orphans].map(|values| {
+            let mut values = values.clone();
+            tell_all(&mut values, Action::Cloned);
+            values
+        });
+        let source = self.source.clone();
+        Self { source, values, keys: self.keys.clone(), orphans, last: self.last, lent: Lent::All }
     }
 }
 
@@ -268,6 +293,8 @@ impl<'a, K: Clone + Ord + Serialize, V: MapValue> IntoIterator for &'a mut Map<K
     }
 }
 
+impl<K, V> HasHistory for Map<K, V> {}
+
 impl<K: Clone + Ord + Serialize, V: MapValue> Merge for Map<K, V> {
     fn merge(&mut self, other: Self) {
         self.merge_whole(other);
@@ -282,7 +309,7 @@ impl<K: Clone + Ord + Serialize, V: MapValue> MapValue for Map<K, V> {
     fn join(&mut self, other: Option<Self>, sides: Sides<'_>) {
         let mut other = other.unwrap_or_default();
         for map in [&mut *self, &mut other] {
-            map.lend_all();
+            map.settle();
             map.values.append(&mut map.orphans);
         }
         self.keys.join(other.keys, sides);
@@ -306,7 +333,13 @@ impl<K: Clone + Ord + Serialize, V: MapValue> Versioned for Map<K, V> {
         self.last = stamp;
         self.orphans.clear();
         self.keys.rewrite(stamp.0);
-        self.values.values_mut().for_each(|value| value.place(Placement::Inserted(stamp)));
+        tell_all(&mut self.values, Action::Inserted(stamp));
+    }
+
+    fn seal_keys(&mut self, seen: &mut Vector) {
+        let dot = initial_dot(&Vec::from_iter(self.values.keys()));
+        self.keys.rewrite(dot);
+        seen.add(dot);
     }
 }
 
@@ -319,14 +352,17 @@ impl<K: Serialize, V: Serialize> Serialize for Map<K, V> {
 
 impl<'de, K, V> Deserialize<'de> for Map<K, V>
 where
-    K: Clone + Ord + Deserialize<'de>,
-    V: Deserialize<'de>,
+    K: Clone + Ord + Serialize + Deserialize<'de>,
+    V: MapValue + Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let Frame::<BTreeMap<K, V>, _> { value: values, bookkeeping } = Frame::deserialize(from)?;
-        let (source, insertions, orphans, last) = bookkeeping;
+        let Frame::<BTreeMap<K, V>, _> { value: mut values, bookkeeping } =
+            Frame::deserialize(from)?;
+        let (source, insertions, mut orphans, last) = bookkeeping;
+        tell_all(&mut values, Action::Decoded);
+        tell_all(&mut orphans, Action::Decoded);
         let keys = Keys::decode(values.keys().cloned(), insertions)?;
-        Ok(Self { source, values, keys, orphans, last, has_written: false })
+        Ok(Self { source, values, keys, orphans, last, lent: Lent::All })
     }
 }
 

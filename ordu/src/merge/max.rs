@@ -5,9 +5,12 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::merge::placement::Placement;
 use crate::merge::plain::Frame;
+use crate::merge::probe::HasHistory;
+use crate::merge::source::{Source, Versioned};
 use crate::merge::traits::{MapValue, Merge};
-use crate::merge::versions::{Dot, Placement, Sides, Source, Stamp, Versioned, Writes};
+use crate::merge::versions::{Dot, Sides, Stamp, Writes};
 
 /// The greatest value that any copy has recorded, such as a high score. It reads as the default of
 /// `T` until one is recorded.
@@ -80,6 +83,8 @@ impl<T: Default> From<T> for Max<T> {
         Self::new(value)
     }
 }
+
+impl<T> HasHistory for Max<T> {}
 
 impl<T: Ord + Serialize> Merge for Max<T> {
     fn merge(&mut self, other: Self) {

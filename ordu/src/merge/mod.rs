@@ -34,7 +34,8 @@
 //!
 //! Each value knows which changes it contains, so a change that both copies have inherited counts
 //! once. Assigning a new value to a field would erase that knowledge, so use methods such as `set`
-//! and `clear`. What `new` puts into a value is its initial content, and also counts once.
+//! and `clear`. What `new` puts into a value is its initial content. If both copies begin with
+//! the same, it also counts once. So `new` must not load what the other copy has already counted.
 //!
 //! # Size
 //!
@@ -42,7 +43,7 @@
 //! process that has written to a field of the state adds up to 18 bytes to that field, and up to 29
 //! to each counter that it has added to. A child gets a new process at each move. Besides, each
 //! item of a set, each key of a map and each register has up to 30 bytes that identify its last
-//! write, and each value has a frame of about 20 bytes.
+//! write, and each value has a frame of up to 50 bytes.
 //!
 //! # Outside a child
 //!
@@ -57,10 +58,12 @@ mod keys;
 pub(crate) mod lossless;
 mod map;
 mod max;
+pub(crate) mod placement;
 pub(crate) mod plain;
 pub(crate) mod probe;
 mod register;
 mod set;
+mod source;
 #[cfg(test)]
 mod tests;
 pub(crate) mod traits;

@@ -4,7 +4,10 @@
 
 use std::marker::PhantomData;
 
-use crate::merge::traits::{MapValue, Merge};
+use crate::merge::traits::Merge;
+
+/// A type of this module, or a struct that derives `Merge`.
+pub trait HasHistory {}
 
 /// Stands for the type `T`.
 #[derive(Debug)]
@@ -12,7 +15,7 @@ pub struct Probe<T>(PhantomData<T>);
 
 impl<T> Probe<T> {
     /// Returns the probe for the type of a field.
-    pub fn of(_field: &T) -> Self {
+    pub fn of(_field: *const T) -> Self {
         Self(PhantomData)
     }
 }
@@ -22,7 +25,7 @@ impl<T: Merge> Probe<T> {
     pub const MERGE: Option<fn(&mut T, T)> = Some(T::merge);
 }
 
-impl<T: MapValue> Probe<T> {
+impl<T: HasHistory> Probe<T> {
     /// Fails to compile.
     pub fn check_replacement<Never>(&self, _: Never)
     where

@@ -5,9 +5,12 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::merge::placement::Placement;
 use crate::merge::plain::Frame;
+use crate::merge::probe::HasHistory;
+use crate::merge::source::{Source, Versioned};
 use crate::merge::traits::{MapValue, Merge};
-use crate::merge::versions::{Dot, Placement, Sides, Source, Stamp, Versioned, Writes};
+use crate::merge::versions::{Dot, Sides, Stamp, Writes};
 
 /// Any value, of which a merge keeps the latest write. This is a last-writer-wins register.
 ///
@@ -79,6 +82,8 @@ impl<T: Default> From<T> for Register<T> {
         Self::new(value)
     }
 }
+
+impl<T> HasHistory for Register<T> {}
 
 impl<T: Serialize> Merge for Register<T> {
     fn merge(&mut self, other: Self) {

@@ -8,9 +8,12 @@ use std::ops::Deref;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::merge::keys::Keys;
+use crate::merge::placement::Placement;
 use crate::merge::plain::Frame;
+use crate::merge::probe::HasHistory;
+use crate::merge::source::{Source, Versioned};
 use crate::merge::traits::{MapValue, Merge};
-use crate::merge::versions::{Dot, Placement, Sides, Source, Stamp, Versioned};
+use crate::merge::versions::{Dot, Sides, Stamp};
 
 /// An ordered set that keeps the insertions and removals of all copies. It dereferences to a
 /// [`BTreeSet`] for reading.
@@ -143,6 +146,8 @@ impl<'a, T> IntoIterator for &'a Set<T> {
         self.items.iter()
     }
 }
+
+impl<T> HasHistory for Set<T> {}
 
 impl<T: Clone + Ord + Serialize> Merge for Set<T> {
     fn merge(&mut self, other: Self) {

@@ -266,9 +266,10 @@ fn run(steps: &[Step]) -> [State; 3] {
 proptest! {
     #[test]
     fn types_agree_with_the_model_and_obey_the_laws(steps in steps()) {
-        let [a, b, c] = run(&steps).map(|state| merged(&state, &State::default()));
+        let [a, b, c] = run(&steps);
         // Equal bytes also behave equally in all later merges.
-        let bytes = |state: State| describe(&encode(&state).unwrap());
+        // The merge into a default state drops the id of the last writer, which a winner keeps.
+        let bytes = |state: State| describe(&encode(&merged(&State::default(), &state)).unwrap());
         prop_assert_eq!(bytes(merged(&a, &a)), bytes(a.clone()));
         prop_assert_eq!(bytes(merged(&a, &b)), bytes(merged(&b, &a)));
         prop_assert_eq!(bytes(merged(&merged(&a, &b), &c)), bytes(merged(&a, &merged(&b, &c))));
@@ -336,6 +337,95 @@ fn value_assigned_within_a_map_is_one_write() {
     in_process(3, 1, || a.get_mut(&0).unwrap().set(1));
     in_process(4, 1, || *b.entry(1).or_default() += 1);
     assert_eq!(merged(&a, &b)[&0], 1);
+}
+
+#[test]
+fn value_that_is_cloned_or_moved_within_a_map_survives() {
+    #[derive(Clone, Default, Serialize, Deserialize, ordu::Merge)]
+    struct Page {
+        draft: Set<u8>,
+        published: Set<u8>,
+        replies: Map<u8, Page>,
+    }
+
+    let mut base = Map::<u8, Page>::new();
+    in_process(1, 1, || base.entry(0).or_default().draft.insert(7));
+    let changes: [fn(&mut Map<u8, Page>); 4] = [
+        |pages| pages.values_mut().for_each(|page| page.published = page.draft.clone()),
+        |pages| pages.values_mut().for_each(|it| std::mem::swap(&mut it.published, &mut it.draft)),
+        |pages| *pages.entry(1).or_default() = std::mem::take(pages.get_mut(&0).unwrap()),
+        |pages| {
+            let backup = pages[&0].clone();
+            pages.get_mut(&0).unwrap().draft.insert(7);
+            *pages.get_mut(&0).unwrap() = backup;
+        },
+    ];
+    let show =
+        |pages: &Map<u8, Page>| describe(&without_bookkeeping(encode(pages).unwrap().into()));
+    for change in changes {
+        let mut changed = travelled(&base);
+        in_process(2, 2, || change(&mut changed));
+        assert_eq!(show(&merged(&base, &changed)), show(&changed));
+        assert_eq!(show(&merged(&changed, &base)), show(&changed));
+    }
+}
+
+#[test]
+fn any_two_values_of_one_process_can_be_merged() {
+    in_process(1, 1, || {
+        let [mut members, mut invited] = [Set::new(), Set::new()];
+        members.insert(1);
+        invited.insert(2);
+        let mut copy = members.clone();
+        copy.insert(3);
+        members.insert(4);
+        members.merge(invited);
+        members.merge(copy);
+        assert!(members.iter().eq(&[1, 2, 3, 4]));
+    });
+}
+
+#[test]
+fn assigned_register_keeps_the_time_of_its_assignment() {
+    let [mut a, mut b] = [Map::<u8, Register<u8>>::new(), Map::new()];
+    in_process(1, 10, || *a.entry(0).or_default() = 1.into());
+    in_process(2, 20, || *b.entry(0).or_default() = 2.into());
+    in_process(1, 30, || a.entry(1).or_default().set(1));
+    assert_eq!(*merged(&a, &b)[&0], 2);
+}
+
+#[test]
+fn default_of_a_new_field_loses_against_a_write() {
+    #[derive(Default, Serialize, Deserialize, ordu::Merge)]
+    struct Old {
+        visits: Counter,
+    }
+
+    #[derive(Default, Serialize, Deserialize, ordu::Merge)]
+    struct New {
+        visits: Counter,
+        #[serde(default = "hundred")]
+        credit: Counter,
+    }
+
+    fn hundred() -> Counter {
+        100.into()
+    }
+
+    let mut new = Map::<u8, New>::new();
+    in_process(1, 10, || new.entry(0).or_default().credit.set(5));
+    let mut old = Map::<u8, Old>::new();
+    in_process(2, 20, || old.entry(0).or_default().visits += 1);
+    let upgraded: Map<u8, New> = decode(&encode(&old).unwrap()).unwrap();
+    assert_eq!(upgraded[&0].credit, 100);
+    assert_eq!(merged(&new, &upgraded)[&0].credit, 5);
+}
+
+#[test]
+fn initial_key_stays_removed_although_its_values_differ() {
+    let [mut a, b] = [1, 2].map(|since| Map::from([(0_u8, Register::new(since))]));
+    in_process(1, 1, || a.remove(&0));
+    assert!(merged(&b, &a).is_empty());
 }
 
 #[test]

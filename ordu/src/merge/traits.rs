@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 
-use crate::merge::versions::{Placement, Sides};
+use crate::merge::placement::Placement;
+use crate::merge::versions::Sides;
 
 /// A value that can take in the changes of another copy of itself.
 ///

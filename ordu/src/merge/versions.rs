@@ -1,8 +1,8 @@
 //! How a value knows which writes it contains, and which it has replaced.
 //!
-//! Each write gets a *dot*: the id of its process, and a number that this process uses once. A
+//! Each write gets a *dot*: the id of its writer, and a number that this writer uses once. A
 //! value keeps the dots of the writes that are still in effect. It also has a version vector, with
-//! the highest number that it has seen of each process. If the other copy lacks one of our writes,
+//! the highest number that it has seen of each writer. If the other copy lacks one of our writes,
 //! that vector tells why: either it has seen the write and removed it, or the write is new to it.
 //! So removals need no tombstones.
 //!
@@ -14,19 +14,14 @@
 //! without losing or reviving additions, and each write needs an actor from the caller.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
-use std::mem;
 
-use ordu_core::internal::hash64;
 use serde::{Deserialize, Serialize};
 
-use crate::encoding::encode;
-use crate::merge::traits::MapValue;
 use crate::merge::writer;
 
 /// The id of a writer, and the number of its write. The number is 0 for initial content.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub struct Dot(u64, u64);
+pub struct Dot(pub(super) u64, pub(super) u64);
 
 impl Dot {
     pub(super) fn writer(self) -> u64 {
@@ -49,6 +44,22 @@ pub struct Stamp(pub(super) Dot, pub(super) u64);
 pub(super) struct Vector(BTreeMap<u64, u64>);
 
 impl Vector {
+    /// Returns the next dot of `writer`.
+    pub(super) fn advance(&mut self, writer: u64) -> Dot {
+        let number = self.0.entry(writer).or_default();
+        *number += 1;
+        Dot(writer, *number)
+    }
+
+    pub(super) fn add(&mut self, Dot(writer, number): Dot) {
+        let highest = self.0.entry(writer).or_default();
+        *highest = number.max(*highest);
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        other.0.into_iter().for_each(|(writer, number)| self.add(Dot(writer, number)));
+    }
+
     fn contains(&self, Dot(writer, number): Dot) -> bool {
         self.0.get(&writer).is_some_and(|highest| number <= *highest)
     }
@@ -57,8 +68,8 @@ impl Vector {
 /// What the two copies in a merge have seen.
 #[derive(Clone, Copy, Debug)]
 pub struct Sides<'a> {
-    ours: &'a Vector,
-    theirs: &'a Vector,
+    pub(super) ours: &'a Vector,
+    pub(super) theirs: &'a Vector,
 }
 
 impl Sides<'_> {
@@ -106,124 +117,5 @@ impl<T> Writes<T> {
 impl<T> Default for Writes<T> {
     fn default() -> Self {
         Self(Vec::new())
-    }
-}
-
-/// Where the dots of a value come from.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) enum Source {
-    /// The value has only its initial content, which has no dots of its own yet.
-    #[default]
-    #[serde(rename = "new")]
-    Initial,
-    /// The value is in no map.
-    #[serde(rename = "own")]
-    Own(Vector, #[serde(skip)] Anonymous),
-    /// The value is in a map, which has lent it this dot.
-    #[serde(rename = "map")]
-    Map(#[serde(skip)] Dot),
-}
-
-/// The id under which code outside a process writes to one value. A clone draws another.
-#[derive(Debug, Default)]
-pub(super) struct Anonymous(Option<u64>);
-
-impl Anonymous {
-    fn id(&mut self) -> u64 {
-        *self.0.get_or_insert_with(|| RandomState::new().hash_one(0))
-    }
-}
-
-impl Clone for Anonymous {
-    fn clone(&self) -> Self {
-        Self(None)
-    }
-}
-
-/// What a map does with one of its values.
-#[derive(Clone, Copy, Debug)]
-pub enum Placement {
-    /// The map lets the user change the value, with this stamp.
-    Lent(Stamp),
-    /// The whole content of the value becomes one write, with this stamp.
-    Inserted(Stamp),
-    /// The value leaves the map.
-    Removed,
-}
-
-/// A type of this module.
-pub(super) trait Versioned: MapValue {
-    fn source(&mut self) -> &mut Source;
-
-    /// Makes the whole content one write.
-    fn rewrite(&mut self, stamp: Stamp);
-
-    /// Returns the dot for a write.
-    fn next_dot(&mut self) -> Dot {
-        if matches!(self.source(), Source::Initial) {
-            if writer::is_creating() {
-                return Dot::default();
-            }
-            self.seal();
-        }
-        match self.source() {
-            Source::Initial => unreachable!("a sealed value has a vector"),
-            Source::Map(dot) => *dot,
-            Source::Own(seen, anonymous) => {
-                let writer = writer::id().unwrap_or_else(|| anonymous.id());
-                let number = seen.0.entry(writer).or_default();
-                *number += 1;
-                Dot(writer, *number)
-            }
-        }
-    }
-
-    /// Gives the initial content a dot that depends on nothing else. Copies that have begun with
-    /// equal content then count it once, and a removal from one of them reaches the others.
-    fn seal(&mut self) {
-        let mut seen = Vector::default();
-        if !self.is_blank() {
-            // If the content cannot be encoded, the state never meets another copy.
-            let content = hash64(&encode(self).unwrap_or_default());
-            self.rewrite(Stamp(Dot(content, 0), 0));
-            seen.0.insert(content, 0);
-        }
-        *self.source() = Source::Own(seen, Anonymous::default());
-    }
-
-    /// Implements [`MapValue::place`].
-    fn take_place(&mut self, placement: Placement) {
-        let stamp = match placement {
-            Placement::Removed => return *self.source() = Source::Initial,
-            Placement::Lent(stamp) | Placement::Inserted(stamp) => stamp,
-        };
-        let earlier = mem::replace(self.source(), Source::Map(stamp.0));
-        let was_in_map = matches!(earlier, Source::Map(_));
-        // A value that has not been in the map was assigned to its place, which is an insertion.
-        if !was_in_map || matches!(placement, Placement::Inserted(_)) {
-            self.rewrite(stamp);
-        }
-    }
-
-    /// Implements [`Merge::merge`](crate::Merge::merge).
-    fn merge_whole(&mut self, mut other: Self) {
-        let (mut ours, anonymous) = self.take_vector();
-        let (theirs, _) = other.take_vector();
-        self.join(Some(other), Sides { ours: &ours, theirs: &theirs });
-        for (writer, number) in theirs.0 {
-            let highest = ours.0.entry(writer).or_default();
-            *highest = number.max(*highest);
-        }
-        *self.source() = Source::Own(ours, anonymous);
-    }
-
-    fn take_vector(&mut self) -> (Vector, Anonymous) {
-        if !matches!(self.source(), Source::Own(..)) {
-            self.seal();
-        }
-        match mem::take(self.source()) {
-            Source::Own(seen, anonymous) => (seen, anonymous),
-            Source::Initial | Source::Map(_) => unreachable!("a sealed value has a vector"),
-        }
     }
 }

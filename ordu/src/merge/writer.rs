@@ -21,12 +21,14 @@ pub(crate) struct Writer {
     clock: Box<dyn Fn() -> WallTime + Send>,
     /// Whether the process runs `new`.
     is_creating: bool,
+    /// The latest time at which it has drawn an id, and how many it has drawn since.
+    drawn: (u64, u64),
 }
 
 impl Writer {
     pub(crate) fn new(process: &ProcessId, clock: impl Fn() -> WallTime + Send + 'static) -> Self {
         let id = hash64_seeded(&process.number.to_le_bytes(), process.member_id.key().0);
-        Self { id, clock: Box::new(clock), is_creating: false }
+        Self { id, clock: Box::new(clock), is_creating: false, drawn: (0, 0) }
     }
 
     /// Attributes the writes of `code` to this process.
@@ -70,8 +72,20 @@ pub(super) fn is_creating() -> bool {
 }
 
 /// Returns `None` outside a process.
-pub(super) fn id() -> Option<u64> {
+pub(super) fn process() -> Option<u64> {
     CURRENT.with_borrow(|current| Some(current.as_ref()?.id))
+}
+
+/// Returns an id that no process has drawn before. It depends on the clock instead of on earlier
+/// turns, so a simulation that repeats one turn gets the same.
+pub(super) fn draw_id() -> u64 {
+    let now = time();
+    CURRENT.with_borrow_mut(|current| {
+        let Writer { id, drawn: (latest, count), .. } = current.as_mut().expect("a process runs");
+        *count = if now <= *latest { *count + 1 } else { 0 };
+        *latest = now.max(*latest);
+        hash64_seeded([*latest, *count].map(u64::to_le_bytes).as_flattened(), *id)
+    })
 }
 
 /// Returns the milliseconds of the wall clock. The result is never 0, which is the time of initial

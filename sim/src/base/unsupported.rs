@@ -8,8 +8,9 @@ pub(crate) const BLOCKING_SOCKET: &str = "a simulation has no blocking sockets. 
     tokio, or put the service behind a fake: `testbed.fake::<T>()`";
 pub(crate) const DUPLICATE: &str =
     "a simulation cannot duplicate a socket. Share it with an `Arc`, or use `into_split`";
-pub(crate) const REAL_DESCRIPTOR: &str = "a simulation cannot wait for a pipe, a child process or \
-    a runtime of your own. Put that code behind a fake: `testbed.fake::<T>()`";
+pub(crate) const REAL_DESCRIPTOR: &str = "a simulation cannot wait for a pipe, a Unix socket, a \
+    child process or a runtime of your own. Put that code behind a fake: \
+    `testbed.fake::<T>()`";
 pub(crate) const NO_MACHINE: &str = "an expectation runs on no machine, so it has no sockets. \
     Make the request in `finally`, in a client or in a script";
 pub(crate) const THREAD: &str = "a simulation has no threads of your own. Use `tokio::spawn` or \
@@ -28,15 +29,16 @@ const FOREIGN_PATHS: [&str; 6] =
 /// Returns advice on fixing the current panic, along with the line of user code that caused it.
 /// Returns `None` for an ordinary panic.
 pub(crate) fn explain(message: &str, file: &str) -> Option<String> {
-    if cfg!(target_os = "linux") {
-        None
+    // Madsim makes a system call fail, and the standard library asserts that it succeeded.
+    let is_thread = file.contains("std/src/sys/") && file.contains("thread");
+    let advice = if cfg!(target_os = "linux") {
+        is_thread.then_some(THREAD)
     } else if message.contains("but IO is disabled") {
-        Some(with_place(SOCKET_OUTSIDE_LINUX))
+        Some(SOCKET_OUTSIDE_LINUX)
     } else {
-        // Madsim makes a system call fail, and the standard library asserts that it succeeded.
-        let is_thread = file.contains("std/src/sys/") && file.contains("thread");
-        is_thread.then(|| with_place(THREAD_OUTSIDE_LINUX))
-    }
+        is_thread.then_some(THREAD_OUTSIDE_LINUX)
+    };
+    advice.map(with_place)
 }
 
 /// Adds the innermost line of user code that is running to `text`.

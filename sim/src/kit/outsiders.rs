@@ -97,7 +97,7 @@ impl Outsiders {
             name.contains(|c: char| c.is_ascii_alphabetic()) && name.chars().all(is_valid),
             "{name:?} is no host name; give it without a scheme or a port, as in \"payments.test\""
         );
-        let name = name.to_ascii_lowercase();
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
         let is_node = name.strip_prefix('n').is_some_and(|rest| rest.parse::<u16>().is_ok());
         let is_taken = is_node || name == "localhost" || self.0.iter().any(|(it, _)| *it == name);
         assert!(!is_taken, "another machine of the simulation has the name {name:?}");

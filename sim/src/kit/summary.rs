@@ -31,8 +31,8 @@ impl Summary {
         self.runs
     }
 
-    /// Returns the number of runs in which faults had no effect: no call, request or store
-    /// operation failed, and no child or entity had to restart in another process.
+    /// Returns the number of runs in which faults had no effect: no call, request, connection or
+    /// store operation failed, and no child or entity had to restart in another process.
     pub fn unharmed_runs(&self) -> usize {
         self.unharmed_runs
     }
@@ -107,9 +107,12 @@ impl Summary {
         let restarts = history.restarts();
         let failed_requests =
             history.requests.iter().filter(|request| request.reply.is_none()).count();
+        let connections = &history.traffic.connections;
+        let failed_connections =
+            connections.iter().filter(|it| matches!(it.ended, Some((_, Some(_))))).count();
+        let harms = failed + failed_requests + failed_connections + restarts;
         self.runs += 1;
-        self.unharmed_runs +=
-            usize::from(failed + failed_requests + restarts == 0 && !trial.has_store_failed);
+        self.unharmed_runs += usize::from(harms == 0 && !trial.has_store_failed);
         self.answered += answered;
         self.failed += failed;
         self.restarts += restarts;
@@ -121,10 +124,8 @@ impl Summary {
         self.unjudged_entities += trial.unjudged_entities;
         self.effects += history.requests.iter().filter(|request| request.has_effect()).count();
         self.effects += history.traffic.mock_effects.len();
-        let connections = &history.traffic.connections;
         self.connections += connections.len();
-        self.failed_connections +=
-            connections.iter().filter(|it| matches!(it.ended, Some((_, Some(_))))).count();
+        self.failed_connections += failed_connections;
         self.failed_requests += failed_requests;
     }
 }

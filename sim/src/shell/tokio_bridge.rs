@@ -9,6 +9,7 @@
 
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -251,7 +252,8 @@ impl<F> Drop for BridgedTask<F> {
     /// Drops the task inside the runtime's context, because its destructors may spawn tasks.
     fn drop(&mut self) {
         let _entered = self.bridge.enter();
-        self.task = None;
+        // Madsim aborts the program if a task panics in its drop. The hook has recorded the panic.
+        _ = catch_unwind(AssertUnwindSafe(|| self.task = None));
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn watch(seed: u64, run: &Receiver<TimeHandle>, culprit: &Culprit) {
                 io::stderr(),
                 "seed {seed} hangs: {} has not returned for a real minute. Look for a loop without \
                  an `await`, for a lock that is held across one, and for blocking work that waits \
-                 for a task.\nreplay with: {}",
+                 for a task or for other blocking work.\nreplay with: {}",
                 culprit().unwrap_or_else(|| "some code".to_owned()),
                 replay_command(seed)
             );

@@ -240,7 +240,7 @@ fn both_checks_refuse_a_register_that_counts() {
 
     let check = MergeCheck::<Meter>::new((), ()).call(1..3_u64, |meter, more| meter.set(more));
     let report = check.observe(Meter::get).unwrap_err().to_string();
-    for part in ["changes of a = [set(value: 1)]", "all changes = 2", "use a `Counter`"] {
+    for part in ["changes of a = [set(value: 1)]", "all changes = 2", "value of a `Register`"] {
         assert!(report.contains(part), "{report}");
     }
     assert_fails(limits::<Meter>(), Class::Safety, "loses a message");

@@ -332,3 +332,56 @@ async fn other_tests_keep_their_real_sockets_during_a_simulation() {
     drop(ended);
     simulation.join().unwrap();
 }
+
+#[test]
+fn loop_that_waits_for_a_port_of_its_own_machine_lets_time_pass() {
+    let simulation = Simulation::new(2).on_start(async |client| {
+        tokio::spawn(async {
+            tokio::time::sleep(SECOND).await;
+            let listener = TcpListener::bind("127.0.0.1:8080").await?;
+            listener.accept().await?;
+            std::future::pending::<io::Result<()>>().await
+        });
+        while TcpStream::connect("127.0.0.1:8080").await.is_err() {}
+        *client.shared::<Mutex<usize>>().lock().unwrap() += 1;
+        Ok(())
+    });
+    let simulation = simulation.seeds(1).script(async |cluster| {
+        cluster.sleep(2 * SECOND).await;
+        assert_eq!(*cluster.shared::<Mutex<usize>>().lock().unwrap(), 2);
+        Ok(())
+    });
+    simulation.run();
+}
+
+#[test]
+fn panic_of_a_destructor_at_a_kill_is_reported() {
+    struct Guard;
+
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            panic!("nobody listens");
+        }
+    }
+
+    let simulation = Simulation::new(2).on_start(async |_| {
+        let _guard = Guard;
+        std::future::pending().await
+    });
+    let simulation = simulation.seeds(1).script(async |cluster| {
+        cluster.sleep(SECOND).await;
+        cluster.kill(N2);
+        cluster.sleep(SECOND).await;
+        Ok(())
+    });
+    assert_fails(simulation, Class::Panic, "nobody listens");
+}
+
+#[test]
+fn thread_within_blocking_work_is_refused() {
+    let simulation = Simulation::new(2).seeds(1).script(async |_| {
+        _ = spawn_blocking(|| std::thread::spawn(|| ()).join()).await;
+        Ok(())
+    });
+    assert_fails(simulation, Class::Panic, "no threads of your own");
+}

@@ -32,6 +32,10 @@ impl Cart {
         self.cache = Vec::new();
     }
 
+    fn reset(&mut self) {
+        *self = Self::default();
+    }
+
     fn check_out(&mut self) -> Set<u8> {
         mem::take(&mut self.items)
     }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
-use ordu::internal::merge::{Conflict, Copies, without_bookkeeping};
-use ordu::internal::{WAITS, digest, parts_of};
+use ordu::internal::merge::{ADVICE, Conflict, Copies, without_bookkeeping};
+use ordu::internal::{digest, parts_of};
 use ordu_core::{Blob, Name};
 
 use crate::kit::history::{
@@ -54,16 +54,18 @@ fn check_merge(case: Case<'_>, merge: &MergeRecord) -> Result<bool, Finding> {
     let loss = conflict.find_loss(&mut bench);
     if let Some(lost) = loss.change {
         let claim = format!("a merge of {child} loses a message:");
-        let advice = "A merge must keep the changes of both sides. Build the state from the types \
-                      in `ordu::merge` and derive `ordu::Merge`, or correct the `#[ordu(merge)]` \
-                      hook.";
+        let advice = format!(
+            "A merge must keep the changes of both sides. If the child cannot merge yet, build its \
+             state from the types in `ordu::merge`, and derive `ordu::Merge`.\n{ADVICE}"
+        );
         let lines = [history.turns[lost].describe(), merging];
-        return Err(Finding::new(merge.at, &claim, lines, advice));
+        return Err(Finding::new(merge.at, &claim, lines, &advice));
     }
     let again = match conflict.find_double_count(&mut bench) {
         Ok(Some(again)) => again,
         Ok(None) => return Ok(loss.error.is_none()),
-        Err(why) if why == WAITS => return Ok(false),
+        // The hook needs something that a replay lacks, such as a socket.
+        Err(_) if bench.merged(ours, theirs).is_err() => return Ok(false),
         Err(why) => {
             let advice = format!("When the loser's state is merged in a second time, {why}.");
             let claim = format!("the merge of {child} cannot be repeated:");

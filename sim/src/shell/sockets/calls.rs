@@ -177,6 +177,11 @@ impl Sockets {
             Use::Stream(number, side) => vec![(number, side)],
             Use::Listener(waiting) => {
                 self.listeners.remove(&SocketAddrV4::new(socket.boot.ip, socket.local.port()));
+                for number in &waiting {
+                    self.change(*number, |connection, _| {
+                        connection.end_mut(Side::Server).options.resets_on_close = true;
+                    });
+                }
                 Vec::from_iter(waiting.into_iter().map(|number| (number, Side::Server)))
             }
         };

@@ -10,6 +10,8 @@ use crate::base::network::{Network, happens};
 use crate::plan::ServiceCondition;
 use crate::plan::dice::log_uniform;
 
+/// Without a delay, a loop that retries a connection to its own machine would stop the clock.
+const LOOPBACK_DELAY: Duration = Duration::from_micros(100);
 /// The range of the one-way latency of a connection to a machine outside the cluster.
 const OUTSIDE_MS: (u64, u64) = (1, 50);
 /// The time that a stalled segment takes to arrive.
@@ -114,7 +116,7 @@ impl Routes {
     /// Draws how long one segment travels, without the distance of its connection.
     pub(super) fn draw_delay(&mut self, from: Ipv4Addr, to: Ipv4Addr) -> Duration {
         if from == to {
-            return Duration::ZERO;
+            return LOOPBACK_DELAY;
         }
         let Network { delay, jitter, loss_per_mille, .. } = self.network;
         let jitter = Duration::from_micros(self.random.below(jitter.as_micros() as u64 + 1));

@@ -14,15 +14,10 @@ use crate::call::Call;
 use crate::encoding::message::parts_of;
 use crate::encoding::parts::describe;
 use crate::encoding::{Data, encode};
+use crate::merge::lossless::ADVICE;
 use crate::node::decoder::decode_on;
 use crate::process::{Child, kind_of};
 use crate::util::panics::catch;
-
-const ADVICE: &str = "Each copy decides without knowing of the other. If a method checks a limit, \
-    a ban or a free name before it writes, both copies can pass that check. Then record what was \
-    asked for, and apply the rule when you read, or run the child under an exclusive supervisor. \
-    If a method computes a value from the previous one, use a `Counter` or a `Max`, not a \
-    `Register`.";
 
 /// A property test of a child's merge, which calls its real methods.
 ///
@@ -36,7 +31,8 @@ const ADVICE: &str = "Each copy decides without knowing of the other. If a metho
 /// have refused one, such as two sales of the last seat.
 ///
 /// The methods and hooks get a context, whose clock advances from call to call. Their timers, tasks
-/// and publications have no effect, and their calls to other children fail.
+/// and publications have no effect, and their calls to other children fail. They cannot use tokio's
+/// timers or tasks.
 ///
 /// # Example
 ///

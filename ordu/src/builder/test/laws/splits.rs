@@ -130,33 +130,34 @@ impl<'a, P: Child + Data, S: Subject<P>, V: Debug + PartialEq> Split<'a, P, S, V
     fn is_fair(&mut self, conflict: &Conflict, created: &Blob) -> Result<bool, String> {
         let Conflict { base, orders, .. } = conflict;
         let result = self.value(&conflict.result)?;
-        let mut value_after = |steps: &[usize]| {
-            let state = self.after(base, steps)?;
-            self.value(&state)
-        };
-        let values = orders.iter().map(|steps| value_after(steps));
+        let values = orders.iter().map(|steps| self.value_after(base, steps));
         let values = values.collect::<Result<Vec<_>, _>>()?;
         if values.iter().all(|other| *other == values[0]) {
             return Ok(false);
         }
+        let loss = conflict.find_loss(self);
+        loss.error.map_or(Ok(()), Err)?;
+        let drops_all = result == self.value(base)? || result == self.value(created)?;
+        if loss.change.is_none() && !drops_all {
+            for order in orders {
+                if !self.refuses_a_kept_change(conflict, order)? {
+                    return Ok(true);
+                }
+            }
+        }
         // A set in which additions win can have a value that no interleaving has: each side adds
         // one item and then removes the other's, and both items stay.
         for steps in permutations(&orders[0]) {
-            if value_after(&steps)? == result {
-                return Ok(true);
-            }
-        }
-        let loss = conflict.find_loss(self);
-        loss.error.map_or(Ok(()), Err)?;
-        if loss.change.is_some() || result == self.value(base)? || result == self.value(created)? {
-            return Ok(false);
-        }
-        for order in orders {
-            if !self.refuses_a_kept_change(conflict, order)? {
+            if self.value_after(base, &steps)? == result {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    fn value_after(&mut self, state: &Blob, steps: &[usize]) -> Result<V, String> {
+        let state = self.after(state, steps)?;
+        self.value(&state)
     }
 
     /// An overwritten value and a refused sale both vanish in each order. But only the sale leaves
