@@ -116,7 +116,10 @@ impl System {
                 sockets.handle_timeout();
                 sockets.poll_timeout()
             });
-            let timer = OptionFuture::from(due.map(|due| sleep_until(Time::ZERO + due)));
+            // `Time` drops the nanoseconds. Without rounding up, this loop could spin just before
+            // `due`.
+            let due = due.map(|due| Time::ZERO + (due + Duration::from_micros(1)));
+            let timer = OptionFuture::from(due.map(sleep_until));
             tokio::select! {
                 biased;
                 () = self.is_due_earlier.notified() => (),

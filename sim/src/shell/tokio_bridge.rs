@@ -134,12 +134,16 @@ impl Drop for Owner {
     fn drop(&mut self) {
         let TokioBridge { system, boot, .. } = &self.bridge;
         let _running = system.enter(*boot);
+        let close_sockets = || system.with_sockets(|sockets| sockets.exit(|other| other == *boot));
+        // Tokio drops its tasks in the order of their ids, which depend on all other runs.
+        close_sockets();
         // A script that kills a frozen machine drops this within a `block_on`. There, a plain drop
         // of a runtime would panic.
         if let Some(runtime) = self.runtime.take().and_then(Arc::into_inner) {
             runtime.shutdown_background();
         }
-        system.with_sockets(|sockets| sockets.exit(|other| other == *boot));
+        // A destructor can have opened another one.
+        close_sockets();
     }
 }
 

@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use ordu_sim::{Class, Client, Cluster, Fault, Medium, N1, N2, N3, Network, Simulation, always};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -384,4 +386,36 @@ fn thread_within_blocking_work_is_refused() {
         Ok(())
     });
     assert_fails(simulation, Class::Panic, "no threads of your own");
+}
+
+#[test]
+fn segments_of_many_connections_arrive_at_any_nanosecond() {
+    let simulation = Simulation::new(2).on_start(echo).users(8, async |user| {
+        let mut socket = TcpStream::connect("n1:7").await?;
+        for _ in 0..20 {
+            socket.write_u8(7).await?;
+            tokio::time::sleep(Duration::from_millis(user.below(50))).await;
+        }
+        socket.read_exact(&mut [0; 20]).await?;
+        Ok(())
+    });
+    assert!(1_000 < simulation.faults([]).seeds(4).run().connections());
+}
+
+#[test]
+fn connections_of_a_killed_machine_end_in_the_order_of_the_seed() {
+    let simulation = with_echo(async |cluster| {
+        let mut ends = FuturesUnordered::new();
+        for number in 0..9 {
+            let mut socket = TcpStream::connect("n2:7").await?;
+            assert_eq!(ping(&mut socket).await, Ok(()));
+            ends.push(async move { socket.read_u8().await.map_err(|_| number) });
+        }
+        cluster.kill(N2);
+        while let Some(end) = ends.next().await {
+            cluster.note(format_args!("connection {end:?} ends"));
+        }
+        Ok(())
+    });
+    simulation.run();
 }
