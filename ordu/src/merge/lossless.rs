@@ -6,7 +6,7 @@
 //! * It loses no change if one process can reach the result by making the changes of both copies.
 //! * Otherwise it loses each change that it ignores, although the change would have an effect on
 //!   the result. There is one exception: if the changes of the other copy overwrite this one,
-//!   either may win.
+//!   either may win. That excuses only a merge that keeps each change while nothing opposes it.
 
 use ordu_core::Blob;
 
@@ -89,22 +89,46 @@ impl Conflict {
         if self.is_sequential(copies) {
             return loss;
         }
-        for side in [0, 1] {
-            let changes = &self.sides[side].1;
+        let steps = self.steps(copies, &mut loss);
+        let mut is_excused = false;
+        for step in &steps {
+            if loss.unless_failed(self.is_ignored(copies, step)) != Some(true) {
+                continue;
+            }
+            if loss.unless_failed(self.is_overwritten(copies, step)) == Some(false) {
+                loss.change = Some(step.change);
+                return loss;
+            }
+            is_excused = true;
+        }
+        if is_excused {
+            let is_lost = |step: &&Step<'_>| {
+                let unopposed = step.merged(copies, &step.after, &step.before);
+                let is_kept = unopposed.and_then(|state| is_same(copies, &state, &step.after));
+                loss.unless_failed(is_kept) == Some(false)
+            };
+            let lost = steps.iter().find(is_lost);
+            loss.change = lost.map(|step| step.change);
+        }
+        loss
+    }
+
+    /// Repeats the changes of each copy, and returns those that the other copy lacks.
+    fn steps(&self, copies: &mut impl Copies, loss: &mut Loss) -> Vec<Step<'_>> {
+        let mut steps = Vec::new();
+        for (side, (_, changes)) in self.sides.iter().enumerate() {
             let mut state = self.base.clone();
-            for (at, change) in changes.iter().enumerate() {
-                let Some(next) = loss.unless_failed(copies.after(&state, &[*change])) else {
+            for (at, &change) in changes.iter().enumerate() {
+                let Some(after) = loss.unless_failed(copies.after(&state, &[change])) else {
                     continue;
                 };
-                let before = std::mem::replace(&mut state, next);
-                let step = Step { side, past: &changes[..at], change: *change, before };
-                if loss.unless_failed(self.is_lost(copies, &step, &state)) == Some(true) {
-                    loss.change = Some(*change);
-                    return loss;
+                let before = std::mem::replace(&mut state, after.clone());
+                if !self.sides[1 - side].1.contains(&change) {
+                    steps.push(Step { side, past: &changes[..at], change, before, after });
                 }
             }
         }
-        loss
+        steps
     }
 
     /// Returns whether one process can reach the result.
@@ -119,48 +143,41 @@ impl Conflict {
             || self.orders.iter().any(|order| reaches(&self.base, order))
     }
 
-    /// `after` is the state of the copy after the change.
-    fn is_lost(
-        &self,
-        copies: &mut impl Copies,
-        step: &Step<'_>,
-        after: &Blob,
-    ) -> Result<bool, String> {
-        let (other, their_changes) = &self.sides[1 - step.side];
-        if their_changes.contains(&step.change) || is_same(copies, &step.before, after)? {
+    /// Returns whether the merge is the same without a change that would have an effect after it.
+    fn is_ignored(&self, copies: &mut impl Copies, step: &Step<'_>) -> Result<bool, String> {
+        if is_same(copies, &step.before, &step.after)? {
             return Ok(false);
         }
+        let other = &self.sides[1 - step.side].0;
         let merged_without = step.merged(copies, &step.before, other)?;
-        let merged_with = step.merged(copies, after, other)?;
+        let merged_with = step.merged(copies, &step.after, other)?;
         if !is_same(copies, &merged_with, &merged_without)? {
             return Ok(false);
         }
         let repeated = copies.after(&merged_without, &[step.change])?;
-        if is_same(copies, &repeated, &merged_without)? {
-            return Ok(false);
-        }
-        // The other copy is no excuse for a change that is also lost if that copy does nothing.
-        let unopposed = step.merged(copies, after, &step.before)?;
-        if !is_same(copies, &unopposed, after)? {
-            return Ok(true);
-        }
+        Ok(!is_same(copies, &repeated, &merged_without)?)
+    }
+
+    /// Returns whether the changes of the other copy overwrite this one, together or alone.
+    fn is_overwritten(&self, copies: &mut impl Copies, step: &Step<'_>) -> Result<bool, String> {
+        let (other, their_changes) = &self.sides[1 - step.side];
         let concurrent = without(their_changes, step.past);
         for writes in [&concurrent[..]].into_iter().chain(concurrent.rchunks(1)) {
-            if step.is_overwritten(copies, after, writes)? {
-                return Ok(false);
+            if step.is_overwritten_by(copies, writes)? {
+                return Ok(true);
             }
         }
         // This copy may refuse a write that the other has accepted, so try them there too.
-        let there = Step { before: other.clone(), ..*step };
         let after = copies.after(other, &[step.change])?;
-        if !is_same(copies, &after, other)? {
+        let there = Step { before: other.clone(), after, ..*step };
+        if !is_same(copies, &there.before, &there.after)? {
             for write in concurrent.rchunks(1) {
-                if there.is_overwritten(copies, &after, write)? {
-                    return Ok(false);
+                if there.is_overwritten_by(copies, write)? {
+                    return Ok(true);
                 }
             }
         }
-        Ok(true)
+        Ok(false)
     }
 }
 
@@ -171,6 +188,7 @@ struct Step<'a> {
     past: &'a [usize],
     change: usize,
     before: Blob,
+    after: Blob,
 }
 
 impl Step<'_> {
@@ -180,12 +198,12 @@ impl Step<'_> {
     }
 
     /// Returns whether `writes` would have overwritten the change, if they had followed it.
-    fn is_overwritten(
+    fn is_overwritten_by(
         &self,
         copies: &mut impl Copies,
-        after: &Blob,
         writes: &[usize],
     ) -> Result<bool, String> {
+        let after = &self.after;
         let with = copies.after(after, writes)?;
         let without = copies.after(&self.before, writes)?;
         if is_same(copies, &with, &without)? {

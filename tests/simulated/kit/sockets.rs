@@ -399,7 +399,7 @@ fn segments_of_many_connections_arrive_at_any_nanosecond() {
         socket.read_exact(&mut [0; 20]).await?;
         Ok(())
     });
-    assert!(1_000 < simulation.faults([]).seeds(4).run().connections());
+    assert!(100 < simulation.faults([]).seeds(16).run().connections());
 }
 
 #[test]

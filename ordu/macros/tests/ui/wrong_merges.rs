@@ -1,7 +1,6 @@
 use std::mem;
 
 use ordu::merge::{Map, Set};
-use serde::{Deserialize, Serialize};
 
 #[derive(ordu::Merge)]
 struct Chat {
@@ -18,14 +17,14 @@ enum Phase {
     Open,
 }
 
-#[derive(Default, Serialize, Deserialize, ordu::Merge)]
+#[derive(Default, ordu::Merge)]
 struct Cart {
     items: Set<u8>,
     #[merge(fixed)]
     cache: Vec<u8>,
 }
 
-#[ordu::child]
+#[ordu::child(stateless)]
 impl Cart {
     fn empty(&mut self) {
         self.items = Set::new();
