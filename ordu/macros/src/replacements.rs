@@ -67,9 +67,10 @@ impl VisitMut for Search {
             && function.path.segments.iter().rev().nth(1).is_none_or(|module| module.ident == "mem")
         {
             for argument in &call.args {
-                match argument {
-                    Expr::Reference(place) if place.mutability.is_some() => self.add(&place.expr),
-                    _ => {}
+                if let Expr::Reference(place) = argument
+                    && place.mutability.is_some()
+                {
+                    self.add(&place.expr);
                 }
             }
         }
@@ -86,16 +87,11 @@ impl VisitMut for Search {
 /// Returns `[a, b]` for `self.a.b`, and no member for `*self`.
 fn path_from_self(place: &Expr) -> Option<Vec<Member>> {
     let is_self = |expr: &Expr| matches!(expr, Expr::Path(path) if path.path.is_ident("self"));
-    match place {
-        Expr::Unary(unary) if matches!(unary.op, UnOp::Deref(_)) && is_self(&unary.expr) => {
-            Some(Vec::new())
-        }
-        Expr::Field(field) => {
-            let mut path =
-                if is_self(&field.base) { Vec::new() } else { path_from_self(&field.base)? };
-            path.push(field.member.clone());
-            Some(path)
-        }
-        _ => None,
+    if let Expr::Unary(unary) = place {
+        return (matches!(unary.op, UnOp::Deref(_)) && is_self(&unary.expr)).then(Vec::new);
     }
+    let Expr::Field(field) = place else { return None };
+    let mut path = if is_self(&field.base) { Vec::new() } else { path_from_self(&field.base)? };
+    path.push(field.member.clone());
+    Some(path)
 }
