@@ -345,7 +345,7 @@ fn value_that_is_cloned_or_moved_within_a_map_survives() {
     struct Page {
         draft: Set<u8>,
         published: Set<u8>,
-        replies: Map<u8, Page>,
+        replies: Map<u8, Self>,
     }
 
     let mut base = Map::<u8, Page>::new();

@@ -35,7 +35,7 @@ enum Outlet {
     Program(Dispatch),
     Nowhere,
     /// A later layer prints them.
-    Printed(Targets),
+    Printed(Box<Targets>),
 }
 
 impl Logging {
@@ -44,7 +44,7 @@ impl Logging {
         let outlet = match self {
             Self::Usual => Outlet::Program(get_default(Dispatch::clone)),
             Self::Muted => Outlet::Nowhere,
-            Self::Timed => Outlet::Printed(targets()),
+            Self::Timed => Outlet::Printed(Box::new(targets())),
         };
         let lines = (self == Self::Timed).then(|| {
             let lines = tracing_subscriber::fmt::layer().with_timer(ReportClock(witness.clone()));

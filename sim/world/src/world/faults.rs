@@ -308,7 +308,12 @@ impl World {
             Fault::BulkLag(a, b, ms) => self.set_bulk_lag(*a, *b, Duration::from_millis(*ms)),
             Fault::WallOffset(host, offset_ms) => self.set_wall_offset_ms(*host, *offset_ms),
             // A world does not simulate stores, deployments or outside services.
-            Fault::Store(..) | Fault::EraseDisk(_) | Fault::Deploy(..) | Fault::Services(_) => {}
+            Fault::Store(..)
+            | Fault::EraseDisk(_)
+            | Fault::Deploy(..)
+            | Fault::Services(_)
+            | Fault::CutOutside(..)
+            | Fault::HealOutside(..) => {}
             Fault::Restart(_) | Fault::Disconnect(_) | Fault::ResetNetwork => {
                 unreachable!("{fault:?} consists of other faults")
             }
