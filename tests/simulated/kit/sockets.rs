@@ -279,7 +279,10 @@ fn nothing_reaches_a_real_socket() {
     let address = real.local_addr().unwrap();
     let blocking = move || std::net::TcpStream::connect(address).map(drop);
     let script = |script: fn(std::net::SocketAddr) -> io::Result<()>| {
-        Simulation::new(2).script(async move |_| Ok(drop(script(address))))
+        Simulation::new(2).script(async move |_| {
+            _ = script(address);
+            Ok(())
+        })
     };
 
     let simulation = Simulation::new(2).seeds(1).script(async move |_| {
@@ -287,9 +290,14 @@ fn nothing_reaches_a_real_socket() {
         Ok(())
     });
     simulation.run();
-    let in_pool =
-        Simulation::new(2).script(async move |_| Ok(drop(spawn_blocking(blocking).await)));
-    let in_check = always("no socket", move |_| Ok(drop(blocking())));
+    let in_pool = Simulation::new(2).script(async move |_| {
+        _ = spawn_blocking(blocking).await;
+        Ok(())
+    });
+    let in_check = always("no socket", move |_| {
+        _ = blocking();
+        Ok(())
+    });
     let in_check = Simulation::new(2).script(async |_| Ok(())).expect(in_check);
     assert_fails(in_check, Class::Safety, "an expectation runs on no machine");
     for (simulation, words) in [

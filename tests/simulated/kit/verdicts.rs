@@ -54,11 +54,15 @@ fn overflow() -> Simulation {
 #[test]
 fn panic_fails_the_run_despite_the_hook_of_the_application() {
     let set_hook = || std::panic::set_hook(Box::new(|panic| eprintln!("{panic}")));
-    let in_child = overflow().on_start(async move |_| Ok(set_hook()));
+    let in_child = overflow().on_start(async move |_| {
+        set_hook();
+        Ok(())
+    });
     assert_fails(in_child, Class::Panic, "the stock overflows");
     let in_task = Simulation::new(2).script(async move |_| {
         set_hook();
-        Ok(drop(tokio::spawn(async { panic!("in a task") }).await))
+        _ = tokio::spawn(async { panic!("in a task") }).await;
+        Ok(())
     });
     assert_fails(in_task, Class::Panic, "in a task (");
 }
