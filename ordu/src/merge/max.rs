@@ -23,7 +23,7 @@ use crate::merge::versions::{Dot, Sides, Stamp, Writes};
 /// use ordu::Merge;
 /// use ordu::merge::Max;
 ///
-/// let mut ours = Max::default();
+/// let mut ours = Max::<u32>::default();
 /// let mut theirs = ours.clone();
 /// theirs.record(90);
 /// ours.record(70);
