@@ -164,6 +164,49 @@ fn later_write_wins_and_the_hook_tells_subscribers() {
     simulation.seeds(4).run();
 }
 
+#[test]
+fn loser_keeps_its_state_if_the_winner_dies_during_the_hook() {
+    #[derive(Default, Serialize, Deserialize, ordu::Merge)]
+    struct Slow(Counter);
+
+    #[ordu::child]
+    impl Slow {
+        fn add(&mut self, amount: u8) -> i64 {
+            self.0 += amount;
+            self.0.get()
+        }
+
+        #[ordu(merge)]
+        async fn merged(&mut self, other: Self, cx: &mut Context<Self>) {
+            cx.sleep(20 * SECOND).await;
+            ordu::Merge::merge(self, other);
+        }
+    }
+
+    for (is_killed, expected) in [(true, 2), (false, 12)] {
+        let simulation = Simulation::new(3).child::<Slow>(|_| ()).script(async move |cluster| {
+            let [a, _, _] = cluster.nodes();
+            a.supervisor().ensure::<Slow>("slow", ()).await?.add(10).await?;
+            cluster.sleep(2 * SECOND).await;
+            let winner = cluster.running("slow")[0];
+            let others = Vec::from_iter(cluster.hosts().into_iter().filter(|it| *it != winner));
+            cluster.partition(&[winner], &others);
+            cluster.sleep(10 * SECOND).await;
+            let slow = cluster.node(others[0]).supervisor().get::<Slow>("slow");
+            assert_eq!(slow.add(2).await?, 2);
+            cluster.heal();
+            cluster.sleep(6 * SECOND).await;
+            if is_killed {
+                cluster.kill(winner);
+            }
+            cluster.sleep(60 * SECOND).await;
+            assert_eq!(slow.add(0).await?, expected);
+            Ok(())
+        });
+        simulation.seeds(2).run();
+    }
+}
+
 macro_rules! versioned {
     ($name:ident, $($read:item)?) => {
         /// The number of writes, and the last value.
