@@ -133,7 +133,8 @@ impl Outsiders {
             System::current().with_sockets(|sockets| sockets.routes.add(ip, name, role));
             let Part::Server(code) = part.clone() else { continue };
             let machine = Outsider::new(name, run.random_of(ip).draw(), run.values);
-            let (name, witness) = (name.to_owned(), run.witness.clone());
+            let name = name.to_owned();
+            let witness = run.witness.clone();
             TokioBridge::start_outside(ip, run.tick).spawn_outside(async move || {
                 if let Err(error) = code(machine).await {
                     let reason = format!("the server {name} returns an error: {error}");

@@ -254,7 +254,8 @@ impl Witness {
         let recent = testimony.recent.take();
         let activity = testimony.current.or(recent)?;
         let current = testimony.current.replace(activity);
-        let (caller, source) = (testimony.caller(), testimony.source());
+        let caller = testimony.caller();
+        let source = testimony.source();
         testimony.current = current;
         match (caller, source) {
             (Caller::Client(_), None) => Some("a client, the start code or the script".to_owned()),
@@ -563,7 +564,8 @@ impl Observer for NodeWitness {
                 Topic::Attempt(attempts.len() - 1)
             }
             Activity::Call { to, entity, message, id, is_send } => {
-                let (caller, source) = (testimony.attribute_next_call(), testimony.source());
+                let caller = testimony.attribute_next_call();
+                let source = testimony.source();
                 if entity.is_none() {
                     let number = testimony.history.calls.len();
                     testimony.unhandled.entry(message.clone()).or_default().push(number);
@@ -624,7 +626,8 @@ impl Observer for NodeWitness {
                 testimony.mistake.get_or_insert(("\"all values decode\"", reason));
             }
             (_, Fact::Published { group, value, members, unreachable }) => {
-                let (caller, source) = (testimony.caller(), testimony.source());
+                let caller = testimony.caller();
+                let source = testimony.source();
                 testimony.history.traffic.publications.push(PublicationRecord {
                     at: now,
                     host: self.host,

@@ -324,7 +324,8 @@ fn nothing_reaches_a_real_socket() {
 async fn other_tests_keep_their_real_sockets_during_a_simulation() {
     let (began, has_begun) = oneshot::channel();
     let (ended, may_end) = std::sync::mpsc::channel::<()>();
-    let (began, may_end) = (Mutex::new(Some(began)), Mutex::new(may_end));
+    let began = Mutex::new(Some(began));
+    let may_end = Mutex::new(may_end);
     let simulation = with_echo(async move |_| {
         let _socket = TcpStream::connect("n2:7").await?;
         began.lock().unwrap().take().map(|began| began.send(()));

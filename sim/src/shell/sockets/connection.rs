@@ -355,7 +355,8 @@ impl Connection {
 
     /// Tries to deliver the first segment that `from` has sent.
     fn transmit(&mut self, now: Duration, routes: &mut Routes, from: Side) {
-        let (source, target) = (self.ip(from), self.ip(from.other()));
+        let source = self.ip(from);
+        let target = self.ip(from.other());
         let Some((_, segment)) = self.end_mut(from).outbox.pop_front() else { return };
         let has_way_back = !matches!(segment, Segment::KeepAlive) || routes.passes(target, source);
         if self.has_vanished || !routes.passes(source, target) || !has_way_back {
