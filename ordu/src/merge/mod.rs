@@ -43,7 +43,7 @@
 //! process that has written to a field of the state adds up to 18 bytes to that field, and up to 29
 //! to each counter that it has added to. A child gets a new process at each move. Besides, each
 //! item of a set, each key of a map and each register has up to 30 bytes that identify its last
-//! write, and each value has a frame of up to 50 bytes.
+//! write, and each value has a frame of up to 80 bytes.
 //!
 //! # Outside a child
 //!

@@ -34,6 +34,9 @@ use crate::util::panics::catch;
 /// and publications have no effect, and their calls to other children fail. They cannot use tokio's
 /// timers or tasks.
 ///
+/// The start hook runs at each change of the process. If it fails, for example because it needs a
+/// database, the check goes on without it.
+///
 /// # Example
 ///
 /// ```

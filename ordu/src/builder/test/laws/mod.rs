@@ -33,8 +33,9 @@ impl Debug for BrokenLaw {
     }
 }
 
-/// Checks the merge hook of `P` on generated `states`. The merge must be idempotent, commutative
-/// and associative. It must also keep what a side has added to the default value.
+/// Checks the merge of `P` on generated `states`. The merge must be idempotent, commutative
+/// and associative. It must also keep what a side has added to the default value. If `new` takes
+/// arguments, that value is only tried as the loser.
 ///
 /// States are compared with `==`, so the order of a `Vec` matters and that of a `HashSet` does not.
 /// Besides independent states, the check tries similar ones, which have ties and close values. It
@@ -44,7 +45,7 @@ impl Debug for BrokenLaw {
 ///
 /// # Errors
 ///
-/// Returns the broken law with a shrunk counterexample. Also fails if `P` has no merge hook, if a
+/// Returns the broken law with a shrunk counterexample. Also fails if `P` cannot merge, if a
 /// state cannot travel, or if the hook panics.
 pub fn check_merge<P>(states: impl Strategy<Value = P>) -> Result<(), BrokenLaw>
 where
