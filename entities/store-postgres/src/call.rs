@@ -174,6 +174,9 @@ impl<'a> ProcedureCall<'a> {
                     Err(error) if error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE) => (),
                     result => return result,
                 }
+                // The error arrives before the server is ready again. If PgBouncer sees it become
+                // ready in the middle of the next call, it gives the session to another client.
+                client.check_connection().await?;
             }
         };
         let row = if self.is_urgent {
