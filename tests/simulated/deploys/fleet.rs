@@ -193,6 +193,7 @@ impl Fleet {
         }
         if self.booted.insert(host) {
             let site = Arc::clone(&self.site);
+            self.site.introduce(host);
             self.lab.boot(host, move || Arc::clone(&site).run(host));
         } else {
             self.lab.restart(host);
@@ -316,6 +317,12 @@ impl Site {
         }
     }
 
+    /// Tells the hub whose address `host` has. A dial of an unknown one is refused across any cut.
+    fn introduce(&self, host: Host) {
+        let runtime = Arc::new(MadsimRuntime::current());
+        drop(self.hub.as_ref().map(|hub| bind_in_memory(hub, host, runtime)));
+    }
+
     /// Cuts a machine off before it boots.
     fn take_offline(&self, host: Host, delay: Duration) {
         self.log.note(format_args!("the network of {host} is {delay:?} late"));
@@ -365,10 +372,13 @@ impl Site {
             config.secret = Some(Secret::from_bytes("known to everyone who reads this").unwrap());
             return Arc::new(Tcp::bind(Arc::clone(runtime), config).await.unwrap());
         };
-        let address = address(host);
-        let config = MemConfig { cluster: CLUSTER.to_owned(), node: host.id(), address };
-        Arc::new(Mem::bind(hub, runtime.clone(), config).unwrap())
+        Arc::new(bind_in_memory(hub, host, Arc::clone(runtime)))
     }
+}
+
+fn bind_in_memory(hub: &Hub, host: Host, runtime: Arc<MadsimRuntime>) -> Mem {
+    let config = MemConfig { cluster: CLUSTER.to_owned(), node: host.id(), address: address(host) };
+    Mem::bind(hub, runtime, config).unwrap()
 }
 
 fn address(host: Host) -> Address {
