@@ -188,6 +188,12 @@ impl Expectation {
         if applies { rhythm::stopped(history, &self.exceptions.kinds, now) } else { Vec::new() }
     }
 
+    /// Returns the excepted kinds and the time limit, if this is [`children_recover`].
+    pub(super) fn recovery_terms(&self) -> Option<(&[&'static str], Duration)> {
+        let Sort::ChildrenRecover(limit) = self.sort else { return None };
+        Some((&self.exceptions.kinds, limit))
+    }
+
     /// Returns whether the run must go on before [`judge`](Self::judge) can be trusted.
     pub(super) fn is_undecided(&self, history: &History) -> bool {
         matches!(self.sort, Sort::EffectsOnce)
@@ -334,6 +340,11 @@ pub fn effects_once() -> Expectation {
 /// No request of a child to a [fake](crate::Fake) may still hang. And periodic work must go on
 /// after a failure: if a timer or a loop stops for three minutes after a failed request or call, a
 /// second run without faults shows whether it was meant to.
+///
+/// A child that ends with its [users](crate::Simulation::users) must do so after a failed request
+/// too. With [`ServiceFaults`](crate::RandomFault::ServiceFaults) and no script, all users leave at
+/// the end of a run, while outside services are down for 5 s. A child that still runs two minutes
+/// later fails the check if it ends within half that time in a second run without that outage.
 pub fn children_recover() -> Expectation {
     Expectation::new("children_recover()", Sort::ChildrenRecover(EVENTUALLY_WITHIN))
 }

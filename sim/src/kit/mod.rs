@@ -5,12 +5,13 @@
 //! * `phases` orders a run, on the machines of a `stage`, which a `script` can control too.
 //!   `outsiders` runs the servers and users around them.
 //! * `witness` writes the `history` of the run, with its `traffic`. `expectation`, `recovery`,
-//!   `rhythm`, `silence` and `oracle` check it.
+//!   `rhythm`, `silence`, `departure` and `oracle` check it.
 //! * `replay` shrinks a failure, and `story` and `timeline` show it in a `counterexample`.
 
 mod client;
 mod code;
 mod counterexample;
+mod departure;
 #[cfg(feature = "entities")]
 mod entities;
 mod expectation;

@@ -1,10 +1,14 @@
 //! The machines outside the cluster: servers, users and load balancers.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::{AbortHandle, abortable};
 use ordu_core::internal::Random;
 
 use crate::base::locks::locked;
@@ -43,6 +47,14 @@ pub(super) enum Part {
     /// Has the number that all users of its code share.
     User(usize, Code),
     Balancer,
+}
+
+/// The sessions of all users of a run.
+#[derive(Default)]
+pub(super) struct Sessions {
+    /// The latest session of each user.
+    latest: Mutex<BTreeMap<String, AbortHandle>>,
+    have_ended: AtomicBool,
 }
 
 impl Outsider {
@@ -153,11 +165,18 @@ impl Outsiders {
             let record = UserRecord { name: name.clone(), code: number, last_error: None };
             witness.write(|history, _| history.traffic.users.push(record));
             let mut random = run.random_of(ip);
+            let sessions = values.get::<Sessions>();
             TokioBridge::start_outside(ip, run.tick).spawn_outside(async move || {
                 loop {
                     let pause_ms = PAUSE_MS.0 + random.below(PAUSE_MS.1 - PAUSE_MS.0);
                     madsim::time::sleep(Duration::from_millis(pause_ms)).await;
-                    if let Err(error) = code(Outsider::new(&name, random.draw(), &values)).await {
+                    if sessions.have_ended.load(Relaxed) {
+                        return;
+                    }
+                    let user = Outsider::new(&name, random.draw(), &values);
+                    let (session, handle) = abortable(code(user));
+                    locked(&sessions.latest).insert(name.clone(), handle);
+                    if let Ok(Err(error)) = session.await {
                         note_error(&witness, &name, &error.to_string());
                     }
                 }
@@ -168,6 +187,14 @@ impl Outsiders {
     fn machines(&self) -> impl Iterator<Item = (Ipv4Addr, &str, &Part)> {
         let ips = (FIRST_IP.to_bits() + 1..).map(Ipv4Addr::from_bits);
         ips.zip(&self.0).map(|(ip, (name, part))| (ip, &**name, part))
+    }
+}
+
+impl Sessions {
+    /// Drops each session, as if its user had closed the tab, and lets no further one begin.
+    pub(super) fn end(&self) {
+        self.have_ended.store(true, Relaxed);
+        locked(&self.latest).values().for_each(AbortHandle::abort);
     }
 }
 

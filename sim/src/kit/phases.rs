@@ -15,8 +15,10 @@ use crate::base::locks::locked;
 use crate::base::verdict::{Class, Violation};
 use crate::kit::client::Client;
 use crate::kit::code::ClientCode;
+use crate::kit::departure::{self, Departure};
 use crate::kit::expectation::{Expectation, calls_recover, streams_recover};
 use crate::kit::history::History;
+use crate::kit::outsiders::Sessions;
 use crate::kit::program::Program;
 use crate::kit::recovery::ClientFailure;
 use crate::kit::rhythm::Rhythm;
@@ -25,7 +27,7 @@ use crate::kit::silence::{self, Audience, Listener, Standing};
 use crate::kit::stage::{CHECK_INTERVAL, Fixtures, PATIENCE, Stage};
 use crate::plan::dice::one_of;
 use crate::plan::interpreter::{Interpreter, Tier as _};
-use crate::plan::{Action, ClientRequest, Plan};
+use crate::plan::{Action, ClientRequest, Fault, Plan, ServiceCondition};
 use crate::shell::Log;
 
 const GOAL_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,6 +44,8 @@ const STABLE_FOR: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The time between two runs of each client, while a listener has got nothing.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long outside services stay down after the users have left. That outlasts a usual debounce.
+const LAST_OUTAGE: Duration = Duration::from_secs(5);
 /// How long a run goes on to show whether some work is periodic.
 pub(super) const PERIODIC_WITHIN: Duration = Duration::from_secs(180);
 
@@ -120,6 +124,8 @@ impl<'a> Phases<'a> {
                 self.wait_for_listeners(&core, &expectation).await?;
             }
         }
+        // This comes last, because the other checks need the users.
+        self.dismiss_users().await?;
         Ok(doubts)
     }
 
@@ -376,6 +382,33 @@ impl<'a> Phases<'a> {
             Some(Doubt { suspect: Suspect::Audience(audience), violation })
         };
         Ok(listeners.into_iter().filter_map(doubt).collect())
+    }
+
+    /// Ends the sessions of all users, and waits for the children that may end with them.
+    async fn dismiss_users(&mut self) -> Result<(), Violation> {
+        let Some((excepted, limit)) = self.program.departure_terms() else { return Ok(()) };
+        let witness = self.stage.fixtures.witness.clone();
+        let has_suspects =
+            || witness.read(|history| !departure::suspects(history, excepted).is_empty());
+        if !has_suspects() {
+            return Ok(());
+        }
+        if self.program.departure == Departure::DuringOutage {
+            self.stage.inject(&Fault::Services(ServiceCondition::Down));
+        }
+        witness.note("all users leave".to_owned());
+        self.stage.fixtures.values.get::<Sessions>().end();
+        self.pass(LAST_OUTAGE).await?;
+        self.stage.inject(&Fault::Services(ServiceCondition::Fine));
+        let deadline = self.stage.now() + limit;
+        while self.stage.now() < deadline && has_suspects() {
+            self.pass(GOAL_INTERVAL).await?;
+        }
+        // The outage can have made a child repeat an effect.
+        for expectation in &self.program.expectations {
+            self.wait_until_decided(expectation).await?;
+        }
+        Ok(())
     }
 
     async fn wait_until_decided(&mut self, expectation: &Expectation) -> Result<(), Violation> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::kit::client::Client;
 use crate::kit::code::ClientCode;
+use crate::kit::departure::Departure;
 use crate::kit::expectation::Expectation;
 use crate::kit::outsiders::Outsiders;
 use crate::kit::release::Release;
@@ -23,6 +24,7 @@ pub(super) struct Program {
     pub(super) allowed_panics: Vec<String>,
     /// Whether the run only finds out which listeners are served without faults.
     pub(super) is_control: bool,
+    pub(super) departure: Departure,
     pub(super) expectations: Vec<Expectation>,
     pub(super) final_check: Option<ClientCode<Vec<Client>>>,
     /// `None` for the store in memory.
@@ -30,4 +32,13 @@ pub(super) struct Program {
     pub(super) medium: Medium,
     pub(super) has_stress: bool,
     pub(super) tokio_tick: Duration,
+}
+
+impl Program {
+    /// Returns the kinds that may outlast the users, and how long the others may take to end.
+    /// Returns `None` if the users never leave.
+    pub(super) fn departure_terms(&self) -> Option<(&[&'static str], Duration)> {
+        let terms = self.expectations.iter().find_map(Expectation::recovery_terms);
+        terms.filter(|_| self.departure != Departure::Never)
+    }
 }

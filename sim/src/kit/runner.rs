@@ -4,11 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
+use ordu_core::Time;
+
 use crate::base::locks::locked;
-use crate::base::verdict::Violation;
+use crate::base::verdict::{Class, Violation};
 use crate::kit::code::ClientCode;
+use crate::kit::departure::{self, Departure};
+use crate::kit::expectation::children_recover;
 use crate::kit::fake::Gateway;
-use crate::kit::history::{History, after_ms};
+use crate::kit::history::{ChildRecord, History, after_ms};
 use crate::kit::logs::Logging;
 use crate::kit::oracle::{Case, Exceptions};
 use crate::kit::phases::{Doubt, PERIODIC_WITHIN, Phases, Suspect};
@@ -106,7 +110,8 @@ impl Runner<'_> {
         };
         let verdict = verdict.and_then(|doubts| {
             self.judge(case)?;
-            self.settle_doubts(plan, doubts)
+            self.settle_doubts(plan, doubts)?;
+            self.judge_departure(plan, case)
         });
         let clients = locked(&fixtures.clients);
         let failing =
@@ -131,6 +136,29 @@ impl Runner<'_> {
             })?;
         }
         Ok(())
+    }
+
+    /// Fails if a child has outlasted the users only because of the outage at their departure.
+    fn judge_departure(&self, plan: &Plan, case: Case<'_>) -> Result<(), Violation> {
+        let Some((excepted, limit)) = self.program.departure_terms() else { return Ok(()) };
+        let suspects = departure::suspects(case.history, excepted);
+        if suspects.is_empty() || self.program.departure == Departure::WithoutOutage {
+            return Ok(());
+        }
+        let program = Program { departure: Departure::WithoutOutage, ..self.program.clone() };
+        let control = Runner { program: &program, ..*self }.run(plan, Logging::Muted).history;
+        // The outage may delay an idle timeout that would have ended just within the limit.
+        let deadline = Time::ZERO + case.end.since(Time::ZERO).saturating_sub(limit / 2);
+        let is_leaked =
+            |suspect: &&ChildRecord| departure::finishes_in(&control, suspect, deadline);
+        let Some(leaked) = suspects.into_iter().find(is_leaked) else { return Ok(()) };
+        let reason = format!(
+            "{} still runs, {limit:?} after all users have left during an outage of outside \
+             services\nWithout that outage, it ends. Look for a failed request after which nothing \
+             retries it or stops the child.",
+            leaked.describe_process()
+        );
+        Err(Violation::new(Class::Liveness, children_recover().label(), reason, case.end))
     }
 
     /// Fails if one of the suspects works in a run without the faults.

@@ -16,6 +16,7 @@ use crate::base::verdict::Violation;
 use crate::kit::client::{Client, Testbed};
 use crate::kit::code::{ClientCode, boxed};
 use crate::kit::counterexample::Counterexample;
+use crate::kit::departure::Departure;
 use crate::kit::expectation::{
     Expectation, at_most_one_per_side, calls_recover, children_recover, deterministic,
     effects_once, exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive,
@@ -202,7 +203,8 @@ impl Simulation {
     ///
     /// `session` may last for the whole run. Once it has returned, it begins again within a second,
     /// as a browser reconnects. So an error only ends this session, unless
-    /// [errors go on](calls_recover) after the repair. A panic fails the simulation.
+    /// [errors go on](calls_recover) after the repair. A panic fails the simulation. At the end
+    /// of a run, [`children_recover`] can drop all sessions.
     pub fn users(
         mut self,
         count: usize,
@@ -413,8 +415,13 @@ impl Simulation {
             self.script.is_some() || !self.intervals.is_empty() || has_users,
             "a simulation needs a script or a client; add `.script(..)`, `.client(..)` or `.users(..)`"
         );
+        let has_outages = self.fault_kinds().contains(&RandomFault::ServiceFaults);
+        let mut program = self.program.clone();
+        if has_users && has_outages && self.script.is_none() {
+            program.departure = Departure::DuringOutage;
+        }
         let search = Search {
-            runner: Runner { program: &self.program, script: self.script.as_ref() },
+            runner: Runner { program: &program, script: self.script.as_ref() },
             duration_ms: ms(self.duration),
             shrinks: self.shrinks,
             draws_first,

@@ -1,6 +1,8 @@
 //! The kit finds what its expectations name, and accuses no correct process.
 
 mod children;
+#[cfg(target_os = "linux")]
+mod departure;
 mod guide;
 mod merges;
 #[cfg(target_os = "linux")]
