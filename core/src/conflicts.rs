@@ -239,7 +239,7 @@ impl Conflicts {
             if self.rivals(own, &from, &offer).is_some() {
                 self.offers.insert(key, (from, offer));
             } else {
-                self.transfers.remove(&key, own.effects);
+                self.transfers.remove(own.now, &key, own.effects);
             }
         }
         self.transfers.retry(own.now, interval / 2, own.effects);

@@ -106,10 +106,11 @@ pub struct Config {
     /// died within twice this time after it claimed the child.
     pub max_backoff: Duration,
     /// How many children may be moving off this node at the same time, for rebalancing, a drain, a
-    /// rollout or a leave. Default: 64. A child is unavailable while it moves.
+    /// rollout or a leave. A child is unavailable while it moves.
     ///
-    /// The next move begins when one ends. Raise the limit if a stop or a start waits long for I/O:
-    /// at one second for each move, 64 children move in a second.
+    /// With the default, `usize::MAX`, the node chooses: it begins with 64, and goes up to 4,096
+    /// while that does not make each move much slower. Set a number if stop hooks or starts use a
+    /// service that rejects a burst of requests instead of queuing it.
     pub max_concurrent_moves: usize,
     /// The maximum number of children on this node, including those that are starting, stopping, or
     /// waiting for a restart. Default: no limit. Children beyond the limit run on other members.
@@ -247,7 +248,7 @@ impl Config {
             start_timeout: Duration::from_secs(10),
             min_backoff: Duration::from_millis(100),
             max_backoff: Duration::from_secs(30),
-            max_concurrent_moves: 64,
+            max_concurrent_moves: usize::MAX,
             max_children: None,
             min_members: 1,
             min_members_wait: Duration::from_secs(30),

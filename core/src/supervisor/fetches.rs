@@ -68,7 +68,7 @@ impl Fetches {
             return !is_open || has_running_rival;
         }
         if !is_open || !is_active {
-            self.remove(&key, context.effects);
+            self.remove(context.now, &key, context.effects);
             // If another member also claims the child, wait until that conflict is resolved. Only
             // the winner should merge the state that an earlier process of the child handed over.
             let may_merge = !context.config.is_exclusive(key.0) && !has_rival;

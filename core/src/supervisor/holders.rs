@@ -45,7 +45,7 @@ impl Holds {
         };
         let needless = fetches.keys().filter(|key| !is_read(key) && !wanted.contains_key(key));
         for key in Vec::from_iter(needless.copied()) {
-            fetches.remove(&key, context.effects);
+            fetches.remove(context.now, &key, context.effects);
         }
         for (key, handover) in wanted.iter().filter(|(key, _)| !is_read(key)) {
             fetches.fetch(context, *key, handover);

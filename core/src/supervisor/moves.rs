@@ -8,9 +8,9 @@
 //!
 //! A child that belongs on another node is *misplaced*. A scan queues all misplaced children
 //! as *due*, and they keep running until their turn comes. The *window* holds the moves in
-//! progress, at most `Config::max_concurrent_moves`, and each completed move frees a slot for the
-//! next child. As with TCP's sliding window, throughput thus adapts to the slowest of the source,
-//! the network and the target.
+//! progress, and each completed move frees a slot for the next child. By default, it grows while
+//! moves stay quick. Throughput thus adapts to the slowest of the source, the network and the
+//! target, and few children are stopped only to wait in a queue.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -25,10 +25,13 @@ use crate::supervisor::instances::{Instance, RunPhase};
 use crate::supervisor::planner::{Destination, MovePlanner};
 use crate::supervisor::runs::Runs;
 use crate::supervisor::shutdown::ShutdownOrder;
-use crate::types::{ChildKey, Map, NodeId, Set, Time};
+use crate::types::{AdaptiveWindow, ChildKey, Map, NodeId, Set, Time};
 use crate::wire::entry::Key;
 use crate::wire::handover_payload::HandoverPayload;
 use crate::wire::message::ClaimKey;
+
+/// The bounds of the window, unless the configuration fixes its size.
+const WINDOW_BOUNDS: (usize, usize) = (64, 4_096);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Moves {
@@ -37,6 +40,7 @@ pub(super) struct Moves {
     /// The children that were told to stop and do not run again yet, each with the time of the
     /// request to stop.
     window: Map<ChildKey, Time>,
+    window_size: AdaptiveWindow,
     /// The time at which this node began to wait before rebalancing. A membership change restarts
     /// the wait. `None` if no child needs to move away from this node.
     misplaced_since: Option<Time>,
@@ -131,7 +135,7 @@ impl Moves {
 
     /// Returns whether a child is due, and the window has room for it.
     pub(super) fn may_move(&self, config: &Config) -> bool {
-        let has_capacity = self.window.len() < config.max_concurrent_moves;
+        let has_capacity = self.window.len() < self.window_size.limit(window_bounds(config));
         !self.due.is_empty() && (has_capacity || self.is_stalled)
     }
 
@@ -241,8 +245,11 @@ impl Moves {
                 child.owner(key.1, context.candidate_set).is_none()
             }
         });
-        if has_ended {
-            self.window.remove(&key);
+        if has_ended && let Some(since) = self.window.remove(&key) {
+            // Only a complete move tells how long moves take.
+            if !is_here && child.is_some_and(Child::is_claimed) {
+                self.window_size.record(window_bounds(context.config), 1, context.now.since(since));
+            }
             runs.leave_timer_mut().record_progress(context.now);
         }
     }
@@ -271,6 +278,9 @@ impl Moves {
             self.due.extend(number);
             number.is_some()
         });
+        if self.window.is_empty() && self.due.is_empty() {
+            self.window_size = AdaptiveWindow::default();
+        }
         if context.is_leaving {
             self.is_stalled = runs.leave_timer().is_stalled(now);
             if self.due.is_empty() || self.is_stalled {
@@ -317,6 +327,13 @@ impl Moves {
         if context.is_leaving {
             self.due.insert(number);
         }
+    }
+}
+
+fn window_bounds(config: &Config) -> (usize, usize) {
+    match config.max_concurrent_moves {
+        usize::MAX => WINDOW_BOUNDS,
+        fixed => (fixed, fixed),
     }
 }
 

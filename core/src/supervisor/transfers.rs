@@ -6,12 +6,12 @@ use core::time::Duration;
 
 use crate::effect::Effect;
 use crate::types::limits::CHUNK_BYTES_MAX;
-use crate::types::{Blob, Map, MemberId, Set, Time};
+use crate::types::{AdaptiveWindow, Blob, Map, MemberId, Set, Time};
 use crate::wire::message::{ChunkId, Message, StateChunk, StateId};
 
-/// The maximum number of bytes that this node has requested from one member and not yet received.
-/// The limit keeps the member's send queue from overflowing.
-const WINDOW_BYTES: usize = 4 * CHUNK_BYTES_MAX;
+/// The bounds of the bytes that this node has requested from one member and not yet received. The
+/// upper one is half of that member's send queue.
+const WINDOW_BYTES: (usize, usize) = (4 * CHUNK_BYTES_MAX, 32 * CHUNK_BYTES_MAX);
 
 /// An upper bound on the bytes that a frame adds to a chunk of state.
 const FRAME_OVERHEAD: usize = 128;
@@ -39,7 +39,10 @@ pub(crate) struct Transfer {
     state: StateId,
     /// The length of the whole state.
     bytes: usize,
-    chunks: Vec<Blob>,
+    /// The chunks that have arrived, by their index.
+    chunks: Map<usize, Blob>,
+    /// The chunks that are on their way, each with the time of its first request.
+    pending: Map<usize, Time>,
     /// The time at which the transfer began to wait for its next chunk. Retries do not reset this
     /// time.
     active_at: Time,
@@ -48,12 +51,14 @@ pub(crate) struct Transfer {
 /// Limits the bytes that this node has requested from one member and not yet received.
 #[derive(Clone, Debug)]
 struct Window<K: Ord> {
-    /// The bytes reserved for the transfers in progress: the sum of their [`Transfer::cost`].
+    /// The sum of the [`Transfer::cost`] of the pending chunks.
     used: usize,
-    /// How many more transfers may start. The limit is `batch_max` in `Config::tuning`.
+    size: AdaptiveWindow,
+    /// How many more chunks may be requested. The limit is `batch_max` in `Config::tuning`.
     free_slots: usize,
-    /// The transfers that wait for room in the window.
-    queued: Set<K>,
+    /// The transfers that have chunks left to request, each after the number of these. The shortest
+    /// goes first, so that a huge state keeps no other child waiting.
+    queued: Set<(usize, K)>,
     last_chunk_at: Time,
 }
 
@@ -62,21 +67,27 @@ impl Transfer {
         self.from == *from && self.state == state
     }
 
-    /// Returns the size of the largest frame of this transfer.
-    fn cost(&self) -> usize {
-        self.bytes.min(CHUNK_BYTES_MAX) + FRAME_OVERHEAD
+    fn chunk_bytes(&self, index: usize) -> usize {
+        (self.bytes - index * CHUNK_BYTES_MAX).min(CHUNK_BYTES_MAX)
     }
 
-    fn missing_bytes(&self) -> usize {
-        self.bytes.saturating_sub(self.chunks.len() * CHUNK_BYTES_MAX)
+    /// Returns the size of the frame of a chunk.
+    fn cost(&self, index: usize) -> usize {
+        self.chunk_bytes(index) + FRAME_OVERHEAD
     }
 
-    fn next_chunk(&self) -> ChunkId {
-        ChunkId { state: self.state, index: self.chunks.len() as u64 }
+    /// Counts the chunks that were requested. An empty state has one chunk too.
+    fn requested(&self) -> usize {
+        self.chunks.len() + self.pending.len()
     }
 
-    fn request(&self) -> Effect {
-        Effect::RequestChunk { from: self.from.clone(), id: self.next_chunk() }
+    fn unrequested(&self) -> usize {
+        self.bytes.div_ceil(CHUNK_BYTES_MAX).max(1) - self.requested()
+    }
+
+    fn request(&self, index: usize) -> Effect {
+        let id = ChunkId { state: self.state, index: index as u64 };
+        Effect::RequestChunk { from: self.from.clone(), id }
     }
 }
 
@@ -109,52 +120,65 @@ impl<K: Copy + Ord> Transfers<K> {
         batch_max: usize,
         effects: &mut VecDeque<Effect>,
     ) {
-        self.remove(&key, effects);
+        self.remove(now, &key, effects);
         let empty = || Window {
             used: 0,
+            size: AdaptiveWindow::default(),
             free_slots: batch_max,
             queued: Set::new(),
             last_chunk_at: Time::ZERO,
         };
-        self.windows.get_or_insert_with(from.clone(), empty).queued.insert(key);
-        let transfer =
-            Transfer { from: from.clone(), state, bytes, chunks: Vec::new(), active_at: now };
+        let transfer = Transfer {
+            from: from.clone(),
+            state,
+            bytes,
+            chunks: Map::new(),
+            pending: Map::new(),
+            active_at: now,
+        };
+        let window = self.windows.get_or_insert_with(from.clone(), empty);
+        window.queued.insert((transfer.unrequested(), key));
         self.by_key.insert(key, transfer);
-        self.fill_window(&from, effects);
+        self.fill_window(now, &from, effects);
     }
 
-    /// Ends the transfer for `key`, and starts the queued transfers that now fit into the window.
-    pub(crate) fn remove(&mut self, key: &K, effects: &mut VecDeque<Effect>) -> Option<Transfer> {
+    /// Ends the transfer for `key`, and requests the chunks that now fit into the window.
+    pub(crate) fn remove(
+        &mut self,
+        now: Time,
+        key: &K,
+        effects: &mut VecDeque<Effect>,
+    ) -> Option<Transfer> {
         let transfer = self.by_key.remove(key)?;
         let window = self.windows.get_mut(&transfer.from).expect("each transfer has a window");
-        if !window.queued.remove(key) {
-            window.used -= transfer.cost();
-            window.free_slots += 1;
-        }
-        self.fill_window(&transfer.from, effects);
+        window.queued.remove(&(transfer.unrequested(), *key));
+        window.used -= transfer.pending.keys().map(|index| transfer.cost(*index)).sum::<usize>();
+        window.free_slots += transfer.pending.len();
+        self.fill_window(now, &transfer.from, effects);
         Some(transfer)
     }
 
-    fn fill_window(&mut self, from: &MemberId, effects: &mut VecDeque<Effect>) {
+    fn fill_window(&mut self, now: Time, from: &MemberId, effects: &mut VecDeque<Effect>) {
         let window = self.windows.get_mut(from).expect("each transfer has a window");
-        while window.used < WINDOW_BYTES
+        while window.used < window.size.limit(WINDOW_BYTES)
             && 0 < window.free_slots
-            && let Some(key) = window.queued.pop_first()
+            && let Some((unrequested, key)) = window.queued.pop_first()
         {
             let transfer = self.by_key.get_mut(&key).expect("queued transfers exist");
-            transfer.active_at = transfer.active_at.max(window.last_chunk_at);
-            window.used += transfer.cost();
+            if transfer.pending.is_empty() {
+                transfer.active_at = transfer.active_at.max(window.last_chunk_at);
+            }
+            let index = transfer.requested();
+            transfer.pending.insert(index, now);
+            window.used += transfer.cost(index);
             window.free_slots -= 1;
-            effects.push_back(transfer.request());
-        }
-        if window.used == 0 {
-            self.windows.remove(from);
+            window.queued.set((unrequested - 1, key), 1 < unrequested);
+            effects.push_back(transfer.request(index));
         }
     }
 
-    /// Stores a chunk of a state, and requests the next chunk. Returns the whole state once
-    /// the last chunk has arrived. Ignores a chunk that is not the next one, or that has the wrong
-    /// length.
+    /// Stores a chunk of a state, and requests further ones. Returns the whole state once all its
+    /// chunks have arrived. Ignores a chunk that is not pending, or that has the wrong length.
     pub(crate) fn handle_chunk(
         &mut self,
         now: Time,
@@ -162,30 +186,36 @@ impl<K: Copy + Ord> Transfers<K> {
         StateChunk { id, bytes }: StateChunk,
         effects: &mut VecDeque<Effect>,
     ) -> Option<Blob> {
-        let transfer = self.by_key.get_mut(&key).filter(|transfer| transfer.from == *from)?;
-        let window = self.windows.get_mut(from).filter(|window| !window.queued.contains(&key))?;
-        let length = transfer.missing_bytes().min(CHUNK_BYTES_MAX);
-        if id != transfer.next_chunk() || bytes.len() != length {
+        let transfer = self.by_key.get_mut(&key).filter(|own| own.fetches(from, id.state))?;
+        let index = usize::try_from(id.index).ok()?;
+        let requested_at = *transfer.pending.get(&index)?;
+        if bytes.len() != transfer.chunk_bytes(index) {
             return None;
         }
-        window.last_chunk_at = now;
+        transfer.pending.remove(&index);
+        transfer.chunks.insert(index, bytes);
         transfer.active_at = now;
-        transfer.chunks.push(bytes);
-        if 0 < transfer.missing_bytes() {
-            effects.push_back(transfer.request());
+        let window = self.windows.get_mut(from).expect("each transfer has a window");
+        window.last_chunk_at = now;
+        window.used -= transfer.cost(index);
+        window.free_slots += 1;
+        window.size.record(WINDOW_BYTES, transfer.cost(index), now.since(requested_at));
+        if 0 < transfer.unrequested() || !transfer.pending.is_empty() {
+            self.fill_window(now, from, effects);
             return None;
         }
-        let transfer = self.remove(&key, effects)?;
-        let chunks: Vec<&[u8]> = transfer.chunks.iter().map(Blob::as_bytes).collect();
-        Some(Blob::from(chunks.concat()))
+        let transfer = self.remove(now, &key, effects)?;
+        let chunks: Vec<&[u8]> = transfer.chunks.values().map(Blob::as_bytes).collect();
+        Some(Blob::from_vec(chunks.concat()))
     }
 
-    /// Repeats the request of each transfer that has been stalled for at least `interval`.
-    pub(crate) fn retry(&self, now: Time, interval: Duration, effects: &mut VecDeque<Effect>) {
-        let stalled = self.stalled(now, interval);
-        let sent =
-            stalled.filter(|(key, transfer, _)| !self.windows[&transfer.from].queued.contains(key));
-        effects.extend(sent.map(|(_, transfer, _)| transfer.request()));
+    /// Repeats the requests of each transfer that has been stalled for at least `interval`, and
+    /// forgets the windows that have been unused for as long.
+    pub(crate) fn retry(&mut self, now: Time, interval: Duration, effects: &mut VecDeque<Effect>) {
+        for (_, transfer, _) in self.stalled(now, interval) {
+            effects.extend(transfer.pending.keys().map(|index| transfer.request(*index)));
+        }
+        self.windows.retain(|_, it| 0 < it.used || now.since(it.last_chunk_at) < interval);
     }
 
     /// Iterates over the transfers that have been stalled for at least `duration`. Each item
@@ -202,7 +232,7 @@ impl<K: Copy + Ord> Transfers<K> {
         self.by_key.iter().filter_map(move |(&key, transfer)| {
             let window = &self.windows[&transfer.from];
             let mut silence = now.since(transfer.active_at.max(window.last_chunk_at));
-            if !window.queued.contains(&key) {
+            if !transfer.pending.is_empty() {
                 silence = silence.max(now.since(transfer.active_at) / 4);
             }
             (duration <= silence).then_some((key, transfer, silence))
@@ -223,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_next_chunk_is_accepted() {
+    fn only_pending_chunks_are_accepted_in_any_order() {
         let mut transfers = Transfers::default();
         let effects = &mut VecDeque::new();
         let a = member(0, 1);
@@ -239,16 +269,50 @@ mod tests {
             |from, chunk| transfers.handle_chunk(Time::ZERO, (from, 1), chunk, effects);
         let first = || chunk(0, CHUNK_BYTES_MAX);
         let b = member(1, 1);
-        for (from, chunk) in [(&a, chunk(1, 2)), (&a, chunk(0, 2)), (&a, first())] {
+        for (from, chunk) in [(&a, chunk(2, 2)), (&a, chunk(0, 2)), (&a, chunk(1, 3))] {
             assert_eq!(receive(from, chunk), None);
         }
-        for (from, chunk) in [(&a, first()), (&b, chunk(1, 2)), (&a, chunk(1, 3))] {
+        for (from, chunk) in [(&a, chunk(1, 2)), (&a, chunk(1, 2)), (&b, first())] {
             assert_eq!(receive(from, chunk), None);
         }
-        let state = receive(&a, chunk(1, 2)).unwrap();
+        let state = receive(&a, first()).unwrap();
         assert_eq!(state[CHUNK_BYTES_MAX - 1..], [0, 1, 1]);
         assert_eq!(effects.len(), 2, "each chunk is requested once");
+        transfers.retry(Time::from_millis(1), Duration::from_millis(1), effects);
         assert!(transfers.by_key.is_empty() && transfers.windows.is_empty());
+    }
+
+    /// Returns how many chunks of a huge state are pending after each round trip.
+    fn pending_by_round(round_trips_ms: [u64; 5]) -> [usize; 5] {
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
+        let a = member(0, 1);
+        let mut now = Time::ZERO;
+        transfers.begin(now, 1, (a.clone(), STATE), 1 << 30, usize::MAX, effects);
+        round_trips_ms.map(|ms| {
+            now = now + Duration::from_millis(ms);
+            for index in Vec::from_iter(transfers.by_key[&1].pending.keys().copied()) {
+                transfers.handle_chunk(now, (&a, 1), chunk(index as u64, CHUNK_BYTES_MAX), effects);
+            }
+            transfers.by_key[&1].pending.len()
+        })
+    }
+
+    #[test]
+    fn window_grows_only_while_chunks_do_not_queue_up() {
+        assert_eq!(pending_by_round([50; 5]), [8, 16, 32, 32, 32]);
+        assert_eq!(pending_by_round([50, 50, 200, 200, 50]), [8, 16, 4, 4, 8]);
+    }
+
+    #[test]
+    fn small_state_overtakes_a_huge_one() {
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
+        let a = member(0, 1);
+        transfers.begin(Time::ZERO, 1, (a.clone(), STATE), 1 << 30, 1, effects);
+        transfers.begin(Time::ZERO, 2, (a.clone(), STATE), 3, 1, effects);
+        transfers.handle_chunk(Time::ZERO, (&a, 1), chunk(0, CHUNK_BYTES_MAX), effects);
+        assert!(transfers.handle_chunk(Time::ZERO, (&a, 2), chunk(0, 3), effects).is_some());
     }
 
     #[test]
@@ -328,7 +392,7 @@ mod tests {
             transfers.begin(Time::ZERO, child, (member(0, 1), STATE), 1, 2, effects);
         }
         assert_eq!(effects.len(), 2);
-        transfers.remove(&0, effects);
+        transfers.remove(Time::ZERO, &0, effects);
         assert_eq!(effects.len(), 3);
     }
 
@@ -349,9 +413,9 @@ mod tests {
         assert_eq!(effects.len(), 4);
         transfers.begin(Time::ZERO, 10, (member(1, 1), STATE), 0, usize::MAX, effects);
         assert_eq!(effects.len(), 5);
-        transfers.remove(&9, effects);
+        transfers.remove(Time::ZERO, &9, effects);
         assert_eq!(effects.len(), 5, "a queued transfer frees no room");
-        transfers.remove(&0, effects);
+        transfers.remove(Time::ZERO, &0, effects);
         assert_eq!(effects.len(), 6);
         transfers.retry(Time::from_millis(1), Duration::from_millis(1), effects);
         assert_eq!(effects.len(), 6 + 5);

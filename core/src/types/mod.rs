@@ -1,3 +1,4 @@
+mod adaptive_window;
 mod backoff;
 pub(crate) mod blob;
 pub(crate) mod clock;
@@ -21,6 +22,7 @@ pub(crate) mod table;
 mod thin_list;
 pub(crate) mod time;
 
+pub(crate) use crate::types::adaptive_window::AdaptiveWindow;
 pub use crate::types::backoff::Backoff;
 pub use crate::types::blob::*;
 pub use crate::types::clock::*;

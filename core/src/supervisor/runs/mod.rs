@@ -518,7 +518,7 @@ impl Runs {
 
     fn take(&mut self, context: &mut Context<'_>, number: u64) -> Option<Instance> {
         let instance = self.instances.remove(number)?;
-        self.fetches.remove(&instance.key, context.effects);
+        self.fetches.remove(context.now, &instance.key, context.effects);
         Some(instance)
     }
 
