@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::live::Live;
+use crate::live::recording::Extent;
 use crate::model::{ApiError, ErrorCode, Snapshot, Update};
 
 const STREAMS_MAX: usize = 32;
@@ -49,8 +50,8 @@ impl Feed {
 
     /// Returns a snapshot that offers only what the client may do, so that the page shows no button
     /// that would be refused.
-    pub(crate) async fn snapshot(&self) -> Result<Snapshot, ApiError> {
-        let mut snapshot = self.live.snapshot().await?;
+    pub(crate) async fn snapshot(&self, extent: Extent) -> Result<Snapshot, ApiError> {
+        let mut snapshot = self.live.snapshot(extent).await?;
         if !self.is_for_operators {
             snapshot.can.clear();
         }
@@ -103,7 +104,7 @@ impl Feed {
             let began = Instant::now();
             if version != current {
                 version = current;
-                let snapshot = match self.snapshot().await {
+                let snapshot = match self.snapshot(Extent::WithChildren).await {
                     Ok(snapshot) => snapshot,
                     Err(error) => return drop(sender.send_replace(Some(Err(error)))),
                 };

@@ -18,6 +18,7 @@ use crate::guard::Guard;
 use crate::hex::from_hex;
 use crate::http::{HttpResult, bad_request, body, json, limit_of, parameters};
 use crate::live::Live;
+use crate::live::recording::Extent;
 use crate::model::{ApiError, ErrorCode, NameQuery};
 use crate::page::{FILES, HTML, INDEX};
 
@@ -123,13 +124,11 @@ async fn metrics(State(live): Shared) -> HttpResult {
 }
 
 async fn snapshot(State(feeds): State<Feeds>, Extension(holder): Granted) -> HttpResult {
-    Ok(json(&feeds.select(holder.access).snapshot().await?))
+    Ok(json(&feeds.select(holder.access).snapshot(Extent::WithChildren).await?))
 }
 
 async fn overview(State(feeds): State<Feeds>, Extension(holder): Granted) -> HttpResult {
-    let mut snapshot = feeds.select(holder.access).snapshot().await?;
-    snapshot.children = Arc::default();
-    Ok(json(&snapshot))
+    Ok(json(&feeds.select(holder.access).snapshot(Extent::Overview).await?))
 }
 
 async fn stream(State(feeds): State<Feeds>, Extension(holder): Granted) -> HttpResult {

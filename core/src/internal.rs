@@ -8,6 +8,7 @@ pub use crate::messages::deadlines::Deadlines;
 pub use crate::messages::frame::CallKey;
 pub use crate::messages::peer::{Arrival, Peer, RemoteCall};
 pub use crate::node::{NodeInternals, Tables};
+pub use crate::supervisor::{Census, PartialPlan};
 #[cfg(feature = "network")]
 pub use crate::testing::{copy_model, hosts, network};
 pub use crate::types::time::millis;

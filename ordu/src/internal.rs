@@ -1,10 +1,11 @@
 //! What Ordu's other crates and the code of its macros need. Any release can change these items.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use ordu_core::Backoff;
 pub use ordu_core::internal::Random;
-use ordu_core::{Command, Reply, RequestError};
+use ordu_core::{ChildId, ChildView, Command, Reply, RequestError, Scope};
 pub use serde;
 
 use crate::api::admin::Admin;
@@ -16,6 +17,7 @@ pub use crate::encoding::message::parts_of;
 pub use crate::encoding::parameters::{Parameters, deserialize_parameters};
 pub use crate::encoding::parts::digest;
 pub use crate::encoding::versions::value::{Unversioned, VersionOf};
+use crate::engine::view::ChangedChildren;
 #[cfg(feature = "entities")]
 pub use crate::entity::{
     api::reply::OptionalReplyTo,
@@ -176,16 +178,43 @@ pub fn entity_stats(admin: &Admin) -> EntityStats {
     admin.node.layer().stats()
 }
 
-/// Calls `read` with the state machine, between two inputs. Tools use this function to share code
-/// with the simulator.
+/// Calls `step` with the state machine until it returns a value. Tools use this function to share
+/// code with the simulator.
 ///
-/// The node handles no inputs during the call, so `read` must be quick. It can still run
-/// after a timeout. If `read` panics, the node stops.
+/// The node handles no inputs during a step, so each one must be quick. It can still run after a
+/// timeout. If `step` panics, the node stops.
+pub fn with_machine_in_steps<T: Send + 'static>(
+    admin: &Admin,
+    step: impl FnMut(&ordu_core::Node) -> Option<T> + Send + 'static,
+) -> Operation<Result<T, QueryError>> {
+    Operation::query_in_steps(&admin.node, step)
+}
+
+/// Like [`with_machine_in_steps`], for a single step.
 pub fn with_machine<T: Send + 'static>(
     admin: &Admin,
     read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
 ) -> Operation<Result<T, QueryError>> {
     Operation::query(&admin.node, read)
+}
+
+/// Follows the children of all supervisors in a node's local view.
+#[derive(Debug)]
+pub struct ChildWatch {
+    node: Node,
+    changed: Arc<ChangedChildren>,
+}
+
+impl ChildWatch {
+    /// Returns a watch for which all children count as changed.
+    pub fn new(admin: &Admin) -> Self {
+        Self { node: admin.node.clone(), changed: admin.node.view().watch_children() }
+    }
+
+    /// Returns the children that have changed since the last call. An ended one has no view.
+    pub fn take(&self) -> Vec<(Scope, ChildId, Option<ChildView>)> {
+        self.node.view().take_changed(&self.changed)
+    }
 }
 
 /// Returns a number that rises after each change of the node's local view: of members,

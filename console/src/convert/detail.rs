@@ -1,17 +1,18 @@
 //! Explains one child, as data and in sentences.
 
+use ordu_core::internal::NodeInternals as _;
 use ordu_core::{
-    ChildError, ChildId, ClaimView, DeletionReason, Explanation, Node, NodeId, StartDelay,
+    ChildError, ChildId, ClaimView, DeletionReason, Explanation, Node, NodeId, Scope, StartDelay,
 };
 use serde_json::{Value, json};
 
-use crate::convert::cluster::row;
+use crate::convert::children::row;
 use crate::convert::scopes::ScopeNames;
 use crate::convert::text::{list, printable, variant};
 use crate::hex::to_hex;
 use crate::model::{ApiError, Child, ChildDetail, ChildState};
 
-/// Returns what `machine` knows about a child. Takes time proportional to the number of children.
+/// Returns what `machine` knows about a child of one of the `supervisors`.
 ///
 /// The caller sets `events`, `mailbox`, and `state` or `state_note`.
 ///
@@ -21,15 +22,16 @@ use crate::model::{ApiError, Child, ChildDetail, ChildState};
 pub(crate) fn child(
     machine: &Node,
     scopes: &ScopeNames,
+    supervisors: &[Scope],
     child: ChildId,
 ) -> Result<ChildDetail, ApiError> {
-    let found = machine.children().find(|(_, id, _)| *id == child);
-    let (scope, _, view) = found.ok_or(ChildError::Unknown { child })?;
+    let found = supervisors.iter().find_map(|&scope| Some((scope, machine.child(scope, child)?)));
+    let (scope, (view, is_stranded)) = found.ok_or(ChildError::Unknown { child })?;
     let explanation = machine.explain(scope, child)?;
     let stuck = if explanation.quarantined {
         Some(ChildState::Quarantined)
     } else {
-        machine.stranded(scope).contains(&child).then_some(ChildState::Stranded)
+        is_stranded.then_some(ChildState::Stranded)
     };
     let child = row(&view, scopes.name(scope), stuck);
     Ok(ChildDetail {

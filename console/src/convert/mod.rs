@@ -3,21 +3,23 @@
 //! The functions here leave out what a state machine does not know, such as the time and the
 //! events.
 
+mod children;
 mod cluster;
 mod detail;
+mod plan;
 mod scopes;
 pub(crate) mod text;
 
-use std::collections::BTreeSet;
-
-use ordu_core::{Holder, Name, Node, NodeId, WriteError};
+use ordu_core::{Holder, Name, Node, NodeId, Scope, WriteError};
 
 use crate::convert::text::name_text;
 use crate::hex::to_hex;
-use crate::model::{Action, ApiError, ErrorCode, NameEntry, Names, Plan, PlannedMove};
+use crate::model::{Action, ApiError, ErrorCode, NameEntry, Names};
 
-pub(crate) use self::cluster::{ChildTable, Facts, SeenChildren, seen_children};
+pub(crate) use self::children::SeenChildren;
+pub(crate) use self::cluster::Facts;
 pub(crate) use self::detail::child;
+pub(crate) use self::plan::Planning;
 pub(crate) use self::scopes::ScopeNames;
 pub(crate) use self::text::{child_id, node_id};
 
@@ -35,62 +37,20 @@ pub(crate) fn page(entries: &[(Name, Holder)], limit: usize) -> Names {
     Names { names: shown.iter().map(entry).collect(), next }
 }
 
-/// Returns the moves of a rebalance of `supervisor`, or else of all supervisors, as if the member
-/// `without` had left. Takes time proportional to the number of children, for each supervisor.
-///
-/// # Errors
-///
-/// Fails if the supervisor is unknown, or if `without` is not a member.
-pub(crate) fn plan(
-    machine: &Node,
-    scopes: &ScopeNames,
-    supervisor: Option<&str>,
-    without: Option<&NodeId>,
-) -> Result<Plan, ApiError> {
-    let covered: BTreeSet<_> = match supervisor {
-        Some(name) => [scopes.supervisor(machine, name)?].into(),
-        None => machine.children().map(|(scope, ..)| scope).chain(scopes.supervisors()).collect(),
-    };
-    if let Some(node) = without.filter(|node| !is_member(machine, node)) {
-        return Err(ApiError::new(ErrorCode::NotFound, format!("{node} is not a member")));
-    }
-    let mut plan = Plan::default();
-    let mut moving = BTreeSet::new();
-    for &scope in &covered {
-        let own = machine.moves(scope, without);
-        let supervisor = scopes.name(scope);
-        for planned in own.moves {
-            let name = machine.spec(scope, planned.child).and_then(|spec| spec.name);
-            moving.insert((scope, planned.child));
-            plan.moves.push(PlannedMove {
-                child: planned.child.to_string(),
-                name: name.as_ref().map(name_text),
-                supervisor: supervisor.clone(),
-                from: planned.from.to_string(),
-                to: planned.to.to_string(),
-            });
-        }
-        plan.paused.extend(own.paused.then_some(supervisor));
-    }
-    plan.moves.sort_by(|a, b| a.child.cmp(&b.child));
-    plan.paused.sort_unstable();
-    let staying = machine.children().filter(|(scope, child, view)| {
-        let is_there = view.process.as_ref().is_some_and(|process| Some(process.node()) == without);
-        is_there && covered.contains(scope) && !moving.contains(&(*scope, *child))
-    });
-    Ok(Plan { staying: staying.count(), ..plan })
-}
-
 /// Checks that `action` has something to undo, if it is a release or an uncordon. The state machine
 /// accepts both in any case.
 ///
 /// # Errors
 ///
 /// Fails if the action would change nothing, or if its child or node is unknown.
-pub(crate) fn check_action(machine: &Node, action: &Action) -> Result<(), ApiError> {
+pub(crate) fn check_action(
+    machine: &Node,
+    supervisors: &[Scope],
+    action: &Action,
+) -> Result<(), ApiError> {
     let refused = |text: String| Err(ApiError::new(ErrorCode::Refused, text));
     if let Action::Release { child: id } = action {
-        let detail = child(machine, &ScopeNames::default(), child_id(id)?)?;
+        let detail = child(machine, &ScopeNames::default(), supervisors, child_id(id)?)?;
         // Before a quarantine, a release lets the nodes that have given up the child run it again.
         if detail.explanation["quarantined"] == false && detail.explanation["given_up"][0].is_null()
         {

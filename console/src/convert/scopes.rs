@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu_core::{Node, Scope};
+use ordu_core::Scope;
 
 use crate::convert::text::list;
 use crate::hex::from_hex;
@@ -38,11 +38,14 @@ impl ScopeNames {
     ///
     /// # Errors
     ///
-    /// Fails if the supervisor is not in this table, and has no children.
-    pub(crate) fn supervisor(&self, machine: &Node, name: &str) -> Result<Scope, ApiError> {
+    /// Fails if the supervisor is neither in this table, nor among those `with_children`.
+    pub(super) fn supervisor(
+        &self,
+        mut with_children: impl Iterator<Item = Scope>,
+        name: &str,
+    ) -> Result<Scope, ApiError> {
         let scope = scope_of(name);
-        if self.supervisors.contains_key(&scope) || machine.children().any(|child| child.0 == scope)
-        {
+        if self.supervisors.contains_key(&scope) || with_children.any(|other| other == scope) {
             return Ok(scope);
         }
         let known = list(self.supervisors.values());

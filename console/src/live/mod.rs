@@ -23,20 +23,17 @@ use crate::convert::{self, child_id, node_id};
 use crate::live::entities::Readings;
 #[cfg(not(feature = "entities"))]
 use crate::live::no_entities as entities;
-use crate::live::recording::{Recording, read, scope_names};
+use crate::live::recording::{Extent, Recording, read, scope_names};
 use crate::live::survey::Surveys;
 use crate::model::{
-    Action, ApiError, Child, ChildDetail, ErrorCode, Health, Mailbox, NameQuery, Names, Outcome,
-    Plan, Snapshot,
+    Action, ApiError, ChildDetail, ErrorCode, Health, Mailbox, NameQuery, Names, Outcome, Plan,
+    Snapshot,
 };
 use crate::prometheus;
 use crate::timeline::OperatorAction;
 
-/// The shortest and the longest interval between two comparisons of the children without a page.
+/// How often the timeline takes in the changes of the children without a page.
 const RECORD_INTERVAL: Duration = Duration::from_secs(1);
-const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// How long snapshots of an idle node share a health report.
-const HEALTH_AGE_MAX: Duration = Duration::from_secs(5);
 /// How long a snapshot waits for the other members. A frozen one must not hold it up.
 const SURVEY_WAIT: Duration = Duration::from_millis(500);
 /// How long the details of a child wait for its process.
@@ -59,17 +56,8 @@ pub(crate) struct Live {
     /// The number of events and actions so far.
     changes: AtomicU64,
     began: Instant,
-    health: Mutex<Option<HealthCheck>>,
     entities: Mutex<Readings>,
     surveys: Surveys,
-}
-
-/// The last health report of a snapshot, with the circumstances in which it was taken.
-struct HealthCheck {
-    health: ordu::inspect::Health,
-    at: Instant,
-    changes: u64,
-    children: Arc<Vec<Child>>,
 }
 
 impl Live {
@@ -77,11 +65,10 @@ impl Live {
         let events = node.events();
         let began = Instant::now();
         let live = Arc::new(Self {
+            recording: Mutex::new(Recording::new(&node)),
             node,
-            recording: Mutex::default(),
             changes: AtomicU64::default(),
             began,
-            health: Mutex::default(),
             entities: Mutex::default(),
             surveys: Surveys::default(),
         });
@@ -107,23 +94,6 @@ impl Live {
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the node's own health for `snapshot`. A new report reads all its processes.
-    async fn recent_health(&self, snapshot: &Snapshot) -> ordu::inspect::Health {
-        let mut last = self.health.lock().await;
-        let changes = self.changes.load(Ordering::Relaxed);
-        if let Some(last) = &*last
-            && last.at.elapsed() < HEALTH_AGE_MAX
-            && (last.changes, last.health.is_ready) == (changes, self.node.is_in_service())
-            && Arc::ptr_eq(&last.children, &snapshot.children)
-        {
-            return last.health.clone();
-        }
-        let health = self.node.health().await;
-        let children = Arc::clone(&snapshot.children);
-        *last = Some(HealthCheck { health: health.clone(), at: Instant::now(), changes, children });
-        health
-    }
-
     fn supervisor(&self, name: &str) -> Result<Supervisor, ApiError> {
         self.node.supervisor_named(name).map_err(not_found)
     }
@@ -138,7 +108,9 @@ impl Live {
 
     async fn explain(&self, child: ChildId) -> Result<ChildDetail, ApiError> {
         let scopes = scope_names(&self.node);
-        read(&self.node, move |machine| convert::child(machine, &scopes, child)).await?
+        let supervisors = self.recording.lock().await.supervisors(&self.node);
+        read(&self.node, move |machine| convert::child(machine, &scopes, &supervisors, child))
+            .await?
     }
 
     /// Adds the mailbox and the state of the child's process to `detail`, or returns why not.
@@ -159,7 +131,9 @@ impl Live {
         // Other actions need no reading, which would fail on a node that has stopped.
         if matches!(action, Action::Release { .. } | Action::Uncordon { .. }) {
             let checked = action.clone();
-            read(&self.node, move |machine| convert::check_action(machine, &checked)).await??;
+            let supervisors = self.recording.lock().await.supervisors(&self.node);
+            read(&self.node, move |machine| convert::check_action(machine, &supervisors, &checked))
+                .await??;
         }
         let text = match action {
             Action::Restart { child } => self.restart(&child).await?,
@@ -250,10 +224,10 @@ impl Live {
             + seconds
     }
 
-    pub(crate) async fn snapshot(&self) -> Result<Snapshot, ApiError> {
+    pub(crate) async fn snapshot(&self, extent: Extent) -> Result<Snapshot, ApiError> {
         let reports = self.surveys.recent(&self.node, SURVEY_WAIT).await;
-        let snapshot = self.recording.lock().await.snapshot(&self.node).await?;
-        let own = self.recent_health(&snapshot).await;
+        let snapshot = self.recording.lock().await.snapshot(&self.node, extent).await?;
+        let own = self.node.health().await;
         let can = ACTIONS.into_iter().chain(entities::ACTIONS);
         Ok(Snapshot {
             cluster: self.node.cluster().to_owned(),
@@ -269,7 +243,7 @@ impl Live {
         let mut detail = self.explain(child).await?;
         detail.state_note = self.inspect(child, &mut detail).await.err();
         let mut recording = self.recording.lock().await;
-        recording.refresh(&self.node).await?;
+        recording.refresh(&self.node);
         Ok(ChildDetail { events: recording.timeline.events_of(child), ..detail })
     }
 
@@ -290,11 +264,7 @@ impl Live {
         supervisor: Option<String>,
         without: Option<NodeId>,
     ) -> Result<Plan, ApiError> {
-        let scopes = scope_names(&self.node);
-        read(&self.node, move |machine| {
-            convert::plan(machine, &scopes, supervisor.as_deref(), without.as_ref())
-        })
-        .await?
+        self.recording.lock().await.plan(&self.node, supervisor.as_deref(), without).await
     }
 
     pub(crate) async fn act(&self, action: Action, by: &str) -> Result<Outcome, ApiError> {
@@ -365,18 +335,15 @@ async fn probe(check: impl Future<Output = Result<(), ApiError>>) -> Result<(), 
 
 /// Records events and changes of children, until the node stops or the console is dropped.
 async fn record(live: Weak<Live>, mut events: Events) -> Option<()> {
-    let mut comparison = std::pin::pin!(sleep(Duration::ZERO));
+    let mut next_refresh = std::pin::pin!(sleep(Duration::ZERO));
     loop {
         tokio::select! {
             biased;
-            () = &mut comparison => {
-                let (live, began) = (live.upgrade()?, Instant::now());
+            () = &mut next_refresh => {
+                let live = live.upgrade()?;
                 live.entities.lock().await.record(&live.node);
-                // After an error, the next attempt finds the same changes.
-                let _ = live.recording.lock().await.refresh(&live.node).await;
-                // In a large cluster, the comparisons take at most 2 % of the time.
-                let next = (began.elapsed() * 50).clamp(RECORD_INTERVAL, RECORD_INTERVAL_MAX);
-                comparison.as_mut().reset(Instant::now() + next);
+                live.recording.lock().await.refresh(&live.node);
+                next_refresh.as_mut().reset(Instant::now() + RECORD_INTERVAL);
             }
             event = events.next() => {
                 let (live, event) = (live.upgrade()?, event?);

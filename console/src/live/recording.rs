@@ -1,16 +1,18 @@
 //! Follows a running node, whether or not a page is open.
 
-use std::collections::BTreeSet;
+use std::mem;
 use std::time::{Duration, SystemTime};
 
 use ordu::error::{QueryError, RequestError};
 use ordu::inspect::Missed;
-use ordu::{Event, Node};
+use ordu::internal::{ChildWatch, with_machine_in_steps};
+use ordu::{Event, Node, NodeId};
 use ordu_core::Scope;
+use ordu_core::internal::{Census, NodeInternals as _};
 
 use crate::convert::text::millis;
-use crate::convert::{ChildTable, Facts, ScopeNames, SeenChildren, seen_children};
-use crate::model::{ApiError, ErrorCode, Severity, Snapshot};
+use crate::convert::{Facts, Planning, ScopeNames, SeenChildren};
+use crate::model::{ApiError, ErrorCode, Plan, Severity, Snapshot};
 use crate::timeline::{OperatorAction, Timeline};
 
 /// How long the state machine may take to respond.
@@ -19,21 +21,34 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const PENDING_MAX: usize = 1_024;
 
 /// The timeline of a node, and its children as last read.
-#[derive(Default)]
 pub(super) struct Recording {
     pub(super) timeline: Timeline,
     /// The events since the last refresh, with their times. They can concern unknown children.
     pending: Vec<(u64, Result<Event, Missed>)>,
-    /// The version of the view at the last reading, and whether the node was ready then.
-    last: Option<(u64, bool)>,
+    /// Whether the node was ready at the last refresh.
+    was_ready: bool,
+    watch: ChildWatch,
     children: SeenChildren,
-    /// The supervisors of `children`.
-    supervisors: BTreeSet<Scope>,
-    /// The rows of `children`, made for the first snapshot that needs them.
-    table: Option<ChildTable>,
+}
+
+/// Whether a snapshot lists the children, which takes time in proportion to their number.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Extent {
+    Overview,
+    WithChildren,
 }
 
 impl Recording {
+    pub(super) fn new(node: &Node) -> Self {
+        Self {
+            timeline: Timeline::default(),
+            pending: Vec::new(),
+            was_ready: false,
+            watch: ChildWatch::new(&node.admin()),
+            children: SeenChildren::default(),
+        }
+    }
+
     pub(super) fn push(&mut self, event: Result<Event, Missed>) {
         self.pending.push((now_ms(), event));
         if PENDING_MAX <= self.pending.len() {
@@ -47,46 +62,69 @@ impl Recording {
         self.timeline.record_action(now_ms(), action);
     }
 
-    /// Brings the timeline up to date. Reads the children only if the view has changed.
-    pub(super) async fn refresh(&mut self, node: &Node) -> Result<(), ApiError> {
-        let version = ordu::internal::view_version(&node.admin());
-        if self.last == Some((version, node.is_ready())) {
-            self.record_pending();
-            return Ok(());
-        }
-        let (is_ready, members, children) = read(node, |machine| {
-            let members = machine.members().map(|(_, view)| view).collect();
-            (machine.is_ready(), members, seen_children(machine))
-        })
-        .await?;
+    /// Brings the timeline and the children up to date.
+    pub(super) fn refresh(&mut self, node: &Node) {
+        let is_ready = node.is_ready();
+        let changes = self.watch.take();
         if !self.pending.is_empty() {
-            self.timeline.learn_names(&children);
+            self.timeline.learn_names(changes.iter().filter_map(|(.., view)| view.as_ref()));
             self.record_pending();
         }
         // The children that a node finds when it joins have not just started.
-        let was_ready = self.last.is_some_and(|(_, was_ready)| was_ready);
-        self.timeline.compare((was_ready && is_ready).then(now_ms), members, &children);
-        self.last = Some((version, is_ready));
-        if self.children != children {
-            self.supervisors = children.iter().map(|(scope, _)| *scope).collect();
-            self.children = children;
-            self.table = None;
+        let was_ready = mem::replace(&mut self.was_ready, is_ready);
+        let time_ms = (was_ready && is_ready && node.is_ready()).then(now_ms);
+        if !changes.is_empty() {
+            self.timeline.set_members(node.members());
         }
-        Ok(())
+        for (scope, child, view) in changes {
+            self.timeline.record_child(time_ms, child, view.as_ref());
+            self.children.set(scope, child, view);
+        }
     }
 
-    /// Returns the cluster with its events. While the children stay the same, the cost does not
-    /// depend on their number.
-    pub(super) async fn snapshot(&mut self, node: &Node) -> Result<Snapshot, ApiError> {
-        self.refresh(node).await?;
+    /// Returns the supervisors that have a child now.
+    pub(super) fn supervisors(&mut self, node: &Node) -> Vec<Scope> {
+        self.refresh(node);
+        self.children.supervisors().collect()
+    }
+
+    /// Returns the cluster with its events.
+    pub(super) async fn snapshot(
+        &mut self,
+        node: &Node,
+        extent: Extent,
+    ) -> Result<Snapshot, ApiError> {
+        let supervisors = self.supervisors(node).into_iter().collect();
         let scopes = scope_names(node);
-        let supervisors = self.supervisors.clone();
         let (facts, scopes) =
             read(node, |machine| (Facts::read(machine, &scopes, supervisors), scopes)).await?;
-        self.table.take_if(|table| !table.fits(&facts, &scopes));
-        let new_table = || ChildTable::new(&self.children, &facts, &scopes);
-        let snapshot = facts.snapshot(&scopes, self.table.get_or_insert_with(new_table));
+        let mut snapshot = facts.snapshot(&scopes, &self.children);
+        if extent == Extent::WithChildren {
+            let mut census = Census::default();
+            let step = move |machine: &ordu_core::Node| {
+                machine.continue_census(&mut census).then(|| mem::take(&mut census))
+            };
+            snapshot.children = self.children.rows(&read_in_steps(node, step).await?, &scopes);
+        }
         Ok(Snapshot { time_ms: now_ms(), events: self.timeline.events(), ..snapshot })
+    }
+
+    /// Returns the moves of a rebalance of `supervisor`, or else of all supervisors, as if the
+    /// member `without` had left.
+    pub(super) async fn plan(
+        &mut self,
+        node: &Node,
+        supervisor: Option<&str>,
+        without: Option<NodeId>,
+    ) -> Result<Plan, ApiError> {
+        self.refresh(node);
+        let scopes = scope_names(node);
+        let mut planning = Planning::new(&self.children, &scopes, supervisor, without)?;
+        let step = move |machine: &ordu_core::Node| match planning.step(machine) {
+            Ok(is_complete) => is_complete.then(|| Ok(mem::take(&mut planning))),
+            Err(error) => Some(Err(error)),
+        };
+        Ok(read_in_steps(node, step).await??.finish(&self.children, &scopes))
     }
 
     fn record_pending(&mut self) {
@@ -106,7 +144,15 @@ pub(super) async fn read<T: Send + 'static>(
     node: &Node,
     read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
-    match ordu::internal::with_machine(&node.admin(), read).timeout(READ_TIMEOUT).await {
+    let mut read = Some(read);
+    read_in_steps(node, move |machine| Some(read.take()?(machine))).await
+}
+
+async fn read_in_steps<T: Send + 'static>(
+    node: &Node,
+    step: impl FnMut(&ordu_core::Node) -> Option<T> + Send + 'static,
+) -> Result<T, ApiError> {
+    match with_machine_in_steps(&node.admin(), step).timeout(READ_TIMEOUT).await {
         Ok(answer) => Ok(answer),
         Err(QueryError::Stopped) => Err(RequestError::NotReady.into()),
         Err(_) => {

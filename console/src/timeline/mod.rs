@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use ordu::internal::ShardKind;
 use ordu_core::{ChildId, ChildView, MemberStatus, MemberView, Name, NodeId, ProcessId};
 
-use crate::convert::SeenChildren;
 use crate::convert::text::{name_text, variant};
 use crate::model::{Event, Severity};
 use crate::timeline::describe::{Label, Occurrence, describe};
@@ -109,36 +108,26 @@ impl Timeline {
     }
 
     /// Remembers the names of `children`, for the texts of the next events.
-    pub(crate) fn learn_names(&mut self, children: &SeenChildren) {
-        for (_, view) in children {
-            self.children.entry(view.id).or_default().identify(view);
-        }
+    pub(crate) fn learn_names<'a>(&mut self, children: impl Iterator<Item = &'a ChildView>) {
+        children.for_each(|view| self.children.entry(view.id).or_default().identify(view));
     }
 
-    /// Records how the children differ from the last ones. Without a time, it creates no events.
-    pub(crate) fn compare(
+    /// Replaces the members, by which the timeline tells a failover from a move.
+    pub(crate) fn set_members(&mut self, members: Vec<MemberView>) {
+        self.members = members.into_iter().map(|view| (view.node.clone(), view)).collect();
+    }
+
+    /// Records a change of a child, or its end if it has no `view`. Without a time, it creates no
+    /// event.
+    pub(crate) fn record_child(
         &mut self,
         time_ms: Option<u64>,
-        members: Vec<MemberView>,
-        children: &SeenChildren,
+        child: ChildId,
+        view: Option<&ChildView>,
     ) {
-        self.members = members.into_iter().map(|view| (view.node.clone(), view)).collect();
-        for (_, view) in children {
-            self.record_child(time_ms, view.id, Some(view));
-        }
-        if children.len() < self.children.len() {
-            let mut present: Vec<ChildId> = children.iter().map(|(_, view)| view.id).collect();
-            present.sort_unstable();
-            let ended = self.children.keys().filter(|id| present.binary_search(id).is_err());
-            for child in ended.copied().collect::<Vec<_>>() {
-                self.record_child(time_ms, child, None);
-            }
-        }
-    }
-
-    fn record_child(&mut self, time_ms: Option<u64>, child: ChildId, view: Option<&ChildView>) {
         let change = match view {
             Some(view) => self.track(view),
+            None if !self.children.contains_key(&child) => None,
             None => Some(("child_ended", Severity::Info, "ended".to_owned())),
         };
         if let (Some(time_ms), Some((kind, severity, what))) = (time_ms, change) {

@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 
 use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::types::Blob;
 use crate::types::limits::{FRAME_BYTES_MAX, STATE_BYTES_MAX};
@@ -47,6 +47,12 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
 /// Like [`decode`], but ignores trailing data.
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     decode_with_limit::<T, FRAME_BYTES_MAX>(bytes).map(|(value, _)| value)
+}
+
+/// Like [`decode_prefix`], for a value that borrows its strings, and so needs no limit.
+pub(crate) fn borrow_prefix<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, WireError> {
+    let decoded = bincode::serde::borrow_decode_from_slice(bytes, bincode::config::standard());
+    decoded.map(|(value, _)| value).map_err(|_| WireError::Malformed)
 }
 
 /// Like [`decode`], but for the state of a process. An invalid length prefix in `bytes` makes the

@@ -7,7 +7,7 @@ use core::time::Duration;
 use crate::crdt::Version;
 use crate::spec::Voters;
 use crate::types::limits::REFUSALS_MAX;
-use crate::types::{ChildKey, Map, NodeId, Set, Time};
+use crate::types::{ChildId, ChildKey, Map, NodeId, Scope, Set, Time};
 use crate::wire::message::{LeaseReply, LeaseRequest, Message, UngrantedClaim};
 
 /// Minimum time between two lease requests. A request for new claims can follow sooner, once a
@@ -243,6 +243,12 @@ impl LeaseHolder {
 
     pub(crate) fn held_until(&self, key: &ChildKey) -> Option<Time> {
         self.claims.get(key)?.until()
+    }
+
+    /// Iterates over the claims of the supervisor `scope`, and yields the end of each held lease.
+    pub(crate) fn leases_of(&self, scope: Scope) -> impl Iterator<Item = Option<Time>> {
+        let key = |byte| (scope, ChildId::from_bytes([byte; 16]));
+        self.claims.range(key(0)..=key(u8::MAX)).map(|(_, claim)| claim.until())
     }
 
     /// Drops all claims and leases. Called when this incarnation has stopped.

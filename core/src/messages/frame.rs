@@ -154,7 +154,7 @@ macro_rules! headers {
                 })*
             }
             frame.extend_from_slice(payload);
-            Blob::from(frame)
+            Blob::from_vec(frame)
         }
 
         /// Decodes the part of a frame after the flags. Returns `None` if the type is unknown.

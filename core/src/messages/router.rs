@@ -13,7 +13,7 @@ use crate::messages::{
     AnswerWhen, CallInfo, EndReason, Payload, ReadView, RouterInput, RouterOutput,
 };
 use crate::types::limits::PAYLOAD_BYTES_MAX;
-use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
+use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Set, Time};
 use crate::wire::message::CallFailure;
 
 /// Tells whether the queue to a peer has capacity for a new message.
@@ -68,9 +68,11 @@ pub struct Router<T> {
     peers: Map<NodeId, Peer<T>>,
     /// The processes of this node, by local id.
     processes: Map<u64, Accepts>,
-    /// The open calls and monitors that target the processes of this node.
+    /// The open calls that target the processes of this node.
     served: Map<CallId, Served>,
-    /// The total number of calls and monitors ever added to `served`.
+    /// The monitors that peers have on local processes, by the number of the process.
+    watched: Map<u64, Set<(NodeId, RemoteCall)>>,
+    /// The total number of calls ever added to `served`.
     last_served: u64,
     /// The calls and monitors that were started on this node and have not ended. The key is the tag
     /// that the caller chose to identify the call or monitor.
@@ -96,12 +98,11 @@ struct OpenCall {
     deadline: Option<(u64, Duration)>,
 }
 
-/// A call or monitor that targets a process of this node.
+/// A call that targets a process of this node.
 #[derive(Debug)]
 struct Served {
     by: NodeId,
     call: RemoteCall,
-    is_monitor: bool,
 }
 
 impl<T: Clone + Ord> Router<T> {
@@ -113,6 +114,7 @@ impl<T: Clone + Ord> Router<T> {
             peers: Map::new(),
             processes: Map::new(),
             served: Map::new(),
+            watched: Map::new(),
             last_served: 0,
             waits: Map::new(),
             deadlines: Deadlines::default(),
@@ -396,6 +398,7 @@ impl<T: Clone + Ord> Router<T> {
         let calls = state.handle_disconnected();
         self.prune(peer);
         self.served.retain(|_, served| served.by != *peer);
+        self.watched.values_mut().for_each(|monitors| monitors.retain(|(by, _)| by != peer));
         for tag in calls {
             self.finish_call(tag, Err(CallFailure::Ended));
         }
@@ -459,29 +462,23 @@ impl<T: Clone + Ord> Router<T> {
         self.answer_go_away(from);
     }
 
-    /// Records that the peer `by` has called, or begun to monitor, the local process `number`.
-    fn serve(&mut self, number: u64, by: &NodeId, call: RemoteCall, is_monitor: bool) -> CallId {
+    /// Records that the peer `by` has called the local process `number`.
+    fn serve(&mut self, number: u64, by: &NodeId, call: RemoteCall) -> CallId {
         self.last_served = self.last_served.wrapping_add(1);
         let id = CallId(number, self.last_served);
-        self.served.insert(id, Served { by: by.clone(), call, is_monitor });
+        self.served.insert(id, Served { by: by.clone(), call });
         id
-    }
-
-    /// Iterates over the open calls and monitors that target the process with the id `number`.
-    fn served_by(&self, number: u64) -> impl Iterator<Item = (&CallId, &Served)> {
-        self.served.range(CallId(number, 0)..=CallId(number, u64::MAX))
     }
 
     fn handle_ended(&mut self, number: u64, reason: &EndReason) {
         self.processes.remove(&number);
-        let ids: Vec<CallId> = self.served_by(number).map(|(id, _)| *id).collect();
-        for id in ids {
-            let Some(Served { by, call, is_monitor }) = self.served.remove(&id) else { continue };
-            if is_monitor {
-                self.report_end(&by, call, reason);
-            } else {
-                self.answer(&by, call, Err(CallFailure::Ended));
-            }
+        let calls = self.served.range(CallId(number, 0)..=CallId(number, u64::MAX));
+        for id in Vec::from_iter(calls.map(|(id, _)| *id)) {
+            let Some(Served { by, call }) = self.served.remove(&id) else { continue };
+            self.answer(&by, call, Err(CallFailure::Ended));
+        }
+        for (by, monitor) in &self.watched.remove(&number).unwrap_or_default() {
+            self.report_end(by, *monitor, reason);
         }
     }
 
@@ -563,9 +560,7 @@ impl<T: Clone + Ord> Mailboxes for Inbound<'_, T> {
             return Err(CallFailure::NoProcess);
         }
         let (call, group) = match by {
-            ArrivalMode::Call(call, _) => {
-                (Some(self.router.serve(number, self.from, call, false)), None)
-            }
+            ArrivalMode::Call(call, _) => (Some(self.router.serve(number, self.from, call)), None),
             ArrivalMode::Published(group) => (None, Some(group)),
             ArrivalMode::Confirmed | ArrivalMode::OneWay => (None, None),
         };
@@ -576,17 +571,14 @@ impl<T: Clone + Ord> Mailboxes for Inbound<'_, T> {
     fn watch(&mut self, number: u64, monitor: RemoteCall) -> bool {
         let exists = self.router.processes.contains_key(&number);
         if exists {
-            self.router.serve(number, self.from, monitor, true);
+            self.router.watched.get_or_default(number).insert((self.from.clone(), monitor));
         }
         exists
     }
 
     fn forget(&mut self, number: u64, dropped: RemoteCall) {
-        let is_dropped = |served: &Served| served.call == dropped && served.by == *self.from;
-        let id =
-            self.router.served_by(number).find(|(_, served)| is_dropped(served)).map(|(id, _)| *id);
-        if let Some(id) = id {
-            self.router.served.remove(&id);
+        if let Some(monitors) = self.router.watched.get_mut(&number) {
+            monitors.remove(&(self.from.clone(), dropped));
         }
     }
 

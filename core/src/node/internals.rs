@@ -2,14 +2,16 @@
 
 use alloc::string::String;
 
-use crate::api::Config;
+use crate::api::{ChildView, Config, StartedChild};
 use crate::crdt::{Journal, Version};
 use crate::leases::Voter;
 use crate::node::Node;
+use crate::node::answers::Answers;
 use crate::node::audit::Audit;
-use crate::spec::ChildOutcome;
+use crate::spec::{ChildOutcome, ChildSpec};
+use crate::supervisor::{Census, PartialPlan};
 use crate::types::{Blob, ChildId, Generation, MemberId, Name, NodeId, Scope, Stamp};
-use crate::wire::entry::{Key, SharedKey};
+use crate::wire::entry::{Key, MemberPhase, SharedKey};
 
 /// How much work is in progress on a node, by kind.
 ///
@@ -54,6 +56,26 @@ pub struct Tables {
 pub trait NodeInternals {
     /// Returns the configuration, with all that a builder has added to it.
     fn config(&self) -> &Config;
+
+    /// Returns the specification of a running child, and the reply to a start that asks for it.
+    ///
+    /// Both stay valid until a [`ViewChange`](crate::ViewChange) concerns that child or a member.
+    /// Returns `None` if such a start would wait or fail, or if the child can end with a parent.
+    fn found(&self, scope: Scope, child: ChildId) -> Option<(ChildSpec, StartedChild)>;
+
+    /// Returns a child that has not ended, and whether it is [stranded](Node::stranded).
+    fn child(&self, scope: Scope, child: ChildId) -> Option<(ChildView, bool)>;
+
+    /// Takes one bulk step of `census`. Returns whether it is complete.
+    fn continue_census(&self, census: &mut Census) -> bool;
+
+    /// Takes one bulk step of what [`Node::moves`] does, for the next of `children`.
+    fn continue_plan(
+        &self,
+        plan: &mut PartialPlan,
+        children: &mut dyn Iterator<Item = (Scope, ChildId)>,
+        without: Option<&NodeId>,
+    );
 
     /// Iterates over the moving or moved children for which this node still keeps a state to hand
     /// over.
@@ -126,6 +148,37 @@ pub trait NodeInternals {
 impl NodeInternals for Node {
     fn config(&self) -> &Config {
         &self.config
+    }
+
+    fn found(&self, scope: Scope, child: ChildId) -> Option<(ChildSpec, StartedChild)> {
+        let cluster = self.cluster();
+        let mut creations = cluster.active_child((scope, child))?.generations.active();
+        let is_nested = creations.any(|creation| creation.parent().is_some());
+        if is_nested || !cluster.is_ready || cluster.presence != MemberPhase::Active {
+            return None;
+        }
+        let spec = self.spec(scope, child)?;
+        let started = Answers(&cluster).found_reply((scope, child), &spec)?.ok()?;
+        Some((spec, started))
+    }
+
+    fn child(&self, scope: Scope, id: ChildId) -> Option<(ChildView, bool)> {
+        let child = self.children.child(&(scope, id))?;
+        let view = child.view(id, child.process(&self.config.rule))?;
+        Some((view, self.cluster().reports().is_stranded((scope, id), child)))
+    }
+
+    fn continue_census(&self, census: &mut Census) -> bool {
+        self.cluster().reports().continue_census(census, self.steps_max())
+    }
+
+    fn continue_plan(
+        &self,
+        plan: &mut PartialPlan,
+        children: &mut dyn Iterator<Item = (Scope, ChildId)>,
+        without: Option<&NodeId>,
+    ) {
+        self.cluster().reports().continue_plan(plan, children.take(self.steps_max()), without);
     }
 
     fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {

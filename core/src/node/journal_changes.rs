@@ -223,7 +223,10 @@ impl Node {
                 self.update_name(member_id, (scope, name), (before, shown), reason);
             }
             Key::Claim(scope, child) => {
-                self.update_claim(member_id, (scope, child), decode(after));
+                // A failover hides thousands of claims at once, and need not decode them again.
+                let known = || self.children.child(&(scope, child))?.claim_of(member_id).cloned();
+                let unchanged = (after.is_some() && before == after).then(known).flatten();
+                self.update_claim(member_id, (scope, child), unchanged.or_else(|| decode(after)));
             }
             Key::Assigned(scope, child) => {
                 let entry: Option<AssignedEntry> = decode(after);

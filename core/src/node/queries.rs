@@ -12,7 +12,7 @@ use crate::placement::{Cordon, CordonView, MovePlan};
 use crate::quorum::{Mode, QuorumState, QuorumView, Tally};
 use crate::spec::{ChildSpec, VoterSet};
 use crate::types::{
-    Blob, ChildId, ChildKey, Generation, Map, MemberId, Name, NodeId, ProcessId, Scope, Time,
+    Blob, ChildId, Generation, Map, MemberId, Name, NodeId, ProcessId, Scope, Time,
 };
 use crate::wire::entry::{Entry as _, Key, SharedKey};
 use crate::wire::message::ClaimKey;
@@ -97,14 +97,13 @@ impl Node {
         self.view.visible().iter()
     }
 
-    /// Returns the cordoned nodes (those closed to new children), ordered by id. Takes O(c) time
-    /// per cordoned node, for c children in the cluster.
+    /// Returns the cordoned nodes (those closed to new children), ordered by id.
     pub fn cordons(&self) -> Vec<CordonView> {
         let view = |(node, &cordon): (&NodeId, &Cordon)| {
-            let children = self.children.iter().filter(|(_, child)| child.is_on(node));
+            let children = self.children.count_on(node);
             let current = self.membership.table().current(node);
             let lost_states = current.map_or(0, |member| self.cluster().lost_states(member));
-            CordonView { node: node.clone(), cordon, children: children.count(), lost_states }
+            CordonView { node: node.clone(), cordon, children, lost_states }
         };
         self.placement_view.candidates().restrictions.cordons.iter().map(view).collect()
     }
@@ -173,11 +172,8 @@ impl Node {
             QuorumState { mode: Mode::default(), tally, since }
         });
         let QuorumState { mode, tally, since } = tracked;
-        let leased = self.supervisor.runs().instances().iter().take_while(|_| mode.is_exclusive());
-        let keys: Vec<ChildKey> =
-            leased.map(|(_, instance)| instance.key).filter(|key| key.0 == scope).collect();
-        let ends: Vec<Time> =
-            keys.iter().filter_map(|key| self.leasing.holder().held_until(key)).collect();
+        let leases = || self.leasing.holder().leases_of(scope);
+        let leases_held = leases().flatten().count();
         QuorumView {
             mode,
             may_run: tally.is_met,
@@ -186,9 +182,9 @@ impl Node {
             decision_age: self.now.since(since),
             voter_set: self.voter_set().cloned(),
             abstains_for: self.leasing.voter().map(|voter| voter.abstains_for(self.now)),
-            leases_held: ends.len(),
-            leases_requested: keys.len() - ends.len(),
-            lease_expires_in: ends.iter().min().map(|end| end.since(self.now)),
+            leases_held,
+            leases_requested: leases().count() - leases_held,
+            lease_expires_in: leases().flatten().min().map(|end| end.since(self.now)),
         }
     }
 }
@@ -320,7 +316,7 @@ impl Node {
     /// Returns the children of the supervisor `scope` that keep failing on this node, sorted by
     /// kind. Such a child has failed at least three times in a row, and has not run for
     /// [`Config::max_backoff`](crate::Config::max_backoff) since. Takes O(n) time for n children
-    /// on this node.
+    /// that have failed on this node.
     pub fn failing(&self, scope: Scope) -> Vec<Failing> {
         self.cluster().reports().failing(self.supervisor.runs().instances(), scope, self.now)
     }

@@ -145,6 +145,14 @@ impl Child {
             || self.open_states().any(|handover| handover.member_id.node() == node)
     }
 
+    /// Returns whether the child can [be on](Self::is_on) other nodes than its
+    /// [location](Self::location), or not be there.
+    pub(super) fn is_in_transit(&self) -> bool {
+        !self.handovers.is_empty()
+            || !self.assigned.is_empty()
+            || self.visible_claims().nth(1).is_some()
+    }
+
     pub(crate) fn is_claimed(&self) -> bool {
         self.visible_claims().next().is_some()
     }

@@ -14,8 +14,8 @@ use crate::supervisor::ended::EndedGenerations;
 use crate::supervisor::generations::{Creation, End, Generations, RecentSettings, ending, span};
 use crate::supervisor::loads::{ChildLocation, Loads};
 use crate::types::{
-    Blob, ChildId, ChildKey, Generation, Map, MemberId, ProcessId, Scope, Set, Stamp, Table,
-    TableSecret,
+    Blob, ChildId, ChildKey, Generation, IdHasher, Map, MemberId, NodeId, ProcessId, Scope, Set,
+    Stamp, Table, TableSecret,
 };
 use crate::wire::entry::{EndedEntry, RankInputs};
 use crate::wire::ranges::Ending;
@@ -29,14 +29,16 @@ use crate::wire::ranges::Ending;
 /// * `given_up` contains the children that have exceeded their restart budget on at least one node.
 /// * `nested` contains a (parent, child) pair for each child that has a parent. The pair is removed
 ///   once the child has ended and its process has stopped.
+/// * `in_transit` contains the children for which [`Child::is_in_transit`] holds.
 /// * `loads` counts the children on each node, according to [`Child::location`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Children {
     /// The children are boxed, so that the table is small and cheap to resize.
-    table: Table<ChildKey, Box<Child>>,
+    table: Table<ChildKey, Box<Child>, IdHasher>,
     unclaimed: Set<ChildKey>,
     ended: EndedGenerations,
     given_up: Set<ChildKey>,
+    in_transit: Set<ChildKey>,
     nested: Set<(ChildKey, ChildKey)>,
     /// The parents of the children that have changed, including former parents.
     changed_parents: Set<ChildKey>,
@@ -51,10 +53,11 @@ pub(crate) struct Children {
 impl Children {
     pub(crate) fn new(secret: TableSecret) -> Self {
         Self {
-            table: Table::new(secret),
+            table: Table::new(secret.into()),
             unclaimed: Set::new(),
             ended: EndedGenerations::default(),
             given_up: Set::new(),
+            in_transit: Set::new(),
             nested: Set::new(),
             changed_parents: Set::new(),
             fates: Map::new(),
@@ -102,6 +105,17 @@ impl Children {
 
     pub(super) fn loads(&self) -> &Loads {
         &self.loads
+    }
+
+    /// Counts the children that [are on](Child::is_on) `node`.
+    pub(crate) fn count_on(&self, node: &NodeId) -> usize {
+        let mut count = self.loads.on(node, None);
+        for key in &self.in_transit {
+            let child = self.child(key).expect("indexes contain only known children");
+            count -= usize::from(child.location(key.0).is_some_and(|place| place.node == *node));
+            count += usize::from(child.is_on(node));
+        }
+        count
     }
 
     pub(super) fn unclaimed_child(&self, key: &ChildKey) -> (&Child, &Creation) {
@@ -360,18 +374,18 @@ impl Children {
     ) -> R {
         let child: &mut Child = self.table.get_or_default(&key);
         let before = Indexed::of(key, child);
-        let spec = child.generations.current().cloned();
-        let mentioned = (sets_specs || child.generations.has_deleted_creation())
-            .then(|| Vec::from_iter(child.generations.mentioned()));
+        // The deletion of a claim can also change the specification, because `tidy` then drops one
+        // that only the claim has kept.
+        let sets_specs = sets_specs || child.generations.has_deleted_creation();
+        let spec = child.generations.current().filter(|_| sets_specs).cloned();
+        let mentioned = sets_specs.then(|| Vec::from_iter(child.generations.mentioned()));
         let result = change(child, &mut self.ended.ranges);
         child.tidy();
         if let Some(mentioned) = mentioned {
             self.ended.set_mentions(key, mentioned, child.generations.mentioned());
         }
-        // The deletion of a claim can also change the specification, because `tidy` then drops one
-        // that only the claim has kept.
         let specs = spec.as_ref().zip(child.generations.current());
-        if specs.is_some_and(|(before, after)| !before.has_settings_of(after)) {
+        if specs.is_some_and(|(before, after)| !before.is_same_entry(after)) {
             // The supervisor then publishes the new specification to lookups.
             child.shown = None;
         }
@@ -380,6 +394,7 @@ impl Children {
 
         for (index, was_in, is_in) in [
             (&mut self.given_up, before.is_given_up, after.is_given_up),
+            (&mut self.in_transit, before.is_in_transit, after.is_in_transit),
             (&mut self.unclaimed, before.is_unclaimed, after.is_unclaimed),
         ] {
             if was_in != is_in {
@@ -414,6 +429,7 @@ struct ClaimedGeneration {
 /// What the indexes of [`Children`] say about one child.
 struct Indexed {
     is_given_up: bool,
+    is_in_transit: bool,
     is_unclaimed: bool,
     location: Option<ChildLocation>,
     parents: Vec<ChildKey>,
@@ -423,6 +439,7 @@ impl Indexed {
     fn of(key: ChildKey, child: &Child) -> Self {
         Self {
             is_given_up: child.given_up().next().is_some(),
+            is_in_transit: child.is_in_transit(),
             is_unclaimed: child.is_unclaimed(),
             location: child.location(key.0),
             parents: child.parents().map(|(parent, _)| (key.0, parent)).collect(),

@@ -125,8 +125,8 @@ impl Creation {
         &self.settings.entry.spec
     }
 
-    pub(super) fn has_settings_of(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.settings, &other.settings) || self.settings() == other.settings()
+    pub(super) fn is_same_entry(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
     }
 
     pub(crate) fn mode(&self) -> Mode {
@@ -169,7 +169,7 @@ impl Creation {
     }
 
     pub(crate) fn args(&self) -> Blob {
-        SpecEntry::name_and_args(&self.bytes).1
+        SpecEntry::name_and_args(&self.bytes).1.into()
     }
 
     pub(crate) fn name(&self) -> Option<Name> {
@@ -178,7 +178,7 @@ impl Creation {
 
     pub(crate) fn spec(&self) -> ChildSpec {
         let (name, args) = SpecEntry::name_and_args(&self.bytes);
-        ChildSpec { name, args, ..self.settings().clone() }
+        ChildSpec { name, args: args.into(), ..self.settings().clone() }
     }
 
     /// Returns the parent, and the generation of the parent with which this generation ends.
@@ -263,8 +263,9 @@ impl Generations {
     }
 
     /// Returns the specification from which the next process starts.
+    #[inline]
     pub(crate) fn current(&self) -> Option<&Creation> {
-        self.active().next()
+        if self.ends.is_empty() { self.creations.first() } else { self.active().next() }
     }
 
     /// Returns the active specification of `kind` that a request has changed last.
@@ -297,7 +298,12 @@ impl Generations {
     }
 
     /// Returns the end that is in force for `generation`. A final one takes precedence.
+    #[inline]
     pub(crate) fn end_of(&self, generation: Generation) -> Option<&End> {
+        if self.ends.is_empty() { None } else { self.search_end(generation) }
+    }
+
+    fn search_end(&self, generation: Generation) -> Option<&End> {
         let mut ends = self.recorded_ends(generation);
         let final_end = ends.clone().find(|end| end.entry.outcome.is_final());
         final_end.or_else(|| ends.find(|end| !end.suspended.contains(&generation)))

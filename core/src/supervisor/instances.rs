@@ -372,6 +372,11 @@ impl Instances {
         &self.index.not_running
     }
 
+    /// Returns the processes whose child has failed on this node at some time.
+    pub(super) fn failed(&self) -> &Set<u64> {
+        &self.index.failed
+    }
+
     /// Counts the processes that are starting, or are fetching their state.
     pub(super) fn starting(&self) -> usize {
         self.index.starting.len()
@@ -399,7 +404,7 @@ impl Instances {
     }
 
     /// Returns an instance for modification. The caller must not change the indexed fields `key`,
-    /// `phase` and `deferred_stop`.
+    /// `phase` and `deferred_stop`. After it sets `last_failure`, it must set the phase.
     pub(super) fn edit(&mut self, number: u64) -> &mut Instance {
         self.by_number.get_mut(&number).expect("the process is on this node")
     }
@@ -451,6 +456,7 @@ struct InstanceIndex {
     by_child: Map<ChildKey, u64>,
     not_running: Set<u64>,
     starting: Set<u64>,
+    failed: Set<u64>,
     awaiting_lease: Set<ChildKey>,
     timers: Set<(Time, u64)>,
 }
@@ -476,6 +482,9 @@ impl InstanceIndex {
         }
         if matches!(phase, RunPhase::Fetching | RunPhase::Starting) {
             self.starting.set(number, is_present);
+        }
+        if instance.last_failure.is_some() {
+            self.failed.set(number, is_present);
         }
         if phase == RunPhase::AwaitingLease {
             self.awaiting_lease.set(key, is_present);

@@ -84,6 +84,7 @@ pub(crate) use crate::supervisor::generations::RecentSettings;
 pub(crate) use crate::supervisor::generations::{Creation, End};
 pub(crate) use crate::supervisor::instances::Instances;
 pub(crate) use crate::supervisor::reports::Reports;
+pub use crate::supervisor::reports::{Census, PartialPlan};
 pub(crate) use crate::supervisor::runs::Runs;
 pub(crate) use crate::supervisor::transfers::{Transfers, send_chunk};
 

@@ -44,6 +44,21 @@ impl<'a> MovePlanner<'a> {
         Self { children, candidate_set, config, without, loads: Cow::Borrowed(children.loads()) }
     }
 
+    /// Continues from the result of [`into_planned_loads`](Self::into_planned_loads).
+    pub(super) fn resume(&mut self, planned: Option<Loads>) {
+        if let Some(loads) = planned {
+            self.loads = Cow::Owned(loads);
+        }
+    }
+
+    /// Returns the loads after the planned moves, if any move has changed them.
+    pub(super) fn into_planned_loads(self) -> Option<Loads> {
+        match self.loads {
+            Cow::Owned(loads) => Some(loads),
+            Cow::Borrowed(_) => None,
+        }
+    }
+
     /// Returns whether rebalancing, a drain or a rollout can move any child off this node.
     pub(super) fn may_move_from_here(&self) -> bool {
         self.config.rebalance != Rebalance::Passive
@@ -133,7 +148,11 @@ impl<'a> MovePlanner<'a> {
         let has_strategy =
             |child: &&Child| child.settings().is_some_and(|spec| !spec.placement.is_ring());
         let child = self.children.child(&key).filter(has_strategy);
-        if let Some(place) = child.and_then(|child| child.location(key.0)) {
+        // The loads of a resumed plan lack the children that have arrived since.
+        let is_counted = |place: &ChildLocation| {
+            [None, place.group.as_ref()].iter().all(|group| 0 < self.loads.on(&place.node, *group))
+        };
+        if let Some(place) = child.and_then(|child| child.location(key.0)).filter(is_counted) {
             let loads = self.loads.to_mut();
             loads.count(ChildLocation { node: to.clone(), group: place.group.clone() }, true);
             loads.count(place, false);

@@ -3,6 +3,7 @@
 use alloc::borrow::ToOwned as _;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::ops::Bound;
 
 use crate::api::{
     CandidateView, ChildView, ClaimView, Config, Explanation, Failing, Quarantined,
@@ -15,8 +16,33 @@ use crate::spec::PlacementStrategy as _;
 use crate::supervisor::Children;
 use crate::supervisor::child::Child;
 use crate::supervisor::instances::Instances;
+use crate::supervisor::loads::Loads;
 use crate::supervisor::planner::{MovePlanner, describe_candidates};
 use crate::types::{ChildId, ChildKey, NodeId, Scope, Set, Sort as _, Time};
+
+/// The children of all supervisors that wait for a node, each list sorted by supervisor and id.
+///
+/// After an outage, that can be all children. So a shell collects them in steps, between which the
+/// node handles other inputs.
+#[derive(Clone, Debug, Default)]
+pub struct Census {
+    /// See [`Node::stranded`](crate::Node::stranded).
+    pub stranded: Vec<(Scope, ChildId)>,
+    /// See [`Node::quarantined`](crate::Node::quarantined).
+    pub quarantined: Vec<(Scope, ChildId)>,
+    /// See [`Node::delayed`](crate::Node::delayed).
+    pub delayed: Vec<((Scope, ChildId), StartDelay)>,
+    last: Option<ChildKey>,
+}
+
+/// A plan of moves that a shell makes in steps.
+#[derive(Clone, Debug, Default)]
+pub struct PartialPlan {
+    /// The moves so far.
+    pub moves: Vec<Move>,
+    /// The loads after these moves, if they matter to a placement strategy.
+    loads: Option<Loads>,
+}
 
 /// Read-only queries about the children of all supervisors.
 #[derive(Clone, Copy)]
@@ -42,16 +68,28 @@ impl<'a> Reports<'a> {
     /// the node `without`, or for a node drain or a rollout of new code. Takes O(c) time, where c
     /// is the number of children of all supervisors.
     pub(crate) fn plan(self, scope: Scope, without: Option<&NodeId>) -> Vec<Move> {
-        let Self { children, config, .. } = self;
-        let of_scope = children.active().filter(|((supervisor, _), _)| *supervisor == scope);
+        let keys = self.children.active().map(|(key, _)| *key).filter(|key| key.0 == scope);
+        let mut plan = PartialPlan::default();
+        self.continue_plan(&mut plan, keys, without);
+        plan.moves
+    }
+
+    /// Adds the moves of the children `keys` to `plan`.
+    pub(crate) fn continue_plan(
+        self,
+        plan: &mut PartialPlan,
+        keys: impl Iterator<Item = ChildKey>,
+        without: Option<&NodeId>,
+    ) {
         let mut planner = self.planner(without);
-        let moves = of_scope.filter_map(|(&key, child)| {
-            let from = child.runner(&config.rule)?.node();
+        planner.resume(plan.loads.take());
+        plan.moves.extend(keys.filter_map(|key| {
+            let from = self.children.child(&key)?.runner(&self.config.rule)?.node();
             let to = planner.preferred_node(key, from)?;
             planner.count(key, &to);
-            Some(Move { scope, child: key.1, from: from.clone(), to })
-        });
-        moves.collect()
+            Some(Move { scope: key.0, child: key.1, from: from.clone(), to })
+        }));
+        plan.loads = planner.into_planned_loads();
     }
 
     /// Counts the unclaimed children that will start. These do not count:
@@ -74,12 +112,31 @@ impl<'a> Reports<'a> {
     }
 
     pub(crate) fn stranded(self, scope: Scope) -> Vec<ChildId> {
-        let stranded = self.unclaimed(scope).filter(|(key, child)| {
-            let is_declined = self.declined.contains(key) && self.strategy_error(*key).is_none();
-            (child.owner(key.1, self.candidates).is_none() || is_declined)
-                && !child.is_in_quarantine(key.1, self.candidates)
-        });
+        let stranded = self.unclaimed(scope).filter(|(key, child)| self.is_stranded(*key, child));
         stranded.map(|(key, _)| key.1).collect()
+    }
+
+    pub(crate) fn is_stranded(self, key: ChildKey, child: &Child) -> bool {
+        let is_declined = || self.declined.contains(&key) && self.strategy_error(key).is_none();
+        child.is_unclaimed()
+            && (child.owner(key.1, self.candidates).is_none() || is_declined())
+            && !child.is_in_quarantine(key.1, self.candidates)
+    }
+
+    /// Adds the next unclaimed children to `census`. Returns whether it is complete.
+    pub(crate) fn continue_census(self, census: &mut Census, steps_max: usize) -> bool {
+        let from = census.last.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut keys = self.children.unclaimed().range((from, Bound::Unbounded));
+        for &key in keys.by_ref().take(steps_max) {
+            let (child, _) = self.children.unclaimed_child(&key);
+            census.last = Some(key);
+            census.stranded.extend(self.is_stranded(key, child).then_some(key));
+            census
+                .quarantined
+                .extend(child.is_in_quarantine(key.1, self.candidates).then_some(key));
+            census.delayed.extend(self.delay_of_placeable(key, child).map(|delay| (key, delay)));
+        }
+        keys.next().is_none()
     }
 
     /// Iterates over the children of the supervisor `scope` that no member claims, sorted by id.
@@ -101,7 +158,9 @@ impl<'a> Reports<'a> {
     }
 
     pub(crate) fn failing(self, instances: &Instances, scope: Scope, now: Time) -> Vec<Failing> {
-        let instances = instances.iter().map(|(_, instance)| instance);
+        let given_up = self.children.given_up().filter_map(|(key, _)| instances.process_of(key));
+        let suspects = Set::from_iter(instances.failed().iter().copied().chain(given_up));
+        let instances = suspects.iter().map(|number| &instances[*number]);
         let instances = instances.filter(|instance| {
             instance.key.0 == scope && !instance.has_recovered(now, self.config)
         });
@@ -124,10 +183,15 @@ impl<'a> Reports<'a> {
     }
 
     pub(crate) fn delayed(self, scope: Scope) -> impl Iterator<Item = (ChildId, StartDelay)> {
-        self.unclaimed(scope).filter_map(move |(key, child)| {
-            child.owner(key.1, self.candidates)?;
-            Some((key.1, self.delay(key, child)?))
-        })
+        let delayed = move |(key, child): (ChildKey, &Child)| {
+            Some((key.1, self.delay_of_placeable(key, child)?))
+        };
+        self.unclaimed(scope).filter_map(delayed)
+    }
+
+    fn delay_of_placeable(self, key: ChildKey, child: &Child) -> Option<StartDelay> {
+        child.owner(key.1, self.candidates)?;
+        self.delay(key, child)
     }
 
     /// Returns an error if the child `key` waits because its placement strategy has failed.

@@ -3,9 +3,9 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
-use core::fmt;
 use core::hash::{Hash, Hasher};
 use core::ops::Deref;
+use core::{fmt, ptr};
 
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, SeqAccess, Visitor};
@@ -18,19 +18,24 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 ///
 /// A blob is printed as text. Unprintable characters are escaped, so that names from untrusted
 /// users cannot forge log lines.
-#[derive(Clone, Eq, PartialEq)]
+#[derive(Clone)]
 pub struct Blob(Bytes);
 
 /// The content of a [`Blob`].
 ///
-/// Invariant: the variant `Shared` is used only if the bytes do not fit into `Inline`. The inline
-/// array is padded with zeros. Equal blobs therefore have equal fields.
-#[derive(Clone, Eq, PartialEq)]
+/// Invariant: the other variants are used only if the bytes do not fit into `Inline`. The inline
+/// array is padded with zeros.
+#[derive(Clone)]
 enum Bytes {
     /// The length, and a buffer that holds the bytes.
     Inline(u8, [u8; INLINE_MAX]),
     Shared(Arc<[u8]>),
+    /// A buffer that was too long to copy.
+    Adopted(Arc<Vec<u8>>),
 }
+
+/// The length from which a copy costs more than a second allocation and an indirection.
+const ADOPTED_MIN: usize = 64 << 10;
 
 /// The maximum number of bytes that a `Blob` stores inline. The length and the enum tag add 2
 /// bytes, so a `Blob` takes 24 bytes.
@@ -43,9 +48,34 @@ impl Blob {
         match &self.0 {
             Bytes::Inline(len, bytes) => &bytes[..usize::from(*len)],
             Bytes::Shared(bytes) => bytes,
+            Bytes::Adopted(bytes) => bytes,
         }
     }
+
+    /// Like `Blob::from`, but takes over the memory of a long vector instead of copying it.
+    pub fn from_vec(mut bytes: Vec<u8>) -> Self {
+        if bytes.len() < ADOPTED_MIN {
+            return Self::from(bytes);
+        }
+        // The limits of queues and journals count only the length.
+        bytes.shrink_to_fit();
+        Self(Bytes::Adopted(Arc::new(bytes)))
+    }
 }
+
+impl PartialEq for Blob {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        if let (Bytes::Inline(len, bytes), Bytes::Inline(other_len, other_bytes)) =
+            (&self.0, &other.0)
+        {
+            return (len, bytes) == (other_len, other_bytes);
+        }
+        ptr::eq(self.as_bytes(), other.as_bytes()) || self.as_bytes() == other.as_bytes()
+    }
+}
+
+impl Eq for Blob {}
 
 impl Default for Blob {
     fn default() -> Self {
@@ -169,7 +199,7 @@ impl<'de> Visitor<'de> for BlobVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<Blob, A::Error> {
-        Vec::<u8>::deserialize(SeqAccessDeserializer::new(seq)).map(Blob::from)
+        Vec::<u8>::deserialize(SeqAccessDeserializer::new(seq)).map(Blob::from_vec)
     }
 }
 
@@ -194,6 +224,15 @@ mod tests {
             assert_eq!(clone.as_ptr() == blob.as_ptr(), is_shared, "{len} bytes");
         }
         assert_eq!(size_of::<Option<Blob>>(), 24);
+    }
+
+    #[test]
+    fn long_vector_is_not_copied() {
+        let bytes = alloc::vec![7; ADOPTED_MIN];
+        let (copy, address) = (Blob::from(&bytes), bytes.as_ptr());
+        let blob = Blob::from_vec(bytes);
+        assert_eq!((blob.as_ptr(), &blob), (address, &copy));
+        assert_ne!(blob, Blob::from(&copy[1..]));
     }
 
     proptest! {

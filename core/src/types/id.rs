@@ -153,8 +153,23 @@ impl fmt::Display for Incarnation {
 /// The id of a member: the node and its incarnation.
 ///
 /// Member ids are ordered by node, then by incarnation. Clones of a member id share memory.
-#[derive(Clone, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Eq, Hash, PartialEq)]
 pub struct MemberId(Arc<MemberIdData>);
+
+impl Ord for MemberId {
+    /// Most equal ids are clones, which need no comparison of their texts.
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
+    }
+}
+
+impl PartialOrd for MemberId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 #[derive(Eq, Hash, Ord, PartialEq, PartialOrd)]
 struct MemberIdData {

@@ -155,16 +155,25 @@ fn merge<E>(chunk: &mut Vec<E>, next: &mut Vec<E>) -> bool {
 impl<K: Ord, V> Map<K, V> {
     /// Returns the position of `key`. If `key` is missing, `Err` contains the position at which to
     /// insert it.
+    #[inline]
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
     where
         K: Borrow<Q>,
     {
+        // Many maps hold exceptions, such as conflicts, and are nearly always empty.
+        if self.is_empty() { Err((0, 0)) } else { self.search(key) }
+    }
+
+    fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
+    where
+        K: Borrow<Q>,
+    {
         let chunk = if self.chunks.len() < 2 { 0 } else { self.chunk_of(key) };
-        let mut entries = self.chunks.get(chunk).ok_or((0, 0))?.as_slice();
+        let mut entries = self.chunks[chunk].as_slice();
         let mut index = 0;
         while SCAN_MAX < entries.len() {
             let (lower, upper) = entries.split_at(entries.len() / 2);
-            if key < upper[0].0.borrow() {
+            if key.cmp(upper[0].0.borrow()).is_lt() {
                 entries = lower;
             } else {
                 index += lower.len();
@@ -188,7 +197,8 @@ impl<K: Ord, V> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.chunks[1..].partition_point(|entries| entries[0].0.borrow() <= key)
+        // Of a tuple, `cmp` is quicker than `<=`.
+        self.chunks[1..].partition_point(|entries| entries[0].0.borrow().cmp(key).is_le())
     }
 
     pub fn contains_key(&self, key: &K) -> bool {

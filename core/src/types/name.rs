@@ -57,6 +57,9 @@ impl Name {
     fn of_text(text: &str) -> Result<Self, NameError> {
         // Check the length first, so that a long text with control characters returns `TooLong`.
         let name = Self::of_bytes(text.as_bytes())?;
+        if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+            return Ok(name);
+        }
         match text.char_indices().find(|(_, character)| character.is_control()) {
             Some((at, character)) => Err(NameError::ControlCharacter { character, at }),
             None => Ok(name),

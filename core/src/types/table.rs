@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 use core::fmt;
-use core::hash::{BuildHasher, Hash};
+use core::hash::{BuildHasher, Hash, Hasher};
 
 use hashbrown::HashMap;
 use siphasher::sip::SipHasher13;
@@ -43,16 +43,57 @@ impl BuildHasher for TableSecret {
     }
 }
 
+/// Hashes keys that consist of cryptographic hashes, such as child ids, at a tenth of the cost.
+///
+/// Nobody can choose such a key, so a secret factor is enough to prevent collisions.
+#[derive(Clone, Copy)]
+pub(crate) struct IdHasher {
+    factor: u64,
+    state: u64,
+}
+
+impl From<TableSecret> for IdHasher {
+    fn from(secret: TableSecret) -> Self {
+        Self { factor: secret.hash_bytes(b"factor") | 1, state: secret.hash_bytes(b"state") }
+    }
+}
+
+impl BuildHasher for IdHasher {
+    type Hasher = Self;
+
+    #[inline]
+    fn build_hasher(&self) -> Self {
+        *self
+    }
+}
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+    }
+
+    #[inline]
+    fn write_u64(&mut self, word: u64) {
+        let product = u128::from(self.state ^ word).wrapping_mul(u128::from(self.factor));
+        self.state = (product >> 64) as u64 ^ product as u64;
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.state
+    }
+}
+
 /// A hash map that iterates in the order of its keys.
 ///
 /// A lookup needs about one key comparison. In an ordered map with 100,000 keys, a lookup needs
 /// about twenty. Iteration is slow, because the table sorts its keys first.
 #[derive(Clone)]
-pub(crate) struct Table<K, V>(HashMap<K, V, TableSecret>);
+pub(crate) struct Table<K, V, S = TableSecret>(HashMap<K, V, S>);
 
-impl<K: Clone + Eq + Hash, V: Default> Table<K, V> {
-    pub(crate) const fn new(secret: TableSecret) -> Self {
-        Self(HashMap::with_hasher(secret))
+impl<K: Clone + Eq + Hash, V: Default, S: BuildHasher> Table<K, V, S> {
+    pub(crate) const fn new(hasher: S) -> Self {
+        Self(HashMap::with_hasher(hasher))
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
@@ -73,7 +114,7 @@ impl<K: Clone + Eq + Hash, V: Default> Table<K, V> {
     }
 }
 
-impl<K: Ord, V> Table<K, V> {
+impl<K: Ord, V, S> Table<K, V, S> {
     /// Sorts the entries by key, and iterates over them.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         let mut entries: Vec<(&K, &V)> = self.0.iter().collect();
@@ -82,13 +123,13 @@ impl<K: Ord, V> Table<K, V> {
     }
 }
 
-impl<K: Eq + Hash, V: PartialEq> PartialEq for Table<K, V> {
+impl<K: Eq + Hash, V: PartialEq, S: BuildHasher> PartialEq for Table<K, V, S> {
     fn eq(&self, other: &Self) -> bool {
         self.0 == other.0
     }
 }
 
-impl<K: Ord + fmt::Debug, V: fmt::Debug> fmt::Debug for Table<K, V> {
+impl<K: Ord + fmt::Debug, V: fmt::Debug, S> fmt::Debug for Table<K, V, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
     }
@@ -102,7 +143,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::types::id::Scope;
+    use crate::types::id::{ChildId, Scope};
     use crate::types::name::Name;
     use crate::wire::message::ClaimKey;
 
@@ -120,6 +161,14 @@ mod tests {
         let keys = (0..1_000).map(|number| ClaimKey::Name(Scope::named("default"), name(number)));
         let hashes: BTreeSet<u64> = keys.map(|key| secret.hash_one(key)).collect();
         assert_eq!(hashes.len(), 1_000);
+    }
+
+    #[test]
+    fn child_ids_spread_over_the_buckets_of_a_table() {
+        let hasher = IdHasher::from(TableSecret::of_node(7));
+        let key = |number| (Scope::named("default"), ChildId::of_name(&name(number)));
+        let buckets = BTreeSet::from_iter((0..1_000).map(|it| hasher.hash_one(key(it)) % 4_096));
+        assert!(850 < buckets.len(), "{} buckets are used", buckets.len());
     }
 
     #[test]

@@ -548,10 +548,12 @@ impl SpecEntry {
     }
 
     /// Decodes only the name and the arguments of a valid entry.
-    pub(crate) fn name_and_args(bytes: &[u8]) -> (Option<Name>, Blob) {
+    pub(crate) fn name_and_args(bytes: &[u8]) -> (Option<Name>, &[u8]) {
         /// The format, the two stamps, and the first fields of a [`ChildSpec`].
-        type Prefix = (u8, Option<Stamp>, Stamp, Blob, Blob, Restart, Duration, Option<Name>);
-        let (.., args, _, _, name): Prefix = codec::decode_prefix(bytes).expect("a valid entry");
+        type Prefix<'a> =
+            (u8, Option<Stamp>, Stamp, &'a [u8], &'a [u8], Restart, Duration, Option<Name>);
+        let (.., args, _, _, name): Prefix<'_> =
+            codec::borrow_prefix(bytes).expect("a valid entry");
         (name, args)
     }
 

@@ -3,6 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
@@ -286,12 +287,25 @@ pub struct Ack {
 }
 
 /// A child or a name. Two processes conflict if they run the same child or hold the same name.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub enum ClaimKey {
     /// A child of a supervisor.
     Child(Scope, ChildId),
     /// A name in a registry.
     Name(Scope, Name),
+}
+
+impl Hash for ClaimKey {
+    /// Omits the variant and the length, which would double the cost.
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        match self {
+            Self::Child(scope, child) => (scope, child).hash(state),
+            Self::Name(scope, name) => {
+                scope.hash(state);
+                state.write(name.as_bytes());
+            }
+        }
+    }
 }
 
 /// A notice from the winner of a conflict to the loser. The notice tells the losing process to

@@ -1,6 +1,6 @@
 //! The health report of a node.
 
-use ordu_core::internal::{NodeInternals as _, hash64};
+use ordu_core::internal::{Census, NodeInternals as _, hash64};
 use ordu_core::{
     ChildId, ExitReason, Failing, MemberStatus, MemberView, NodeId, QuorumView, RequestError,
     Scope, Time,
@@ -106,8 +106,12 @@ impl Health {
 
     pub(crate) async fn check(node: &Node, deadline: Time) -> Self {
         let own = node.clone();
+        let mut census = Census::default();
+        let step = move |machine: &ordu_core::Node| {
+            machine.continue_census(&mut census).then(|| machine_problems(&own, machine, &census))
+        };
         let read = async {
-            match node.requests().inspect(move |machine| machine_problems(&own, machine)).await {
+            match node.requests().inspect_in_steps(step).await {
                 Some(problems) => Ok(problems),
                 None => Err(node.lifecycle().stopped().await),
             }
@@ -205,7 +209,7 @@ fn join_problem(node: &Node, phase: &Phase) -> Option<Problem> {
 }
 
 /// Returns the problems with quorums and children. A joining node knows too little about them.
-fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
+fn machine_problems(node: &Node, machine: &ordu_core::Node, census: &Census) -> Vec<Problem> {
     let nodes = machine.missing_members();
     let mut problems =
         Vec::from_iter((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));
@@ -219,7 +223,7 @@ fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
         problems.extend((!may_run).then(|| Problem::NoQuorum { supervisor: name.into(), up, of }));
     }
     for scope in node.view().supervisors() {
-        problems.extend(child_problems(machine, scope, &node.supervisor_name(scope)));
+        problems.extend(child_problems(machine, census, scope, &node.supervisor_name(scope)));
     }
     // Nobody has declared the shards of a kind that a rollback has removed, and they end by
     // themselves. If stored calls wait for that kind, `calls-stuck` says so.
@@ -263,7 +267,12 @@ fn connected_members(node: &Node) -> Vec<MemberView> {
     members
 }
 
-fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> Vec<Problem> {
+fn child_problems(
+    machine: &ordu_core::Node,
+    census: &Census,
+    scope: Scope,
+    supervisor: &str,
+) -> Vec<Problem> {
     let mut problems = Vec::new();
     let summary = |mut children: Vec<ChildId>| {
         let count = children.len();
@@ -271,15 +280,16 @@ fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> 
         let name = children.first().and_then(|first| machine.spec(scope, *first)?.name);
         (supervisor.to_owned(), count, children, name.map(|name| name.to_string()))
     };
-    let stranded = machine.stranded(scope);
+    let of_scope = |&(own, child): &(Scope, ChildId)| (own == scope).then_some(child);
+    let stranded = Vec::from_iter(census.stranded.iter().filter_map(of_scope));
     if let Some(&first) = stranded.first() {
         let kind = machine.spec(scope, first).map(|spec| spec.kind).unwrap_or_default();
         let (supervisor, count, children, name) = summary(stranded);
         problems.push(Problem::Stranded { supervisor, count, children, name, kind });
     }
-    let delayed: Vec<_> = machine.delayed(scope).collect();
     for (delay, _) in LASTING_DELAYS {
-        let children = delayed.iter().filter(|(_, cause)| *cause == delay).map(|(child, _)| *child);
+        let delayed = census.delayed.iter().filter(|(_, cause)| *cause == delay);
+        let children = delayed.filter_map(|(key, _)| of_scope(key));
         let (supervisor, count, children, name) = summary(children.collect());
         let problem = Problem::Delayed { supervisor, count, children, name, delay };
         problems.extend((0 < count).then_some(problem));
@@ -296,11 +306,11 @@ fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> 
             summary(too_large().map(|(child, _)| child).collect());
         problems.push(Problem::StateTooLarge { supervisor, count, children, name, bytes });
     }
-    let quarantined = machine.quarantined(scope);
-    if let Some(first) = quarantined.first() {
-        let reason = first.given_up.last().map(|by| by.reason.clone()).unwrap_or_default();
-        let (supervisor, count, children, name) =
-            summary(quarantined.iter().map(|one| one.child).collect());
+    let quarantined = Vec::from_iter(census.quarantined.iter().filter_map(of_scope));
+    if let Some(&first) = quarantined.first() {
+        let given_up = machine.explain(scope, first).map(|it| it.given_up).unwrap_or_default();
+        let reason = given_up.last().map(|by| by.reason.clone()).unwrap_or_default();
+        let (supervisor, count, children, name) = summary(quarantined);
         problems.push(Problem::Quarantined { supervisor, count, children, name, reason });
     }
     problems

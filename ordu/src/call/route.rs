@@ -57,12 +57,23 @@ enum Attempt<'a> {
 
 impl Route {
     pub(crate) fn new(node: Node, to: To, spec: Option<Arc<ChildSpec>>) -> Arc<Self> {
+        Self::with_first(node, to, spec, None)
+    }
+
+    /// Like [`Route::new`], with the local process to which `to` leads, if that is known.
+    #[inline]
+    pub(crate) fn with_first(
+        node: Node,
+        to: To,
+        spec: Option<Arc<ChildSpec>>,
+        first: Option<Arc<Instance>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node,
             to,
             spec,
             child: OnceLock::default(),
-            first: OnceLock::default(),
+            first: first.map(OnceLock::from).unwrap_or_default(),
             last: Mutex::default(),
             may_be_ahead: AtomicBool::new(false),
         })
@@ -83,9 +94,7 @@ impl Route {
             (Some((scope, child)), None) => To::Child(scope, child),
             (None, _) => To::Process(instance.id().clone()),
         };
-        let route = Self::new(local.node().clone(), to, None);
-        route.first.get_or_init(|| Arc::clone(instance));
-        route
+        Self::with_first(local.node().clone(), to, None, Some(Arc::clone(instance)))
     }
 
     /// Returns an equal route, so that two tasks do not compete for one lock and one count.

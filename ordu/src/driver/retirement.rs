@@ -55,14 +55,14 @@ async fn retire_shards(node: &Node) {
 fn abandoned_kinds(node: &Node) -> Set<String> {
     let tables = node.view().read();
     let mut waiting = Set::new();
-    for (kind, runs) in tables.scope(Scope::named(SHARDS)).children.kinds() {
-        if !runs && ShardKind::decode(kind).is_some() {
+    for (kind, counts) in tables.scope(Scope::named(SHARDS)).children.by_kind() {
+        if 0 < counts.waiting && ShardKind::decode(kind).is_some() {
             waiting.insert(kind);
         }
     }
     let is_known =
         |kind: &String| tables.members.values().any(|member| member.kinds.contains(kind));
-    waiting.into_iter().map(str::to_owned).filter(|kind| !is_known(kind)).collect()
+    waiting.into_iter().filter(|kind| !is_known(kind)).cloned().collect()
 }
 
 /// One member is enough to terminate the shards.

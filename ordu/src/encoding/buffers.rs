@@ -32,8 +32,11 @@ pub(crate) fn recycle(mut buffer: Vec<u8>) {
     SPARES.try_with(keep).ok();
 }
 
-/// Copies the content of `buffer`, and recycles it.
+/// Returns the content of `buffer`, and recycles it if it is short.
 pub(crate) fn into_blob(buffer: Vec<u8>) -> Blob {
+    if CAPACITY_MAX < buffer.len() {
+        return Blob::from_vec(buffer);
+    }
     let blob = Blob::from(&buffer);
     recycle(buffer);
     blob

@@ -86,6 +86,34 @@ impl Requests {
         self.send_mail(inspect).await
     }
 
+    /// Like [`inspect`](Self::inspect), but repeats `step` until it returns a value. The state
+    /// machine handles other inputs between the steps.
+    pub(crate) async fn inspect_in_steps<T: Send + 'static>(
+        &self,
+        mut step: impl FnMut(&ordu_core::Node) -> Option<T> + Send + 'static,
+    ) -> Option<T> {
+        let inspect = |answer: oneshot::Sender<T>| {
+            let mut answer = Some(answer);
+            self.steps(move |machine| {
+                if let Some(value) = step(machine)
+                    && let Some(answer) = answer.take()
+                {
+                    drop(answer.send(value));
+                }
+                answer.as_ref().is_none_or(oneshot::Sender::is_closed)
+            })
+        };
+        self.send_mail(inspect).await
+    }
+
+    /// Returns a mail that calls `step`, and queues itself again until that returns `true`.
+    pub(crate) fn steps(
+        &self,
+        step: impl FnMut(&ordu_core::Node) -> bool + Send + 'static,
+    ) -> Mail {
+        repeating(Arc::clone(&self.engine), Box::new(step))
+    }
+
     /// Sends a mail to the state machine and waits for the answer; `None` if the node has stopped.
     pub(crate) async fn send_mail<T>(
         &self,
@@ -102,6 +130,17 @@ impl Requests {
         }
         answered.await.ok()
     }
+}
+
+fn repeating(
+    engine: Arc<Engine<Mail>>,
+    mut step: Box<dyn FnMut(&ordu_core::Node) -> bool + Send>,
+) -> Mail {
+    Mail::Inspect(Box::new(move |machine| {
+        if !step(machine) {
+            engine.post(repeating(Arc::clone(&engine), step));
+        }
+    }))
 }
 
 /// The result of a request, which the state machine returns in a variant of [`Reply`].

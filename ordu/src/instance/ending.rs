@@ -224,6 +224,7 @@ impl Instance {
     pub(super) fn close(&self) -> InstanceState {
         let mut state = lock(&self.state);
         assert!(state.phase != ProcessPhase::Ended, "a process ends once");
+        self.unlist_mailbox(&mut state);
         // Keep the lease for the watchdog, because a task of the process can still block within a
         // poll.
         let phase = ProcessPhase::Ended;

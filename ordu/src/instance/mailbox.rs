@@ -75,7 +75,7 @@ impl Instance {
                     while drops_oldest && self.mailbox_capacity <= state.messages.slots() {
                         state.drop_oldest();
                     }
-                    let scan_at = state.enqueue(delivery);
+                    let scan_at = self.enqueue(&mut state, delivery);
                     let is_filling = self.mailbox_capacity / 2 < state.messages.slots();
                     let reader = state.reader.take();
                     // Both arms unlock the state, so that the woken reader does not block on it.
@@ -116,6 +116,25 @@ impl Instance {
         let state = lock(&self.state);
         let since = state.messages.front().and_then(|next| next.since);
         (state.messages.len(), now.since(since.unwrap_or(now)))
+    }
+
+    /// Makes readings of the queues visit this mailbox, until one of them finds it empty.
+    pub(super) fn list_mailbox(&self, state: &mut InstanceState) {
+        state.is_listed = true;
+        lock(&self.counters.used_mailboxes).insert(self.process.number);
+    }
+
+    pub(super) fn unlist_empty_mailbox(&self) {
+        let mut state = lock(&self.state);
+        if state.messages.is_empty() {
+            self.unlist_mailbox(&mut state);
+        }
+    }
+
+    pub(super) fn unlist_mailbox(&self, state: &mut InstanceState) {
+        if std::mem::take(&mut state.is_listed) {
+            lock(&self.counters.used_mailboxes).remove(&self.process.number);
+        }
     }
 
     /// Returns how many messages the mailbox of a subscriber has dropped since the last call.

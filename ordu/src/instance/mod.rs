@@ -118,6 +118,8 @@ struct InstanceState {
     extra_yields: u8,
     /// How many processes of the child have failed here since one last completed a method.
     failures: u8,
+    /// Whether the process is in [`Counters::used_mailboxes`].
+    is_listed: bool,
     phase: ProcessPhase,
     code: UserCode,
     load: Load,
@@ -391,6 +393,7 @@ impl Instance {
             let (first, last): (Vec<_>, Vec<_>) =
                 arrived.partition(|it| it.sender != Sender::Other);
             state.messages = first.into_iter().chain(inherited.take()).chain(last).collect();
+            self.list_mailbox(&mut state);
             self.end_exemption(state);
         }
         refused

@@ -1,6 +1,6 @@
 //! The processes of a node.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 
 use ordu_core::internal::{Map, Sort as _};
@@ -9,6 +9,8 @@ use papaya::HashMap;
 
 use crate::engine::view::NameKey;
 use crate::instance::Instance;
+use crate::instance::kind::Kind;
+use crate::telemetry::counters::Counters;
 use crate::telemetry::drops::ProcessLabel;
 use crate::telemetry::queues::{QueueView, Queues};
 use crate::telemetry::symptoms::push_recent;
@@ -23,7 +25,9 @@ const ENDED_MAX: usize = 1_024;
 /// removed entries only when many have been removed.
 #[derive(Default)]
 pub(crate) struct Processes {
-    by_number: HashMap<u64, Weak<Instance>>,
+    by_number: HashMap<u64, (Weak<Instance>, Arc<Kind>)>,
+    /// The number of entries in `by_number`, for each kind that has one.
+    counts: Mutex<BTreeMap<String, usize>>,
     /// The processes of named children, once they have started.
     by_name: HashMap<NameKey<Name>, Weak<Instance>>,
     /// The processes that have ended last. Messages to them can still be on their way.
@@ -41,7 +45,7 @@ struct Restarting {
 
 impl Processes {
     pub(crate) fn get(&self, number: u64) -> Option<Arc<Instance>> {
-        self.by_number.pin().get(&number).and_then(Weak::upgrade)
+        self.by_number.pin().get(&number)?.0.upgrade()
     }
 
     pub(crate) fn named(&self, scope: Scope, name: &Name) -> Option<Arc<Instance>> {
@@ -50,7 +54,7 @@ impl Processes {
 
     pub(crate) fn insert_name(&self, instance: &Instance) {
         if let (Some((scope, _)), Some(name)) = (instance.child(), instance.name())
-            && let Some(weak) = self.by_number.pin().get(&instance.process.number)
+            && let Some((weak, _)) = self.by_number.pin().get(&instance.process.number)
         {
             self.by_name.pin().insert(NameKey { scope, name: name.clone() }, weak.clone());
         }
@@ -64,24 +68,46 @@ impl Processes {
 
     pub(crate) fn insert(&self, instance: &Arc<Instance>) {
         let processes = self.by_number.pin();
-        let before = processes.insert(instance.process.number, Arc::downgrade(instance));
+        let kind = instance.kind();
+        let entry = (Arc::downgrade(instance), Arc::clone(kind));
+        let before = processes.insert(instance.process.number, entry);
         assert!(before.is_none(), "process {} is already running", instance.process);
+        let mut counts = lock(&self.counts);
+        match counts.get_mut(kind.name()) {
+            Some(count) => *count += 1,
+            None => drop(counts.insert(kind.name().to_owned(), 1)),
+        }
     }
 
     pub(crate) fn remove(&self, number: u64) -> bool {
-        self.by_number.pin().remove(&number).is_some()
+        let processes = self.by_number.pin();
+        let Some((_, kind)) = processes.remove(&number) else { return false };
+        let mut counts = lock(&self.counts);
+        match counts.get_mut(kind.name()) {
+            Some(count @ 2..) => *count -= 1,
+            Some(_) | None => drop(counts.remove(kind.name())),
+        }
+        true
+    }
+
+    /// Returns the number of processes of each kind.
+    pub(crate) fn counts(&self) -> BTreeMap<String, usize> {
+        lock(&self.counts).clone()
     }
 
     /// Returns all processes, in the order of their numbers.
     pub(crate) fn all(&self) -> Vec<Arc<Instance>> {
-        let mut all: Vec<_> = self.by_number.pin().values().filter_map(Weak::upgrade).collect();
+        let processes = self.by_number.pin();
+        let mut all = Vec::from_iter(processes.values().filter_map(|(weak, _)| weak.upgrade()));
         all.order_by_key(|instance| instance.process.number);
         all
     }
 
-    /// Adds the mailboxes that are not empty to `queues`.
-    pub(crate) fn add_queues(&self, now: Time, queues: &mut Queues) {
-        for instance in self.by_number.pin().values().filter_map(Weak::upgrade) {
+    /// Adds the mailboxes in which messages wait to `queues`.
+    pub(crate) fn add_queues(&self, now: Time, counters: &Counters, queues: &mut Queues) {
+        let numbers = lock(&counters.used_mailboxes).clone();
+        for instance in numbers.iter().filter_map(|number| self.get(*number)) {
+            instance.unlist_empty_mailbox();
             let (length, waited) = instance.mailbox(now);
             if 0 < length {
                 let ProcessLabel { kind, key, .. } = instance.label();
@@ -139,6 +165,7 @@ impl Processes {
 
     pub(crate) fn clear(&self) {
         self.by_number.pin().clear();
+        lock(&self.counts).clear();
     }
 }
 
@@ -168,6 +195,7 @@ mod tests {
         assert!(processes.all().iter().map(|instance| instance.process.number).eq([3, 5, 9]));
         assert!(processes.remove(3) && !processes.remove(3) && processes.get(3).is_none());
         assert!(instances.iter().all(|instance| Arc::strong_count(instance) == 1));
+        assert_eq!(Vec::from_iter(processes.counts().into_values()), [2]);
         processes.clear();
         assert!(processes.all().is_empty());
     }

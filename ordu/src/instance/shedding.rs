@@ -86,22 +86,23 @@ fn scan_time(window: CallWindow, now: Time) -> Time {
     (window.latest_start(Duration::ZERO) + slack).min(now + SCAN_INTERVAL_MAX)
 }
 
-impl InstanceState {
+impl Instance {
     /// Appends a message. Returns when a scan must look at it, if it is a call that has to wait.
     // A call would copy each message once more.
     #[inline(always)]
-    pub(super) fn enqueue(&mut self, delivery: Delivery) -> Option<Time> {
-        let is_busy = matches!(self.code, UserCode::Method(_) | UserCode::Stop);
-        let must_wait = is_busy || !self.messages.is_empty();
-        self.load.is_next_exempt |= !must_wait;
-        let can_be_shed = must_wait && self.code != UserCode::Absent;
+    pub(super) fn enqueue(&self, state: &mut InstanceState, delivery: Delivery) -> Option<Time> {
+        let is_busy = matches!(state.code, UserCode::Method(_) | UserCode::Stop);
+        let must_wait = is_busy || !state.messages.is_empty();
+        state.load.is_next_exempt |= !must_wait;
+        let can_be_shed = must_wait && state.code != UserCode::Absent;
         let window = window_of(&delivery).filter(|_| can_be_shed);
-        self.messages.push(delivery);
+        state.messages.push(delivery);
+        if !state.is_listed && (must_wait || state.code != UserCode::Idle) {
+            self.list_mailbox(state);
+        }
         window.map(|window| scan_time(window, window.arrival))
     }
-}
 
-impl Instance {
     /// Records that no method runs any more. Returns the time if it has read the clock.
     #[inline]
     pub(super) fn end_method(&self, state: &mut InstanceState) -> Option<Time> {

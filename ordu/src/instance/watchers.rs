@@ -33,30 +33,41 @@ impl Watcher {
     }
 }
 
+/// Watchers that no longer wait are removed in batches, so that each one costs O(1) time.
 #[derive(Default)]
-pub(crate) struct Watchers(Vec<Watcher>);
+pub(crate) struct Watchers {
+    list: Vec<Watcher>,
+    /// How many monitors the peers have dropped since the last removal.
+    dropped: usize,
+}
 
 impl Watchers {
-    pub(super) fn push(&mut self, watcher: Watcher) {
-        if self.0.len() == self.0.capacity() {
-            self.0.retain(Watcher::is_waiting);
+    fn push(&mut self, watcher: Watcher) {
+        if self.list.len() == self.list.capacity() {
+            self.remove_finished();
+            self.list.reserve(self.list.len());
         }
-        self.0.push(watcher);
+        self.list.push(watcher);
     }
 
-    pub(super) fn remove(&mut self, peer: &Arc<Link>, dropped: RemoteCall) {
-        self.0.retain(|watcher| match watcher {
-            Watcher::Local(_) => true,
-            Watcher::Remote { link, monitor } => !Arc::ptr_eq(link, peer) || *monitor != dropped,
-        });
+    fn count_dropped(&mut self) {
+        self.dropped += 1;
+        if self.list.len() <= 2 * self.dropped {
+            self.remove_finished();
+        }
+    }
+
+    fn remove_finished(&mut self) {
+        self.list.retain(Watcher::is_waiting);
+        self.dropped = 0;
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.list.is_empty()
     }
 
     pub(crate) fn report(self, reason: &EndReason) {
-        self.0.into_iter().for_each(|watcher| watcher.report(reason));
+        self.list.into_iter().for_each(|watcher| watcher.report(reason));
     }
 }
 
@@ -71,7 +82,8 @@ impl Instance {
         state.watchers.push(watcher);
     }
 
-    pub(crate) fn unwatch(&self, peer: &Arc<Link>, dropped: RemoteCall) {
-        lock(&self.state).watchers.remove(peer, dropped);
+    /// Records that a peer has dropped one of its monitors of the process.
+    pub(crate) fn unwatch(&self) {
+        lock(&self.state).watchers.count_dropped();
     }
 }

@@ -129,9 +129,9 @@ impl Mailboxes for Inbound<'_> {
         true
     }
 
-    fn forget(&mut self, number: u64, dropped: RemoteCall) {
+    fn forget(&mut self, number: u64, _: RemoteCall) {
         if let Some(instance) = self.node.processes().get(number) {
-            instance.unwatch(&self.link, dropped);
+            instance.unwatch();
         }
     }
 

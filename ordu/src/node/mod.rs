@@ -6,6 +6,7 @@
 
 pub(crate) mod decoder;
 pub(crate) mod dispatch;
+mod found;
 mod gaps;
 mod identity;
 mod labels;
@@ -37,6 +38,7 @@ use crate::engine::view::View;
 use crate::instance::processes::Processes;
 use crate::links::Links;
 use crate::links::open_calls::OpenCalls;
+use crate::node::found::FoundChildren;
 use crate::node::identity::LocalIdentity;
 use crate::node::layer::{Layer, LayerSlot};
 use crate::node::scopes::{Domains, UnknownName};
@@ -97,6 +99,7 @@ struct NodeParts {
     engine: Arc<Engine<Mail>>,
     requests: Requests,
     view: View,
+    found: FoundChildren,
     processes: Processes,
     links: Links,
     open_calls: Arc<OpenCalls>,
@@ -206,6 +209,7 @@ impl Node {
             lifecycle,
             engine,
             view: View::default(),
+            found: FoundChildren::default(),
             processes: Processes::default(),
             links,
             open_calls: Arc::default(),
@@ -252,6 +256,10 @@ impl Node {
 
     pub(crate) fn view(&self) -> &View {
         &self.parts.view
+    }
+
+    pub(crate) fn found(&self) -> &FoundChildren {
+        &self.parts.found
     }
 
     pub(crate) fn processes(&self) -> &Processes {
@@ -358,11 +366,11 @@ impl Node {
         }
     }
 
-    /// Returns the queues of all processes and entities. Takes time in proportion to the processes.
+    /// Returns the queues of all processes and entities.
     pub(crate) fn queues(&self) -> Queues {
         let now = self.runtime().now();
         let mut queues = self.layer().queues(now);
-        self.processes().add_queues(now, &mut queues);
+        self.processes().add_queues(now, self.reporter().counters(), &mut queues);
         queues
     }
 

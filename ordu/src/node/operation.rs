@@ -129,6 +129,20 @@ pub(crate) async fn query<T: Send + 'static>(
 }
 
 impl<T: Send + 'static> Operation<Result<T, QueryError>> {
+    /// Repeats `step` until it returns a value, with other inputs in between.
+    pub(crate) fn query_in_steps(
+        node: &Node,
+        step: impl FnMut(&ordu_core::Node) -> Option<T> + Send + 'static,
+    ) -> Self {
+        let node = node.clone();
+        Self::new((), TIMEOUT, |(), timeout| async move {
+            let deadline = node.runtime().now() + timeout;
+            let steps = node.requests().inspect_in_steps(step);
+            let answer = node.scheduler().until(deadline, steps).await;
+            answer.ok_or(QueryError::TimedOut)?.ok_or(QueryError::Stopped)
+        })
+    }
+
     pub(crate) fn query(
         node: &Node,
         read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,

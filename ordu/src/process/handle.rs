@@ -52,8 +52,8 @@ pub struct Handle<P = ()> {
 }
 
 impl<P> Handle<P> {
-    pub(crate) fn new(route: Arc<Route>, started: Option<StartedChild>) -> Self {
-        Self { route, started: started.map(Arc::new), kind: PhantomData }
+    pub(crate) fn new(route: Arc<Route>, started: Option<Arc<StartedChild>>) -> Self {
+        Self { route, started, kind: PhantomData }
     }
 
     pub(crate) fn to(node: &Node, to: To) -> Self {

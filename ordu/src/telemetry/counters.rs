@@ -1,6 +1,6 @@
 //! The numbers that a node counts while it runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -140,6 +140,8 @@ pub(crate) struct Counters {
     longest_input: AtomicU64,
     /// Whether a task has run on the runtime of the processes since the last check.
     has_progress: AtomicBool,
+    /// The processes whose mailboxes can hold a waiting message. A reading visits only these.
+    pub(crate) used_mailboxes: Mutex<BTreeSet<u64>>,
     pub(crate) machine: MachineReading,
 }
 
@@ -163,7 +165,6 @@ impl Counters {
         }
     }
 
-    /// Counts a call that a process or an entity of this node has refused as overloaded.
     #[inline]
     pub(crate) fn note_progress(&self) {
         // Reading first keeps the cache line shared between the threads.
@@ -176,6 +177,7 @@ impl Counters {
         self.has_progress.swap(false, Ordering::Relaxed)
     }
 
+    /// Counts a call that a process or an entity of this node has refused as overloaded.
     pub(crate) fn count_overloaded_call(&self) {
         lock(&self.totals).overloaded_calls += 1;
     }

@@ -268,7 +268,7 @@ impl Unpacker {
                 (true, true) => unpacked.frames.push(Blob::from(bytes)),
                 (true, false) => {
                     partial.extend_from_slice(bytes);
-                    unpacked.frames.push(Blob::from(core::mem::take(partial)));
+                    unpacked.frames.push(Blob::from_vec(core::mem::take(partial)));
                 }
                 (false, _) => partial.extend_from_slice(bytes),
             }

@@ -101,6 +101,7 @@ impl Net {
     fn assert_idle(&mut self) {
         for at in 0..2 {
             assert!(self[at].served.is_empty(), "{:?}", self[at]);
+            assert!(self[at].watched.values().all(Set::is_empty), "{:?}", self[at]);
             assert_eq!(self.handle(at, RouterInput::Disconnected { peer: id(1 - at) }), []);
             assert!(self[at].peers.get_mut(&id(at)).unwrap().handle_disconnected().is_empty());
             let router = &self[at];

@@ -303,7 +303,7 @@ fn encoded_keys_are_decoded() {
 #[test]
 fn name_and_arguments_are_decoded_alone() {
     let (_, spec) = &shared_entries()[0];
-    assert_eq!(SpecEntry::name_and_args(spec), (Some(name()), Blob::from("40")));
+    assert_eq!(SpecEntry::name_and_args(spec), (Some(name()), b"40".as_slice()));
 }
 
 #[test]

@@ -7,14 +7,17 @@ use ordu_core::{Holder, Name};
 use crate::api::registry::Registry;
 use crate::engine::view::RegistryPart;
 
+/// How much longer the next copy is, if too few names have passed the filters.
+const COPY_GROWTH: usize = 16;
+
 /// A query over the names of a registry. Call [`entries`](Self::entries), [`names`](Self::names) or
 /// [`count`](Self::count) to run it.
 ///
 /// The result is a consistent snapshot of the node's view. A query does not wait for other nodes.
 ///
 /// Takes O(log n) time for n names, plus about 150 ns for each name in the range that
-/// [`prefix`](Self::prefix) and [`after`](Self::after) define. Without a [`filter`](Self::filter),
-/// a query reads at most [`limit`](Self::limit) names. During a query, the node cannot change any
+/// [`prefix`](Self::prefix) and [`after`](Self::after) define. A query ends soon after it
+/// has reached its [`limit`](Self::limit). During a query, the node cannot change any
 /// name, and handles no other inputs. Therefore read a registry with a million names in pages.
 ///
 /// # Example
@@ -64,7 +67,8 @@ impl<'a> Select<'a> {
     /// Selects only names for which `wanted` returns true. If there are several filters, a name
     /// must match all of them.
     ///
-    /// Filters run on a copy of the names, so a slow filter does not delay the node.
+    /// Filters run on a copy of the names, so a slow filter does not delay the node. With a
+    /// [`limit`](Self::limit), a filter can see a name more than once.
     pub fn filter(mut self, wanted: impl Fn(&Name, &Holder) -> bool + Send + 'a) -> Self {
         self.filters.push(Box::new(wanted));
         self
@@ -80,10 +84,18 @@ impl<'a> Select<'a> {
     pub fn entries(self) -> Vec<(Name, Holder)> {
         let scope = self.registry.scope;
         let view = self.registry.node.view();
-        let taken = if self.filters.is_empty() { self.limit } else { usize::MAX };
-        let entries = view.names(scope, &self.part, taken).into_iter();
         let fits = |entry: &(Name, Holder)| self.filters.iter().all(|f| f(&entry.0, &entry.1));
-        entries.filter(fits).take(self.limit).collect()
+        let mut taken = self.limit;
+        // Each attempt copies from the start again, so that its names are of one moment.
+        loop {
+            let copy = view.names(scope, &self.part, taken);
+            let is_whole = copy.len() < taken;
+            let entries = Vec::from_iter(copy.into_iter().filter(fits).take(self.limit));
+            if is_whole || entries.len() == self.limit {
+                return entries;
+            }
+            taken = taken.saturating_mul(COPY_GROWTH);
+        }
     }
 
     /// Returns the matching names in byte order.

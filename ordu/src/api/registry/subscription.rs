@@ -1,14 +1,22 @@
 //! Subscriptions to the names of a registry, without gaps.
 
 use std::fmt;
+use std::time::Duration;
 
-use ordu_core::{DeletionReason, Holder, Name, ProcessId, Scope};
+use ordu_core::{DeletionReason, Holder, Name, ProcessId, Scope, Time};
 use tokio::sync::broadcast;
-use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
 use crate::api::registry::Registry;
 use crate::engine::view::{NameChange, RegistryPart};
 use crate::node::Node;
+
+/// A subscriber that has missed changes gets up to this many names again at once.
+const CHEAP_NAMES_MAX: usize = 1_024;
+/// With more names, it waits until none has changed for this long, but at most for `CALM_WAIT_MAX`.
+/// Otherwise it would miss the next changes while it copies, and copy again and again.
+const CALM: Duration = Duration::from_millis(50);
+const CALM_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A snapshot of all names in a registry, followed by every change.
 ///
@@ -24,6 +32,17 @@ pub struct NameEvents {
     version: u64,
     /// The snapshot that `next` returns first.
     snapshot: Option<NameEvent>,
+    lag: Option<Lag>,
+}
+
+/// The wait of a subscriber that has missed changes.
+#[derive(Clone, Copy)]
+struct Lag {
+    missed: u64,
+    since: Time,
+    /// The version of the view at the last check, and the time of the next one.
+    version: Option<u64>,
+    next_check: Time,
 }
 
 /// An event of [`NameEvents`].
@@ -80,7 +99,8 @@ impl Registry {
         let node = self.node.clone();
         let scope = self.scope;
         let listener = node.view().name_changes.listen();
-        let mut subscription = NameEvents { node, scope, listener, version: 0, snapshot: None };
+        let mut subscription =
+            NameEvents { node, scope, listener, version: 0, snapshot: None, lag: None };
         if subscription.listener.is_some() {
             subscription.snapshot = Some(subscription.take_snapshot(0));
         }
@@ -97,13 +117,45 @@ impl NameEvents {
     pub async fn next(&mut self) -> Option<NameEvent> {
         let mut event = self.snapshot.take();
         while event.is_none() {
-            event = match self.listener.as_mut()?.recv().await {
-                Ok(change) => self.event_of(change),
-                Err(RecvError::Lagged(missed)) => Some(self.take_snapshot(missed)),
+            if let Some(lag) = self.lag {
+                event = self.catch_up(lag).await;
+                continue;
+            }
+            match self.listener.as_mut()?.recv().await {
+                Ok(change) => event = self.event_of(change),
+                Err(RecvError::Lagged(missed)) => {
+                    let now = self.node.runtime().now();
+                    self.lag = Some(Lag { missed, since: now, version: None, next_check: now });
+                }
                 Err(RecvError::Closed) => return None,
-            };
+            }
         }
         event
+    }
+
+    /// Waits for the next check of `lag`, and returns a snapshot if it is time for one.
+    async fn catch_up(&mut self, lag: Lag) -> Option<NameEvent> {
+        if lag.version.is_some() {
+            self.node.scheduler().until(lag.next_check, self.node.lifecycle().stopped()).await;
+        }
+        let now = self.node.runtime().now();
+        let tables = self.node.view().read();
+        let version = Some(tables.version);
+        let is_cheap = tables.scope(self.scope).names.len() <= CHEAP_NAMES_MAX;
+        drop(tables);
+        if !is_cheap && version != lag.version && now < lag.since + CALM_WAIT_MAX {
+            self.lag = Some(Lag { version, next_check: now + CALM, ..lag });
+            return None;
+        }
+        self.lag = None;
+        let listener = self.listener.as_mut()?;
+        let missed_since = match listener.try_recv() {
+            Err(TryRecvError::Lagged(missed)) => missed,
+            Ok(_) | Err(TryRecvError::Empty | TryRecvError::Closed) => 0,
+        };
+        // The snapshot contains the buffered changes, and the buffer needs room for later ones.
+        *listener = listener.resubscribe();
+        Some(self.take_snapshot(lag.missed + missed_since))
     }
 
     fn take_snapshot(&mut self, missed: u64) -> NameEvent {
@@ -190,6 +242,26 @@ mod tests {
         }
         assert_eq!(names.next().await, None);
         assert_eq!(node.registry().subscribe().next().await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn subscriber_of_many_names_gets_one_snapshot_for_a_burst() {
+        let (node, _) = test_node();
+        let mut events = node.registry().subscribe();
+        events.next().await;
+        for number in 0..20_000 {
+            set(&node, "default", &format!("n/{number}"), Some(holder(1, "")));
+            if number % 2_000 == 1_999 {
+                assert!(tokio::time::timeout(CALM / 2, events.next()).await.is_err());
+            }
+        }
+        let names = node.registry().select().entries();
+        assert_eq!(
+            events.next().await,
+            Some(NameEvent::Snapshot { names, missed: 20_000 - 1_024 })
+        );
+        set(&node, "default", "n/0", None);
+        assert!(matches!(events.next().await, Some(NameEvent::Freed { .. })));
     }
 
     #[test]

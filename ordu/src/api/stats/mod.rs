@@ -7,17 +7,17 @@ mod table;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu_core::internal::NodeInternals;
+use ordu_core::internal::{Census, NodeInternals};
 use ordu_core::{MemberStatus, NodeId};
 
 use crate::engine::lifecycle::Phase;
-use crate::engine::mail::Mail;
 use crate::node::Node;
 use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
 use crate::telemetry::entity_reports::EntityStats;
 use crate::telemetry::queues::{QueueView, Queues};
 
 pub use crate::api::stats::table::{Metric, MetricKind, MetricUnit, Sample};
+pub use crate::engine::view::ChildCounts;
 
 /// The maximum number of kinds with their own numbers.
 const KINDS_MAX: usize = 64;
@@ -77,16 +77,6 @@ pub struct Stats {
     /// The shards and entities on this node.
     #[doc(hidden)]
     pub entities: EntityStats,
-}
-
-/// The children of one kind.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct ChildCounts {
-    /// The children with a running process.
-    pub running: usize,
-    /// The children that start, move, wait for a restart, are stranded, or are in quarantine.
-    pub waiting: usize,
 }
 
 /// The processes of one kind on one node.
@@ -149,10 +139,10 @@ impl Stats {
         }
         for scope in tables.scopes() {
             stats.names += scope.names.len();
-            for (kind, runs) in scope.children.kinds() {
+            for (kind, own) in scope.children.by_kind() {
                 let counts = of_kind(&mut stats.children, kind);
-                counts.running += usize::from(runs);
-                counts.waiting += usize::from(!runs);
+                counts.running += own.running;
+                counts.waiting += own.waiting;
             }
         }
         stats
@@ -161,8 +151,8 @@ impl Stats {
 
 fn process_stats(node: &Node, queues: &Queues) -> BTreeMap<String, ProcessStats> {
     let mut kinds = BTreeMap::<String, ProcessStats>::new();
-    for instance in node.processes().all() {
-        of_kind(&mut kinds, instance.kind().name()).count += 1;
+    for (kind, count) in node.processes().counts() {
+        of_kind(&mut kinds, &kind).count += count;
     }
     for (kind, queues) in queues.by_kind() {
         let stats = of_kind(&mut kinds, kind);
@@ -177,18 +167,23 @@ fn process_stats(node: &Node, queues: &Queues) -> BTreeMap<String, ProcessStats>
 fn request_reading(node: &Node) {
     if node.reporter().counters().machine.request() {
         let own = node.clone();
-        node.engine().post(Mail::Inspect(Box::new(move |machine| {
-            own.reporter().counters().machine.update(read_machine(&own, machine));
-        })));
+        let mut census = Census::default();
+        node.engine().post(node.requests().steps(move |machine| {
+            let is_complete = machine.continue_census(&mut census);
+            if is_complete {
+                own.reporter().counters().machine.update(read_machine(&own, machine, &census));
+            }
+            is_complete
+        }));
     }
 }
 
-fn read_machine(node: &Node, machine: &ordu_core::Node) -> MachineStats {
-    let mut stats = MachineStats::default();
-    for scope in node.view().supervisors() {
-        stats.stranded += machine.stranded(scope).len();
-        stats.quarantined += machine.quarantined(scope).len();
-    }
+fn read_machine(node: &Node, machine: &ordu_core::Node, census: &Census) -> MachineStats {
+    let mut stats = MachineStats {
+        stranded: census.stranded.len(),
+        quarantined: census.quarantined.len(),
+        ..MachineStats::default()
+    };
     for quorum in node.domains().exclusive().map(|scope| machine.quorum_of(scope)) {
         stats.leases_held += quorum.leases_held;
         stats.leases_requested += quorum.leases_requested;

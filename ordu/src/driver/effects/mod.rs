@@ -234,7 +234,7 @@ impl Effects {
         let lane = envelope.message.lane();
         let frame = match &self.sent {
             Some((before, frame)) if *before == envelope => frame.clone(),
-            _ => Blob::from(encode_frame(&envelope)),
+            _ => Blob::from_vec(encode_frame(&envelope)),
         };
         match self.node.links().sessions().send(to, lane, frame.clone()) {
             Ok(()) => self.node.links().count_sent(to, frame.len()),
@@ -304,6 +304,7 @@ impl Effects {
     }
 
     fn apply(&self, change: ViewChange) {
+        self.node.found().handle_change(self.node.view(), &change);
         if let ViewChange::Child { view: Some(child), .. } = &change
             && ShardKind::decode(&child.kind).is_some()
         {
@@ -401,6 +402,7 @@ impl Effects {
         }
         processes.clear();
         self.pending.clear();
+        self.node.found().clear();
         self.node.view().close();
         self.node.reporter().close();
     }

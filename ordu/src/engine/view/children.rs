@@ -11,21 +11,35 @@ type Family = Arc<(String, Option<ChildId>)>;
 #[derive(Debug, Default)]
 pub(crate) struct Children {
     by_id: BTreeMap<ChildId, StoredChild>,
-    /// The families that have a child.
-    families: BTreeSet<Family>,
+    /// The families that have a child, each with the number of its children.
+    families: BTreeMap<Family, usize>,
+    /// Each nested child, after its parent.
+    nested: BTreeSet<(ChildId, ChildId)>,
+    /// The kinds that have a child.
+    by_kind: BTreeMap<String, ChildCounts>,
 }
 
-#[derive(Debug)]
-struct StoredChild {
+/// The children of one kind.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct ChildCounts {
+    /// The children with a running process.
+    pub running: usize,
+    /// The children that start, move, wait for a restart, are stranded, or are in quarantine.
+    pub waiting: usize,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct StoredChild {
     family: Family,
     name: Option<Name>,
     process: Option<ProcessId>,
 }
 
 impl StoredChild {
-    fn view(&self, id: ChildId) -> ChildView {
-        let mut view = ChildView::new(id, self.family.0.clone(), self.process.clone());
-        view.name = self.name.clone();
+    pub(crate) fn into_view(self, id: ChildId) -> ChildView {
+        let mut view = ChildView::new(id, self.family.0.clone(), self.process);
+        view.name = self.name;
         view.parent = self.family.1;
         view
     }
@@ -41,40 +55,83 @@ impl Children {
     }
 
     pub(crate) fn get(&self, id: ChildId) -> Option<ChildView> {
-        Some(self.by_id.get(&id)?.view(id))
+        Some(self.by_id.get(&id)?.clone().into_view(id))
     }
 
     pub(crate) fn process(&self, id: ChildId) -> Option<ProcessId> {
         self.by_id.get(&id)?.process.clone()
     }
 
-    /// Iterates over the children, ordered by id.
-    pub(crate) fn views(&self) -> impl Iterator<Item = ChildView> {
-        self.by_id.iter().map(|(id, child)| child.view(*id))
+    pub(crate) fn name(&self, id: ChildId) -> Option<&Name> {
+        self.by_id.get(&id)?.name.as_ref()
     }
 
-    /// Iterates over the kind of each child, and whether the child runs.
-    pub(crate) fn kinds(&self) -> impl Iterator<Item = (&str, bool)> {
-        self.by_id.values().map(|child| (child.family.0.as_str(), child.process.is_some()))
+    /// Returns the children, ordered by id. Unlike their views, these need no allocation each.
+    pub(crate) fn copy(&self) -> Vec<(ChildId, StoredChild)> {
+        self.by_id.iter().map(|(id, child)| (*id, child.clone())).collect()
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = ChildId> {
+        self.by_id.keys().copied()
+    }
+
+    /// Iterates over the nested children of `parent`, ordered by id.
+    pub(crate) fn nested_in(&self, parent: ChildId) -> impl Iterator<Item = ChildView> {
+        let bound = |byte| (parent, ChildId::from_bytes([byte; 16]));
+        self.nested.range(bound(0)..=bound(u8::MAX)).filter_map(|(_, id)| self.get(*id))
+    }
+
+    pub(crate) fn by_kind(&self) -> &BTreeMap<String, ChildCounts> {
+        &self.by_kind
     }
 
     pub(super) fn set(&mut self, id: ChildId, view: Option<ChildView>) {
-        let before = match view {
-            Some(ChildView { kind, name, process, parent, .. }) => {
-                let family = (kind, parent);
-                let family = self.families.get(&family).cloned().unwrap_or_else(|| {
-                    let family = Arc::new(family);
-                    self.families.insert(Arc::clone(&family));
-                    family
-                });
-                self.by_id.insert(id, StoredChild { family, name, process })
-            }
-            None => self.by_id.remove(&id),
+        let Some(ChildView { kind, name, process, parent, .. }) = view else {
+            return self.remove(id);
         };
-        // The set has the other reference.
-        if let Some(last) = before.filter(|before| Arc::strong_count(&before.family) == 2) {
-            self.families.remove(&last.family);
+        let family = (kind, parent);
+        // Most changes are of the process alone.
+        if let Some(child) = self.by_id.get_mut(&id).filter(|child| *child.family == family) {
+            let counts = self.by_kind.get_mut(&family.0).expect("each family has counts");
+            *counts.of(child) -= 1;
+            (child.name, child.process) = (name, process);
+            *counts.of(child) += 1;
+            return;
         }
+        self.remove(id);
+        let known = self.families.get_key_value(&family).map(|(known, _)| Arc::clone(known));
+        let family = known.unwrap_or_else(|| {
+            self.by_kind.entry(family.0.clone()).or_default();
+            Arc::new(family)
+        });
+        *self.families.entry(Arc::clone(&family)).or_default() += 1;
+        let child = StoredChild { family, name, process };
+        *self.by_kind.get_mut(&child.family.0).expect("each family has counts").of(&child) += 1;
+        self.nested.extend(parent.map(|parent| (parent, id)));
+        self.by_id.insert(id, child);
+    }
+
+    fn remove(&mut self, id: ChildId) {
+        let Some(child) = self.by_id.remove(&id) else { return };
+        let (kind, parent) = &*child.family;
+        let counts = self.by_kind.get_mut(kind).expect("each family has counts");
+        *counts.of(&child) -= 1;
+        if *counts == ChildCounts::default() {
+            self.by_kind.remove(kind);
+        }
+        if let Some(parent) = parent {
+            self.nested.remove(&(*parent, id));
+        }
+        match self.families.get_mut(&child.family) {
+            Some(count @ 2..) => *count -= 1,
+            Some(_) | None => drop(self.families.remove(&child.family)),
+        }
+    }
+}
+
+impl ChildCounts {
+    fn of(&mut self, child: &StoredChild) -> &mut usize {
+        if child.process.is_some() { &mut self.running } else { &mut self.waiting }
     }
 }
 
@@ -96,6 +153,9 @@ mod tests {
         for (id, families) in [(first, 1), (second, 0)] {
             children.set(id, None);
             assert_eq!(children.families.len(), families);
+            assert_eq!(children.nested_in(parent).count(), families);
+            let waiting = children.by_kind().values().map(|counts| counts.waiting);
+            assert_eq!(Vec::from_iter(waiting), vec![1; families]);
         }
     }
 }

@@ -2,10 +2,12 @@
 
 mod children;
 mod scope;
+mod watch;
 
 use std::collections::BTreeSet;
+use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex, RwLock, RwLockReadGuard};
+use std::sync::{LazyLock, Mutex, RwLock, RwLockReadGuard, Weak};
 
 use ordu_core::internal::Map;
 use ordu_core::internal::routing::group_on;
@@ -21,7 +23,9 @@ use crate::engine::view::scope::{ScopeView, set};
 use crate::telemetry::events::Broadcast;
 use crate::util::locks::{lock, read, write};
 
+pub use crate::engine::view::children::ChildCounts;
 pub(crate) use crate::engine::view::scope::RegistryPart;
+pub(crate) use crate::engine::view::watch::ChangedChildren;
 
 /// A presence that falls this many changes behind compares all members of its group instead.
 const GROUP_CHANGES_MAX: usize = 64;
@@ -56,6 +60,7 @@ pub(crate) struct Tables {
     pub(crate) members: Map<NodeId, MemberView>,
     /// The nodes that may be members; `None` allows all.
     pub(crate) member_list: Option<BTreeSet<NodeId>>,
+    watches: Vec<Weak<ChangedChildren>>,
 }
 
 impl Tables {
@@ -91,10 +96,25 @@ pub(crate) struct NameChange {
 }
 
 /// A name in a registry. A lookup needs no allocation, because it borrows the name.
-#[derive(Eq, Hash, PartialEq)]
+#[derive(Eq, PartialEq)]
 pub(crate) struct NameKey<N> {
     pub(crate) scope: Scope,
     pub(crate) name: N,
+}
+
+impl Hash for NameKey<&[u8]> {
+    /// Omits the length, which the last field does not need.
+    #[inline]
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.scope.hash(state);
+        state.write(self.name);
+    }
+}
+
+impl Hash for NameKey<Name> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        NameKey { scope: self.scope, name: self.name.as_bytes() }.hash(state);
+    }
 }
 
 impl Equivalent<NameKey<Name>> for NameKey<&[u8]> {
@@ -174,6 +194,9 @@ impl View {
             }
             ViewChange::Child { scope, child, view, .. } => {
                 tables.change(scope, |scope| scope.children.set(child, view));
+                for watch in tables.watches.iter().filter_map(Weak::upgrade) {
+                    lock(&watch).insert((scope, child));
+                }
             }
             ViewChange::Group { scope, group, process, metadata } => {
                 let name = group.clone();

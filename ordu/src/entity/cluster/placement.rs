@@ -125,7 +125,8 @@ pub(crate) async fn check_store(node: &Node) -> bool {
 async fn store_of_a_shard(node: &Node) -> Option<u64> {
     let scope = Scope::named(SHARDS);
     let is_shard = |child: &ChildView| ShardKind::decode(&child.kind).is_some();
-    let shard = node.view().read().scope(scope).children.views().find(is_shard)?;
+    let children = node.view().read().scope(scope).children.copy();
+    let shard = children.into_iter().map(|(id, child)| child.into_view(id)).find(is_shard)?;
     let spec = node.requests().inspect(move |machine| machine.spec(scope, shard.id)).await??;
     decode_own::<(u32, u64)>(&spec.args).ok().map(|(_, store_id)| store_id)
 }

@@ -329,7 +329,7 @@ impl Instance {
             return Some(Ok(Some(Due::Send { id, target, message, repeats })));
         }
         match timers.message_of(id, &self.kind) {
-            Ok(delivery) => state.enqueue(delivery.since(now)),
+            Ok(delivery) => self.enqueue(&mut state, delivery.since(now)),
             Err(failure) => return Some(Ok(Some(Due::Refused(failure)))),
         };
         let reader = state.reader.take();

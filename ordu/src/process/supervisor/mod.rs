@@ -63,6 +63,9 @@ impl Supervisor {
     /// [`Handle::has_other_args`] returns `true`.
     ///
     /// If the child has ended, a call through the returned handle creates it again.
+    ///
+    /// For a running child without a parent, this costs little more than [`get`](Self::get), so a
+    /// request handler can call it each time.
     pub fn ensure<P: Child>(
         &self,
         name: impl TryInto<Name, Error: Into<NameError>>,
@@ -203,15 +206,15 @@ impl Supervisor {
 
     /// Returns all children, sorted by id. Takes time proportional to the number of children.
     pub fn children(&self) -> Vec<ChildView> {
-        let tables = self.node.view().read();
-        tables.scope(self.scope).children.views().collect()
+        // The state machine waits for the lock, so the views are built without it.
+        let children = self.node.view().read().scope(self.scope).children.copy();
+        children.into_iter().map(|(id, child)| child.into_view(id)).collect()
     }
 
-    /// Returns the nested children of `parent`, sorted by id. Takes time proportional to the number
-    /// of all children of the supervisor.
+    /// Returns the nested children of `parent`, sorted by id.
     pub fn children_of(&self, parent: ChildId) -> Vec<ChildView> {
-        let children = self.children().into_iter();
-        children.filter(|child| child.parent == Some(parent)).collect()
+        let tables = self.node.view().read();
+        tables.scope(self.scope).children.nested_in(parent).collect()
     }
 
     /// Returns the number of children, including those that are not running. Takes O(1) time.

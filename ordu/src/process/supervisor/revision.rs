@@ -27,6 +27,11 @@ impl Wanted {
         self.stated.iter().for_each(|copy| copy(&self.spec, &mut spec));
         spec
     }
+
+    /// Compares the values of the arguments, because the bytes of equal hash maps differ.
+    pub(super) fn differs_from(&self, found: &ChildSpec) -> bool {
+        !is_same_value(&found.args, &self.spec.args) || self.applied_to(found) != *found
+    }
 }
 
 async fn find(Supervisor { node, scope }: &Supervisor, child: ChildId) -> Option<ChildSpec> {
@@ -61,16 +66,14 @@ pub(super) async fn replace(
 }
 
 /// Returns whether `child` differs from what is `wanted`, and reports that. The state machine has
-/// compared all settings, and only the bytes of the arguments, which differ for equal hash maps.
+/// also compared the settings that the call does not state.
 pub(super) async fn report_difference(
     supervisor: &Supervisor,
     child: ChildId,
     wanted: &Wanted,
 ) -> bool {
-    let differs = |found: &ChildSpec| {
-        !is_same_value(&found.args, &wanted.spec.args) || wanted.applied_to(found) != *found
-    };
-    let Some(found) = find(supervisor, child).await.filter(differs) else { return false };
+    let found = find(supervisor, child).await;
+    let Some(found) = found.filter(|found| wanted.differs_from(found)) else { return false };
     let reporter = supervisor.node.reporter();
     if reporter.symptoms().add_other_args((supervisor.scope, child, hash64(&wire::encode(&found))))
     {

@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryFutureExt;
 use ordu_core::limits::PRECEDENCE_BYTES_MAX;
 use ordu_core::placement::{Placement, Requirement};
 use ordu_core::resolution::Precedence;
@@ -17,6 +16,7 @@ use serde::Serialize;
 
 use crate::call::recipient::To;
 use crate::call::route::Route;
+use crate::encoding::buffers::into_blob;
 use crate::encoding::encode;
 use crate::process::handle::Handle;
 use crate::process::supervisor::Supervisor;
@@ -45,7 +45,7 @@ pub struct StartChild<H> {
     timeout: Duration,
     keeps_trying: bool,
     replaces_args: bool,
-    handle: fn(Arc<Route>, Option<StartedChild>) -> H,
+    handle: fn(Arc<Route>, Option<Arc<StartedChild>>) -> H,
 }
 
 impl<H> StartChild<H> {
@@ -53,7 +53,9 @@ impl<H> StartChild<H> {
     where
         H: From<Handle<P>>,
     {
-        let spec = encode(args).map(|args| ChildSpec::new(kind, args)).map_err(RequestError::from);
+        let spec = encode(args)
+            .map(|args| ChildSpec::new(kind, into_blob(args)))
+            .map_err(RequestError::from);
         let handle = |route, started| Handle::new(route, started).into();
         Self {
             supervisor,
@@ -276,26 +278,53 @@ impl<H: 'static> IntoFuture for StartChild<H> {
     fn into_future(self) -> Self::IntoFuture {
         let Self { supervisor, spec, stated, timeout, keeps_trying, replaces_args, handle } = self;
         let wanted = spec.map(|spec| Wanted { spec, stated });
-        let started = if keeps_trying {
-            start_with_retries(supervisor, wanted, timeout, replaces_args)
-        } else {
-            start(supervisor, wanted, timeout, replaces_args)
-        };
-        Box::pin(started.map_ok(move |(route, started)| handle(route, started)))
+        Box::pin(async move {
+            let wanted = wanted?;
+            let known = if replaces_args { None } else { find_running(&supervisor, &wanted) };
+            let (route, started) = match known {
+                Some(reached) => reached,
+                None if keeps_trying => {
+                    start_with_retries(supervisor, wanted, timeout, replaces_args).await?
+                }
+                None => start(supervisor, wanted, timeout, replaces_args).await?,
+            };
+            Ok(handle(route, started))
+        })
     }
 }
 
 /// The route to a child, and the result of its start unless it has ended at once.
-type Reached = (Arc<Route>, Option<StartedChild>);
+type Reached = (Arc<Route>, Option<Arc<StartedChild>>);
+
+/// Returns what [`start`] would, if the child is still as an earlier call has found it.
+fn find_running(Supervisor { node, scope }: &Supervisor, wanted: &Wanted) -> Option<Reached> {
+    let name = wanted.spec.name.as_ref().filter(|_| node.lifecycle().is_ready())?;
+    node.found().read(*scope, name, |found| {
+        let local = match &found.local {
+            // The end of the process may still be on its way to the state machine.
+            Some(local) => Some(local.upgrade().filter(|instance| !instance.is_stopping())?),
+            None => None,
+        };
+        let spec = if *found.spec == wanted.spec {
+            Arc::clone(&found.spec)
+        } else if found.spec.kind == wanted.spec.kind && !wanted.differs_from(&found.spec) {
+            Arc::new(wanted.spec.clone())
+        } else {
+            return None;
+        };
+        let to = To::NamedChild(*scope, name.clone());
+        let route = Route::with_first(node.clone(), to, Some(spec), local);
+        Some((route, Some(Arc::clone(&found.started))))
+    })
+}
 
 fn start(
     supervisor: Supervisor,
-    wanted: Result<Wanted, RequestError>,
+    wanted: Wanted,
     timeout: Duration,
     replaces_args: bool,
 ) -> BoxFuture<Result<Reached, StartChildError>> {
     Box::pin(async move {
-        let wanted = wanted?;
         let Supervisor { node, scope } = supervisor.clone();
         let deadline = node.runtime().now() + timeout;
         // This comes first, because the child may be unable to start from its old arguments.
@@ -307,7 +336,7 @@ fn start(
         let started: Result<StartedChild, StartChildError> =
             node.requests().send(Command::Start { scope, spec }, timeout).await;
         let Some(name) = wanted.spec.name.clone() else {
-            let started = started?;
+            let started = Arc::new(started?);
             return Ok((Route::new(node, To::Child(scope, started.child), None), Some(started)));
         };
         let mut started = match started {
@@ -326,22 +355,25 @@ fn start(
                 started.has_other_args =
                     revision::report_difference(&supervisor, started.child, &wanted).await;
             }
+            if !started.has_other_args {
+                node.remember_child(scope, started.child);
+            }
         }
-        Ok((Route::new(node, To::NamedChild(scope, name), Some(Arc::new(wanted.spec))), started))
+        let route = Route::new(node, To::NamedChild(scope, name), Some(Arc::new(wanted.spec)));
+        Ok((route, started.map(Arc::new)))
     })
 }
 
 fn start_with_retries(
     supervisor: Supervisor,
-    wanted: Result<Wanted, RequestError>,
+    wanted: Wanted,
     timeout: Duration,
     replaces_args: bool,
 ) -> BoxFuture<Result<Reached, StartChildError>> {
     Box::pin(async move {
-        let wanted = wanted?;
         let node = &supervisor.node;
         loop {
-            match start(supervisor.clone(), Ok(wanted.clone()), timeout, replaces_args).await {
+            match start(supervisor.clone(), wanted.clone(), timeout, replaces_args).await {
                 Err(error) if may_retry(&error, &wanted.spec) => {}
                 result => return result,
             }
