@@ -4,6 +4,7 @@
 //! cargo bench -p ordu-bench                        # all rows about children and names
 //! cargo bench -p ordu-bench -- children            # or capacity, states, rebalancing, names,
 //!                                                  # channels, rotation
+//! cargo bench -p ordu-bench -- paths               # everyday paths, beside their floors
 //! cargo bench -p ordu-bench -- entities            # all rows about entities
 //! cargo bench -p ordu-bench -- entities etcd sql   # only these; `--help` lists the others
 //! cargo bench -p ordu-bench -- attacks             # a hostile member
@@ -23,6 +24,7 @@ mod attacks;
 mod entities;
 mod fleet;
 mod overload;
+mod paths;
 mod process;
 mod protocol;
 mod rows;
@@ -61,6 +63,7 @@ fn main() -> ExitCode {
         .arg(arg!(--json "Print JSON instead of a table"))
         // Cargo passes this flag.
         .arg(arg!(--bench).hide(true).global(true))
+        .subcommand(part("paths", &paths::PARTS))
         .subcommand(entities)
         .subcommand(part("attacks", &attacks::ATTACKS.map(|(name, ..)| name)))
         .subcommand(overload)
@@ -76,6 +79,7 @@ fn main() -> ExitCode {
             let scale = Scale::new(*chosen.get_one("scale").expect("the scale has a default"));
             return entities::run(is_chosen, store, scale);
         }
+        "paths" => paths::run(is_chosen),
         "attacks" => attacks::print_table(is_chosen),
         "overload" => return overload::run(size("children"), is_chosen),
         "fleet" => fleet::run(size("nodes"), size("children")),

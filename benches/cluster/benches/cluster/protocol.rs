@@ -124,8 +124,8 @@ pub(crate) enum Condition {
     Names(usize),
     /// The name is registered.
     Name(String),
-    /// All `children` run, none of them on the node `not_on`.
-    Running { children: usize, not_on: NodeId },
+    /// The children that are on the given node when the wait begins run on other nodes.
+    RunningWithout(NodeId),
 }
 
 /// What a node knows and runs.

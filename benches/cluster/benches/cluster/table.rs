@@ -72,6 +72,7 @@ pub(crate) enum Unit {
 impl Unit {
     pub(crate) fn format(self, value: f64) -> String {
         match self {
+            Self::Seconds if value < 1e-4 => format!("{:.2} µs", value * 1e6),
             Self::Seconds if value < 1.0 => format!("{:.2} ms", value * 1e3),
             Self::Seconds => format!("{value:.2} s"),
             Self::Bytes if value.abs() < 1e6 => format!("{:.0} kB", value / 1e3),

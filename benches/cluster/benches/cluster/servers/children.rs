@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use ordu::inspect::MemberStatus;
-use ordu::{Actor, Blob, Context, Node, NodeId, ProcessId};
+use ordu::{Actor, Blob, Context, Handle, Node, NodeId, ProcessId};
 use ordu_bench::{ROUNDS, Work, median};
 use ordu_transport_mem::FaultControl;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,8 @@ async fn spawn_holder(node: &Node, stopped: Arc<AtomicUsize>) -> Result<ProcessI
 }
 /// The interval between two checks of an awaited condition.
 const POLL_INTERVAL: Duration = Duration::from_micros(20);
+/// The same during a failover, which needs all the processors.
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A child that returns the sum of all numbers that it has received.
 #[derive(Default)]
@@ -179,27 +181,32 @@ impl Bench {
         let stopped = Arc::clone(&self.stopped);
         let registry = node.registry();
         let supervisor = node.supervisor();
-        let holds = move || match &condition {
+        let mut awaited = Vec::new();
+        let mut interval = POLL_INTERVAL;
+        if let Condition::RunningWithout(lost) = &condition {
+            let mut children = supervisor.children();
+            children.retain(|child| child.process.as_ref().is_none_or(|it| it.node() == lost));
+            awaited.extend(children.iter().map(|child| supervisor.child(child.id)));
+            interval = FAILOVER_POLL_INTERVAL;
+        }
+        let mut holds = move || match &condition {
             Condition::Stopped(count) => *count <= stopped.load(Ordering::Relaxed),
             Condition::Members(count) => {
                 *count == node.members().iter().filter(|of| of.status != MemberStatus::Down).count()
             }
             Condition::Names(count) => *count <= registry.count(),
             Condition::Name(name) => registry.lookup(name).is_some(),
-            Condition::Running { children, not_on } => {
-                let all = supervisor.children();
-                let mut hosts = all.iter().map(|child| child.process.as_ref().map(ProcessId::node));
-                all.len() == *children && hosts.all(|host| host.is_some_and(|of| of != not_on))
+            Condition::RunningWithout(lost) => {
+                let runs = |child: &Handle| child.process_id().is_some_and(|it| it.node() != lost);
+                while awaited.pop_if(|child| runs(child)).is_some() {}
+                awaited.is_empty()
             }
         };
         let looks = tokio::task::spawn_blocking(move || {
             let began = Instant::now();
-            let mut looked = began;
             while !holds() {
                 assert!(began.elapsed() < TIMEOUT, "timed out while waiting for a condition");
-                // A look at a million children is expensive, and must not starve the node.
-                std::thread::sleep(POLL_INTERVAL.max(4 * looked.elapsed()));
-                looked = Instant::now();
+                std::thread::sleep(interval);
             }
         });
         Ok(looks.await?)
