@@ -51,6 +51,10 @@ impl Lab {
 
     /// Kills everything that runs on `host`. Connections to it end at once.
     pub fn kill(&self, host: Host) {
+        // Madsim would drop the paused tasks of a frozen machine first, while its other tasks still
+        // wait. Destructors would then wake those, and tokio runs destructors in an order that the
+        // seed does not decide. Without paused tasks, madsim wakes all tasks before it drops any.
+        self.thaw(host);
         Handle::current().kill(self.id(host));
     }
 

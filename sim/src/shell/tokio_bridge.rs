@@ -137,8 +137,7 @@ impl Drop for Owner {
         let close_sockets = || system.with_sockets(|sockets| sockets.exit(|other| other == *boot));
         // Tokio drops its tasks in the order of their ids, which depend on all other runs.
         close_sockets();
-        // A script that kills a frozen machine drops this within a `block_on`. There, a plain drop
-        // of a runtime would panic.
+        // A plain drop would wait for the blocking pool, whose thread runs only when it is told to.
         if let Some(runtime) = self.runtime.take().and_then(Arc::into_inner) {
             runtime.shutdown_background();
         }

@@ -428,3 +428,43 @@ fn connections_of_a_killed_machine_end_in_the_order_of_the_seed() {
     });
     simulation.run();
 }
+
+#[test]
+fn frozen_machine_dies_the_same_way_whatever_ids_its_tokio_tasks_have() {
+    type Order = Mutex<Vec<u8>>;
+    static ORDERS: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
+
+    struct Guard(Client, u8);
+
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            self.0.shared::<Order>().lock().unwrap().push(self.1);
+        }
+    }
+
+    let mut simulation = Simulation::new(2).seeds(1).script(async |cluster| {
+        cluster.sleep(SECOND).await;
+        cluster.freeze(N2);
+        cluster.sleep(SECOND).await;
+        cluster.kill(N2);
+        cluster.sleep(SECOND).await;
+        ORDERS.lock().unwrap().push(cluster.shared::<Order>().lock().unwrap().clone());
+        Ok(())
+    });
+    for number in 0..8 {
+        // The end of a tokio task wakes this code, as the end of a subscription wakes its node.
+        simulation = simulation.on_start(async move |client| {
+            let _guard = Guard(client, number);
+            Ok(tokio::spawn(std::future::pending::<()>()).await?)
+        });
+    }
+    // All runtimes of a program take the ids of their tasks from one counter.
+    let other_runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    for _ in 0..4 {
+        simulation.clone().run();
+        other_runtime.spawn(async {});
+    }
+    let orders = ORDERS.lock().unwrap();
+    assert_eq!(orders[0].len(), 8);
+    assert!(orders.iter().all(|order| *order == orders[0]), "{orders:?}");
+}
