@@ -378,7 +378,8 @@ pub fn calls_recover() -> Expectation {
 /// * A child whose subscription has ended at a gap or in a move has subscribed again.
 ///
 /// Silence can be correct, as in an empty chat room. So it counts only if all such users or
-/// subscribers are served in a second run that has no faults.
+/// subscribers are served in a second run that has no faults. There, each user repeats the session
+/// that it was in at the end, with the same numbers from [`below`](crate::Outsider::below).
 pub fn streams_recover() -> Expectation {
     Expectation::new("streams_recover()", Sort::StreamsRecover(EVENTUALLY_WITHIN))
 }

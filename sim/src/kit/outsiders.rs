@@ -49,11 +49,16 @@ pub(super) enum Part {
     Balancer,
 }
 
+/// The seed of a session, by the name of its user.
+pub(super) type SessionSeeds = BTreeMap<String, u64>;
+
 /// The sessions of all users of a run.
 #[derive(Default)]
 pub(super) struct Sessions {
     /// The latest session of each user.
     latest: Mutex<BTreeMap<String, AbortHandle>>,
+    /// The sessions that have not returned.
+    unfinished: Mutex<SessionSeeds>,
     have_ended: AtomicBool,
 }
 
@@ -166,6 +171,7 @@ impl Outsiders {
             witness.write(|history, _| history.traffic.users.push(record));
             let mut random = run.random_of(ip);
             let sessions = values.get::<Sessions>();
+            let mut repeated = run.repeated_sessions.get(&name).copied();
             TokioBridge::start_outside(ip, run.tick).spawn_outside(async move || {
                 loop {
                     let pause_ms = PAUSE_MS.0 + random.below(PAUSE_MS.1 - PAUSE_MS.0);
@@ -173,11 +179,15 @@ impl Outsiders {
                     if sessions.have_ended.load(Relaxed) {
                         return;
                     }
-                    let user = Outsider::new(&name, random.draw(), &values);
-                    let (session, handle) = abortable(code(user));
+                    let seed = repeated.unwrap_or_else(|| random.draw());
+                    let (session, handle) = abortable(code(Outsider::new(&name, seed, &values)));
                     locked(&sessions.latest).insert(name.clone(), handle);
-                    if let Ok(Err(error)) = session.await {
-                        note_error(&witness, &name, &error.to_string());
+                    locked(&sessions.unfinished).insert(name.clone(), seed);
+                    let Ok(result) = session.await else { return };
+                    locked(&sessions.unfinished).remove(&name);
+                    match result {
+                        Ok(()) => repeated = None,
+                        Err(error) => note_error(&witness, &name, &error.to_string()),
                     }
                 }
             });
@@ -191,6 +201,11 @@ impl Outsiders {
 }
 
 impl Sessions {
+    /// Returns the sessions that still run, or that [`end`](Self::end) has dropped.
+    pub(super) fn unfinished(&self) -> SessionSeeds {
+        locked(&self.unfinished).clone()
+    }
+
     /// Drops each session, as if its user had closed the tab, and lets no further one begin.
     pub(super) fn end(&self) {
         self.have_ended.store(true, Relaxed);
@@ -204,6 +219,7 @@ pub(super) struct OutsideRun<'a> {
     pub(super) tick: Duration,
     pub(super) witness: &'a Witness,
     pub(super) values: &'a SharedValues,
+    pub(super) repeated_sessions: &'a SessionSeeds,
 }
 
 impl OutsideRun<'_> {

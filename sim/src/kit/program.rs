@@ -6,7 +6,7 @@ use crate::kit::client::Client;
 use crate::kit::code::ClientCode;
 use crate::kit::departure::Departure;
 use crate::kit::expectation::Expectation;
-use crate::kit::outsiders::Outsiders;
+use crate::kit::outsiders::{Outsiders, SessionSeeds};
 use crate::kit::release::Release;
 use crate::kit::store::MakeStore;
 use crate::shell::Medium;
@@ -24,6 +24,9 @@ pub(super) struct Program {
     pub(super) allowed_panics: Vec<String>,
     /// Whether the run only finds out which listeners are served without faults.
     pub(super) is_control: bool,
+    /// The sessions of another run that the users begin with. A user repeats its session after an
+    /// error, because a deploy can interrupt it.
+    pub(super) repeated_sessions: SessionSeeds,
     pub(super) departure: Departure,
     pub(super) expectations: Vec<Expectation>,
     pub(super) final_check: Option<ClientCode<Vec<Client>>>,

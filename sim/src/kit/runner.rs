@@ -15,6 +15,7 @@ use crate::kit::fake::Gateway;
 use crate::kit::history::{ChildRecord, History, after_ms};
 use crate::kit::logs::Logging;
 use crate::kit::oracle::{Case, Exceptions};
+use crate::kit::outsiders::{SessionSeeds, Sessions};
 use crate::kit::phases::{Doubt, PERIODIC_WITHIN, Phases, Suspect};
 use crate::kit::program::Program;
 use crate::kit::rhythm;
@@ -110,7 +111,7 @@ impl Runner<'_> {
         };
         let verdict = verdict.and_then(|doubts| {
             self.judge(case)?;
-            self.settle_doubts(plan, doubts)?;
+            self.settle_doubts(plan, doubts, fixtures.values.get::<Sessions>().unfinished())?;
             self.judge_departure(plan, case)
         });
         let clients = locked(&fixtures.clients);
@@ -162,7 +163,16 @@ impl Runner<'_> {
     }
 
     /// Fails if one of the suspects works in a run without the faults.
-    fn settle_doubts(&self, plan: &Plan, mut doubts: Vec<Doubt>) -> Result<(), Violation> {
+    ///
+    /// Whether a user is served can depend on what it has chosen: alone in a room, it hears
+    /// nothing. Faults make users reconnect and choose again, so the run without faults repeats the
+    /// `last_sessions` of the users instead of their first ones.
+    fn settle_doubts(
+        &self,
+        plan: &Plan,
+        mut doubts: Vec<Doubt>,
+        last_sessions: SessionSeeds,
+    ) -> Result<(), Violation> {
         // Nothing can take the faults out of a script. Users also work without it.
         let is_of_audience = |doubt: &Doubt| matches!(doubt.suspect, Suspect::Audience(_));
         doubts.retain(|doubt| self.script.is_none() || is_of_audience(doubt));
@@ -184,10 +194,12 @@ impl Runner<'_> {
         if doubts.iter().any(|doubt| matches!(doubt.suspect, Suspect::Rhythm(_))) {
             calm.ends_ms += PERIODIC_WITHIN.as_millis() as u64;
         }
+        let is_control = doubts.iter().any(is_of_audience);
         let unchecked = Program {
             expectations: Vec::new(),
             final_check: None,
-            is_control: doubts.iter().any(is_of_audience),
+            is_control,
+            repeated_sessions: if is_control { last_sessions } else { SessionSeeds::new() },
             ..self.program.clone()
         };
         let control = Runner { program: &unchecked, script: None }.run(&calm, Logging::Muted);

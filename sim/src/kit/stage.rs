@@ -111,7 +111,13 @@ impl Stage {
         let observer =
             move |traffic| writer.write(|history, now| history.traffic.add(now, traffic));
         System::current().with_sockets(|sockets| sockets.observer = Box::new(observer));
-        let outside = OutsideRun { seed: plan.seed, tick: program.tokio_tick, witness, values };
+        let outside = OutsideRun {
+            seed: plan.seed,
+            tick: program.tokio_tick,
+            witness,
+            values,
+            repeated_sessions: &program.repeated_sessions,
+        };
         program.outsiders.start_servers(&outside);
 
         let store = fixtures.store.open(program.make_store.as_ref());

@@ -141,3 +141,62 @@ fn child_that_loses_its_subscription_in_a_move_is_found() {
     assert_fails(service(false), Class::Liveness, "which ended with its earlier process");
     service(true).run();
 }
+
+/// Reads the number of a room, and then sends the user a byte for each byte of another user there.
+async fn chat(node: Node, mut socket: TcpStream, survives_gap: bool) -> Option<()> {
+    let room = format!("room {}", socket.read_u8().await.ok()?);
+    let own = socket.peer_addr().ok()?.to_string();
+    let mut speakers = node.groups().subscribe::<String>(&room).await.ok()?;
+    let mut forwards = true;
+    loop {
+        tokio::select! {
+            biased;
+            byte = socket.read_u8() => {
+                byte.ok()?;
+                _ = node.groups().publish_at_most_once(&room, &own).await;
+            }
+            speaker = speakers.next() => match speaker? {
+                Ok(speaker) if forwards && speaker != own => socket.write_u8(0).await.ok()?,
+                Ok(_) => {}
+                Err(_) => forwards = survives_gap,
+            },
+        }
+    }
+}
+
+/// Stays in one of two rooms, and speaks once a second.
+async fn visit(user: Outsider) -> Outcome {
+    let mut socket =
+        TcpStream::connect(if user.name() == "u1" { "n1:80" } else { "n2:80" }).await?;
+    socket.write_u8(user.below(2) as u8).await?;
+    let (mut reader, mut writer) = socket.split();
+    let mut turns = tokio::time::interval(SECOND);
+    loop {
+        tokio::select! {
+            biased;
+            byte = reader.read_u8() => byte.map(drop)?,
+            _ = turns.tick() => writer.write_u8(0).await?,
+        }
+    }
+}
+
+#[test]
+fn user_who_reconnects_to_an_empty_room_may_stay_silent() {
+    let service = |survives_gap| {
+        let simulation = Simulation::new(3).users(2, visit).on_start(async move |client| {
+            let listener = TcpListener::bind("0.0.0.0:80").await?;
+            loop {
+                let (socket, _) = listener.accept().await?;
+                tokio::spawn(chat(client.node().clone(), socket, survives_gap));
+            }
+        });
+        simulation.tokio_tick(SECOND / 10).seeds(24).without_shrinking().script(async |cluster| {
+            cluster.sleep(5 * SECOND).await;
+            // The user of n1 chooses a room again.
+            cluster.restart(N1).await;
+            partition(cluster).await
+        })
+    };
+    service(true).run();
+    assert_fails(service(false), Class::Liveness, "streams_recover() fails");
+}
