@@ -15,6 +15,8 @@ pub(crate) const NO_MACHINE: &str = "an expectation runs on no machine, so it ha
     Make the request in `finally`, in a client or in a script";
 pub(crate) const THREAD: &str = "a simulation has no threads of your own. Use `tokio::spawn` or \
     `spawn_blocking`, or put the work behind a fake: `testbed.fake::<T>()`";
+pub(crate) const BLOCKING_WORK_IN_REPLAY: &str =
+    "a replay cannot repeat blocking work, such as `spawn_blocking`, `tokio::fs` or a DNS lookup";
 
 const SOCKET_OUTSIDE_LINUX: &str = "a simulation has sockets only on Linux. Put the service into \
     the environment, and give the simulation a fake of it: `testbed.fake::<T>()`";

@@ -9,7 +9,7 @@
 
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime, RuntimeMetrics};
 use tokio::sync::Notify;
 
-use crate::base::panics;
+use crate::base::{panics, unsupported};
 use crate::shell::outside::spawn;
 use crate::shell::sockets::Boot;
 use crate::shell::spin::SpinGuard;
@@ -156,9 +156,17 @@ pub(crate) fn keep_ticking(period: Duration, tick: impl Fn() + Send + 'static) {
     });
 }
 
-/// Returns a runtime without sockets. Its tasks and timers wait until something drives it.
+/// Returns a runtime without sockets and blocking work, for replays. Its tasks and timers wait
+/// until something drives it.
 pub(crate) fn idle_tokio() -> Runtime {
-    build(Builder::new_current_thread())
+    let mut builder = Builder::new_current_thread();
+    // Tokio asks for the name just before it spawns a thread. Madsim would refuse the thread too,
+    // but would print a warning, although a replay may fail in a run that passes.
+    builder.thread_name_fn(|| {
+        panics::refuse(unsupported::BLOCKING_WORK_IN_REPLAY.to_owned());
+        resume_unwind(Box::new(unsupported::BLOCKING_WORK_IN_REPLAY))
+    });
+    build(builder)
 }
 
 fn machine_tokio() -> Runtime {

@@ -264,6 +264,44 @@ fn blocking_work_follows_the_seed_and_the_virtual_clock() {
 }
 
 #[test]
+fn merge_after_blocking_work_is_not_judged() {
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
+    struct Record(u8);
+
+    #[ordu::child(kind = "record")]
+    impl Record {
+        async fn raise(&mut self, to: u8) {
+            self.0 = self.0.max(spawn_blocking(move || to).await.unwrap());
+        }
+
+        #[ordu(merge)]
+        fn merge(&mut self, other: Self) {
+            self.0 = self.0.max(other.0);
+        }
+    }
+
+    let simulation = Simulation::new(3).child::<Record>(|_| ()).script(async |cluster| {
+        let [a, b, c] = cluster.nodes();
+        let record = a.supervisor().ensure::<Record>("record", ()).await?;
+        cluster.sleep(2 * SECOND).await;
+        cluster.partition(&[&a], &[&b, &c]);
+        cluster.sleep(10 * SECOND).await;
+        record.raise(1).await?;
+        Ok(b.supervisor().get::<Record>("record").raise(2).await?)
+    });
+    assert!(0 < simulation.seeds(1).run().unjudged_merges());
+}
+
+#[test]
+fn replay_of_blocking_work_prints_no_warning() {
+    let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+    test.args(["merge_after_blocking_work_is_not_judged", "--nocapture"]);
+    let output = test.output().unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(printed.contains("1 passed") && !printed.contains("system thread"), "{printed}");
+}
+
+#[test]
 fn panic_of_blocking_work_fails_the_run() {
     let simulation = Simulation::new(2).script(async |_| {
         drop(spawn_blocking(|| panic!("in the pool")).await);
