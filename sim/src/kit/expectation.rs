@@ -316,7 +316,8 @@ fn no_old_job(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
 ///   requests. Put the round into the description of a periodic one.
 ///
 /// A request that changes nothing, such as a poll, is no effect. One that only overwrites the
-/// earlier one, such as raising a fencing token, is no repetition.
+/// earlier one, such as raising a fencing token, is no repetition. But writing the same value
+/// again over the write of another request is one, because that write is lost.
 ///
 /// An effect is periodic, and may
 /// repeat, if a process repeats it after it has seen it succeed. To find that out, a run goes on

@@ -203,8 +203,7 @@ impl<T: Service> ServiceState<T> {
         let effect = Effect { what, before, after: value.clone() };
         let mut effects = locked(&self.effects);
         if let Some(earlier) = effects.iter_mut().find(|earlier| earlier.what == effect.what) {
-            let is_replaced = std::mem::replace(earlier, effect).vanishes_under(handle);
-            return (reply, if is_replaced { Change::Replaces } else { Change::Adds });
+            return (reply, std::mem::replace(earlier, effect).classify_repeat(handle));
         }
         if effects.len() == EFFECTS_MAX {
             effects.remove(EFFECTS_MAX / 2);
@@ -215,18 +214,22 @@ impl<T: Service> ServiceState<T> {
 }
 
 impl<T: Service> Effect<T> {
-    /// Returns whether `request` leaves nothing of this effect, as when both set one field. Two
-    /// emails remain two.
-    fn vanishes_under<R>(self, request: impl FnOnce(&mut T) -> R + Clone) -> bool {
+    /// Returns how `request`, which has changed the service, relates to this earlier effect. It
+    /// replaces the effect if it leaves nothing of it, as when both set one field to different
+    /// values. Two emails remain two.
+    fn classify_repeat<R>(self, request: impl FnOnce(&mut T) -> R + Clone) -> Change {
         let Self { mut before, after, .. } = self;
         let experiment = || {
             let mut both = after.clone();
             request.clone()(&mut both);
+            if both == after {
+                return Change::Restores;
+            }
             request(&mut before);
-            both != after && both == before
+            if both == before { Change::Replaces } else { Change::Adds }
         };
         // The request may expect something that the service did not have yet.
-        panics::catch(experiment).unwrap_or(false)
+        panics::catch(experiment).unwrap_or(Change::Adds)
     }
 }
 

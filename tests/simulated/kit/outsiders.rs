@@ -81,6 +81,31 @@ fn retry_that_a_mock_carries_out_twice_breaks_effects_once() {
 }
 
 #[test]
+fn repeated_write_that_undoes_another_one_is_reported_as_a_lost_update() {
+    #[derive(Clone, Default, PartialEq)]
+    struct Page(String);
+
+    let writes = |texts: [&'static str; 3]| {
+        let simulation = Simulation::new(2).server("wiki.test", async |machine| {
+            let page = machine.fake::<Page>();
+            let store = async move |text: String| {
+                page.apply(format!("store {text}"), |page| page.0 = text.clone());
+            };
+            let app = Router::new().route("/", post(store));
+            Ok(axum::serve(TcpListener::bind("0.0.0.0:80").await?, app).await?)
+        });
+        simulation.seeds(1).script(async move |_| {
+            for text in texts {
+                reqwest::Client::new().post("http://wiki.test").body(text).send().await?;
+            }
+            Ok(())
+        })
+    };
+    writes(["old", "old", "new"]).run();
+    assert_fails(writes(["old", "new", "old"]), Class::Safety, "that is a lost update");
+}
+
+#[test]
 fn server_feels_the_conditions_of_outside_services_and_single_cuts() {
     let simulation = tills().seeds(4).script(async |cluster| {
         let [a, b, _] = cluster.nodes();

@@ -148,6 +148,9 @@ pub(super) enum Change {
     None,
     /// It has only overwritten the last effect with its description, so that does not count twice.
     Replaces,
+    /// It would have changed nothing directly after the last effect with its description. So
+    /// something else has changed the service since, and this request may have undone that.
+    Restores,
     Adds,
 }
 

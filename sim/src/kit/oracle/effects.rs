@@ -47,12 +47,12 @@ fn check_mocks(history: &History, exceptions: &Exceptions) -> Result<(), Finding
     for effect in history.traffic.mock_effects.iter().filter(|it| !exceptions.allows(&it.what)) {
         let MockEffect { service, what, .. } = effect;
         let earlier = last.insert((service, what), effect);
-        let Some(earlier) = earlier.filter(|_| effect.change == Change::Adds) else { continue };
+        let Some(earlier) = earlier.filter(|_| counts_again(effect.change)) else { continue };
         let claim = format!("two requests have changed {service} with {what:?}:");
         let lines = [earlier, effect].map(|effect| line(effect.at, effect.describe()));
         let advice = format!(
             "A request that gets no answer may still take effect.\n{}",
-            advice_for_repeated(what)
+            advice_for_repeated(what, effect.change)
         );
         return Err(Finding::new(effect.at, &claim, lines, &advice));
     }
@@ -66,10 +66,18 @@ pub(in crate::kit) fn is_undecided(history: &History, exceptions: &Exceptions) -
 
 /// Returns `false` if the request that has arrived last has only overwritten the other.
 fn adds_up(repeat: Repeat<'_>) -> bool {
-    repeat
-        .into_iter()
-        .max_by_key(|request| request.arrived)
-        .is_some_and(|it| it.change == Change::Adds)
+    counts_again(last_change(repeat))
+}
+
+fn last_change([first, second]: Repeat<'_>) -> Change {
+    if second.arrived < first.arrived { first.change } else { second.change }
+}
+
+fn counts_again(change: Change) -> bool {
+    match change {
+        Change::Adds | Change::Restores => true,
+        Change::None | Change::Replaces => false,
+    }
 }
 
 fn is_checked(history: &History, exceptions: &Exceptions, request: &RequestRecord) -> bool {
@@ -214,7 +222,8 @@ fn explain_retry(history: &History, repeat: Repeat<'_>) -> Finding {
     };
     let claim = format!("one {work} has changed {} twice:", second.service);
     let lines = repeat.map(|request| history.describe_request(request));
-    Finding::new(last_effect(repeat), &claim, lines, advice)
+    let advice = with_lost_update(advice, last_change(repeat));
+    Finding::new(last_effect(repeat), &claim, lines, &advice)
 }
 
 const SAME_KEY: &str = "Give both requests the same idempotency key.";
@@ -252,18 +261,33 @@ fn explain_child(history: &History, repeat: Repeat<'_>) -> Finding {
         let cause = "The new process did not know what the earlier one had done.";
         (format!("two processes of {child} have each changed {service}"), cause)
     };
-    let advice = format!("{cause}\n{}", advice_for_repeated(what));
+    let advice = format!("{cause}\n{}", advice_for_repeated(what, last_change(repeat)));
     Finding::new(last_effect(repeat), &format!("{claim} with {what:?}:"), lines, &advice)
 }
 
-fn advice_for_repeated(what: &str) -> String {
+fn advice_for_repeated(what: &str, change: Change) -> String {
     // The rest of a description is usually an id, which differs in each run.
     let words = what.split(' ').take_while(|word| !word.contains(|it: char| it.is_ascii_digit()));
     let prefix = Some(Vec::from_iter(words).join(" ")).filter(|prefix| !prefix.is_empty());
     let prefix = prefix.as_deref().unwrap_or(what);
-    format!(
+    let advice = format!(
         "Send an idempotency key that is the same in each attempt and each process. If the effect \
          may repeat, add `.expect(effects_once().allow({prefix:?}))`."
+    );
+    with_lost_update(&advice, change)
+}
+
+/// Puts the advice for a lost update before the usual `advice`, if `change` can be one.
+fn with_lost_update(advice: &str, change: Change) -> String {
+    if change != Change::Restores {
+        return advice.to_owned();
+    }
+    format!(
+        "Another request has changed the service between these two, and the later one may have \
+         undone that change.\nIf they overwrite a value, that is a lost update, and an idempotency \
+         key does not keep writers from overwriting each other. Make each write conditional on the \
+         version that was read, as with `If-Match`, or let the service merge the values.\n\
+         Otherwise: {advice}"
     )
 }
 
