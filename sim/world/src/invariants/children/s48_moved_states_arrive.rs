@@ -6,12 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu_core::internal::message::{ChunkId, Message, StateChunk, StateId};
 use ordu_core::internal::{NodeInternals, hash64};
 use ordu_core::limits::CHUNK_BYTES_MAX;
 use ordu_core::{
-    ChildId, Command, Event, Generation, Input, MemberStatus, NodeId, Output, ProcessEvent, Reply,
-    Scope, Start, StateLoss, StopReason, Time,
+    ChildId, Command, Event, Generation, Input, MemberStatus, Output, ProcessEvent, Reply, Scope,
+    Start, StateLoss, StopReason, Time,
 };
 
 use crate::base::coverage::Precondition;
@@ -61,23 +60,6 @@ impl MovedStatesArrive {
             && !run.is_reported
             && (run.has_failed || run.state.is_some_and(is_due))
             && is_needed()
-    }
-
-    /// Counts a state as received if the node keeps it after its last chunk has arrived.
-    fn record_takeover(&mut self, context: &NodeContext<'_>, from: &NodeId, chunk: &StateChunk) {
-        let ChunkId { state: StateId::Moved(scope, child, number), index } = chunk.id else {
-            return;
-        };
-        if !context.node.kept_states().any(|kept| kept == (scope, child)) {
-            return;
-        }
-        let end =
-            (index as usize).saturating_mul(CHUNK_BYTES_MAX).saturating_add(chunk.bytes.len());
-        let sources = self.nodes.iter().filter(|((host, _), _)| host.id() == *from);
-        let runs = sources.filter_map(|(_, source)| source.processes.get(&number));
-        let states = runs.filter(|run| run.child.1 == child).filter_map(|run| run.state);
-        let whole = states.filter(|(_, bytes)| *bytes == end);
-        self.received.extend(whole.map(|(hash, _)| (child, hash)));
     }
 
     fn check_start(&mut self, context: &NodeContext<'_>, start: &Start) -> CheckResult {
@@ -178,6 +160,8 @@ impl Invariant for MovedStatesArrive {
             && let Some(run) = node.processes.get(number)
         {
             self.received.insert((run.child.1, hash64(state)));
+        } else if let Output::Keep { child, state } = output {
+            self.received.insert((*child, hash64(state)));
         } else if let Output::Event(Event::StateMoved { child, number, .. }) = output {
             let is_missing = |(hash, _)| !self.received.contains(&(*child, hash));
             if node.processes.get(number).is_some_and(|run| run.state.is_none_or(is_missing)) {
@@ -199,11 +183,6 @@ impl Invariant for MovedStatesArrive {
 
     /// Checks that the node keeps the state of a process that has stopped, or reports its loss.
     fn handle_step(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
-        if let Input::Message { from, envelope } = input
-            && let Message::StateChunk(chunk) = &envelope.message
-        {
-            self.record_takeover(context, from, chunk);
-        }
         let Input::Process { number, .. } = input else { return Ok(()) };
         let node = self.nodes.get(&(context.host, context.incarnation));
         let run = node.and_then(|node| node.processes.get(number));
