@@ -140,8 +140,12 @@ impl Adoption {
 
     /// Returns whether live members must still copy entries from the journal of `member_id` to
     /// their own journals. Returns `None` unless `member_id` has stopped or gone silent.
+    ///
+    /// The record of an end does not count, because this node's ranges have the end. It can also
+    /// seem to lack a copy when the other members have long deleted theirs.
     pub(super) fn is_open(&self, member_id: &MemberId) -> Option<bool> {
-        self.writers.get(member_id).map(|writer| !writer.orphans.is_empty())
+        let writer = self.writers.get(member_id)?;
+        Some(writer.orphans.iter().any(|key| !Key::is_end_key(key)))
     }
 
     /// Copies the entries for which it is this node's turn. Deletes the journal of a stopped member

@@ -154,10 +154,7 @@ impl Departure {
                 .unwrap_or_else(|| !table.is_visible(member) && is_fresh(member))
         };
         let unshared = cluster.replication.writers().filter(|member_id| {
-            // Peers store nothing after the entry that says `Left`, such as a routine deletion.
-            let has_left = cluster.me == Some(member_id) && cluster.presence == MemberPhase::Left;
-            let last = cluster.version_of(member_id, &Key::Member).filter(|_| has_left);
-            let head = last.unwrap_or_else(|| cluster.replication.closed_head(member_id));
+            let head = cluster.replication.closed_head(member_id);
             let has_it = |other: &&MemberId| head <= cluster.replication.acked(member_id, other);
             !staying.is_empty() && matters(member_id) && !staying.iter().any(has_it)
         });

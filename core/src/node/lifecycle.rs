@@ -189,6 +189,8 @@ impl Node {
 
     pub(super) fn check_leave(&mut self) {
         if self.departure.finish_handover(&cluster!(self), &self.leasing, &self.requests) {
+            // This node may be the last one that knows of an end.
+            self.write_ranges();
             self.write_member(MemberPhase::Left);
         }
         if let Some(reason) = self.departure.exit_reason(&cluster!(self), &self.adoption) {

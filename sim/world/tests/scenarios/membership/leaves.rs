@@ -2,6 +2,8 @@
 
 use std::assert_matches;
 
+use ordu_core::internal::Random;
+
 use crate::*;
 
 /// A node writes after its final leave message. No member acknowledges that write, so the leave
@@ -106,6 +108,39 @@ fn members_relay_leave_to_unreachable_member() {
         world.run_for(LONG);
         for host in [N2, N3, N4] {
             assert_eq!(world.status(host, N1), None, "{host} still lists n1");
+        }
+    }
+}
+
+/// The members delete the journal of a stopped node at different times, so its successor can get a
+/// copy with ends and tombstones that the staying members no longer have.
+#[test]
+fn nodes_leave_together_soon_after_their_restarts() {
+    for mut world in clusters_with(40, 6, |builder| forgetting(builder, secs(30))) {
+        let mut random = Random::new(world.seed());
+        let hosts = world.up();
+        for (from, to) in hosts.iter().flat_map(|from| hosts.iter().map(move |to| (*from, *to))) {
+            if from != to {
+                world.set_one_way(from, to, &delayed(millis(random.below(10))));
+            }
+        }
+        let mut children = populate(&mut world, "counter", 15);
+        for (&host, pause_max) in hosts[3..].iter().zip([500, 500, 5_000]) {
+            for child in children.drain(..3) {
+                world.terminate(host, child).unwrap();
+            }
+            for value in [Some("value"), None] {
+                world.write_meta(host, "key", value, Replicas::Two).unwrap();
+            }
+            assert_eq!(world.leave(host), Ok(()));
+            world.run_for(millis(random.below(pause_max)));
+            world.restart(host);
+            wait(&mut world, LONG, |world| is_ready(world, host));
+        }
+        world.run_for(millis(random.below(6_000)));
+        let leaves = hosts[3..].iter().map(|host| world.request(*host, Command::Leave));
+        for leave in Vec::from_iter(leaves) {
+            assert_eq!(world.answer(leave), Reply::Leave(Ok(())));
         }
     }
 }
