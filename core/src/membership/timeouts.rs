@@ -7,7 +7,8 @@ use crate::api::Config;
 use crate::types::{PeerClock, PeerTimeout, Time, quotient};
 
 /// If no member can reach an incarnation, this node waits at least this long before it marks the
-/// incarnation as down.
+/// incarnation as down. A live node behind NAT also refuses connections, and needs this time to
+/// dial again after a reset. A shorter wait would speed up failovers, but run its children twice.
 const UNREACHABLE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 /// Caps the lag that can extend the timeouts, as a multiple of the failure timeout. Without a cap,
