@@ -17,8 +17,8 @@ process.on("exit", () => programs.forEach((program) => program.kill("SIGKILL")))
 /** Starts a program of the workspace. Its field `output` contains all that it has printed. */
 export function start(name, args, variables = {}) {
   const env = { ...process.env, ...variables };
-  const program = spawn(join(process.env.ORDU_PROGRAMS, name), args, { env });
-  program.output = "";
+  const spawned = spawn(join(process.env.ORDU_PROGRAMS, name), args, { env });
+  const program = Object.assign(spawned, { output: "" });
   for (const stream of [program.stdout, program.stderr]) {
     stream.on("data", (bytes) => (program.output += bytes));
   }
@@ -77,4 +77,16 @@ export async function launch() {
     if (message.type() === "error" && !isRequest) errors.push(message.text());
   });
   return { browser, page, errors };
+}
+
+/** Returns a function that waits for an element. Its error has what the page shows instead. */
+export function watcher(page) {
+  return async (selector, hasText) => {
+    try {
+      await page.locator(selector, { hasText }).first().waitFor();
+    } catch (cause) {
+      const texts = await page.locator(selector).allInnerTexts();
+      throw new Error(`${selector} shows ${JSON.stringify(texts)}`, { cause });
+    }
+  };
 }

@@ -2,10 +2,11 @@
 
 import assert from "node:assert/strict";
 import { after, afterEach, before, describe, test } from "node:test";
-import { addressOf, freeAddresses, launch, start, stopAll, until } from "./harness.js";
+import { addressOf, freeAddresses, launch, start, stopAll, until, watcher } from "./harness.js";
 
 const TOKEN = "a-token+for/the-page";
 const { browser, page, errors } = await launch();
+const sees = watcher(page);
 
 after(() => Promise.all([browser.close(), stopAll()]));
 afterEach(() => assert.deepEqual(errors.splice(0), []));
@@ -15,16 +16,6 @@ const link = (name, within = page) => within.getByRole("link", { name, exact: tr
 const member = (id) => page.locator(`.member[data-node="${id}"]`);
 const focuses = (selector, hasText) => sees(`${selector}:focus`, hasText);
 const shows = (id, word) => sees(`.member[data-node="${id}"][aria-label*="${word}"]`);
-
-/** Waits for an element. After a timeout, the error has the text that the page shows instead. */
-async function sees(selector, hasText) {
-  try {
-    await page.locator(selector, { hasText }).first().waitFor();
-  } catch (cause) {
-    const texts = await page.locator(selector).allInnerTexts();
-    throw new Error(`${selector} shows ${JSON.stringify(texts)}`, { cause });
-  }
-}
 
 async function press(...keys) {
   for (const key of keys) await page.keyboard.press(key);
@@ -169,8 +160,10 @@ describe("live", () => {
   test("the page says that it is stale, and reconnects", async () => {
     await stopAll();
     await sees(".stale #health", /Reconnecting.*This is the cluster at/);
+    await sees("#panel", /Unknown since \d{4}-/);
     startA();
     await sees("body:not(.stale) #panel", /1 of 1\s+members up/);
+    await sees("#notice", "Node a has restarted");
   });
 });
 

@@ -40,6 +40,11 @@ export async function get(path, query) {
   return (await send(`${path}?${new URLSearchParams(query)}`)).json();
 }
 
+/** Returns what the client may do. */
+export async function getAccess() {
+  return { ...(await get("access", {})), hasToken: token !== null };
+}
+
 export function post(path, body) {
   return postText(path, {}, JSON.stringify(body));
 }
@@ -109,7 +114,9 @@ export async function follow({ onEvent, onLost, askToken }) {
     abort.abort();
     onLost(failure.message);
     if (failure.code === "unauthorized") {
-      await askToken(token !== null);
+      await askToken(token !== null && "The token is wrong.");
+    } else if (failure.code === "forbidden" && token !== null) {
+      await askToken("This token may only call entities. The page needs one that may read.");
     } else {
       await new Promise((resolve) => setTimeout(resolve, retryMs));
       retryMs = Math.min(retryMs * 2, RETRY_MS.last);

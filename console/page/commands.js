@@ -1,13 +1,20 @@
 // What the operator can do: select, search, and act on the cluster.
 
-import { get, post } from "./api.js";
-import { confirm, notify } from "./dialogs.js";
-import { changed, state } from "./state.js";
+import { html, nothing } from "./vendor/lit-html.js";
+import { writeAddress } from "./address.js";
+import { get, post, setToken } from "./api.js";
+import { askToken, confirm, notify } from "./dialogs.js";
+import { can, changed, NOTHING_REGISTERED, state } from "./state.js";
 
 /** The interval between two requests of one kind. A request for details reads all children. */
 const DETAIL_INTERVAL_MS = 700;
 const NAMES_INTERVAL_MS = 200;
 const NAMES_MAX = 20;
+const ROWS_PER_PAGE = 50;
+const STORY_EVENTS_MAX = 100;
+
+/** These actions can lose the state of a child. */
+const DESTRUCTIVE = ["evict", "restart", "terminate"];
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
@@ -30,14 +37,22 @@ export function coalesce(task, intervalMs) {
 
 let detailRequests = 0;
 
+/** Returns the details of a child, or else its `past` events. */
+function readChild(id) {
+  return get("child", { id }).catch(async (error) => {
+    if (error.code !== "not_found") throw error;
+    return { past: await get("events", { child: id, limit: STORY_EVENTS_MAX }) };
+  });
+}
+
 async function loadDetail() {
   const { selected } = state;
   if (!selected || selected.member) return;
-  const id = selected.child;
   const request = ++detailRequests;
-  const read = (path, query) => get(path, query).catch((error) => ({ error: error.message }));
-  let detail = { error: "This child does not exist at this moment" };
-  if (state.cluster.children.has(id)) detail = await read("child", { id });
+  const reading = selected.list
+    ? get(selected.list, { ...selected.parameters, limit: ROWS_PER_PAGE })
+    : readChild(selected.child);
+  const detail = await reading.catch((error) => ({ error: error.message }));
   if (request === detailRequests && selected === state.selected) changed({ detail });
 }
 
@@ -45,10 +60,11 @@ export const refreshDetail = coalesce(loadDetail, DETAIL_INTERVAL_MS);
 
 let opener = null;
 
-/** Shows a child or a member, and moves the focus there. `null` returns the focus. */
+/** Shows a child, a member or a list, and moves the focus there. `null` returns the focus. */
 export function select(selected) {
   if (!document.activeElement.closest("#panel")) opener = document.activeElement;
   changed({ selected, detail: null });
+  writeAddress(true);
   loadDetail();
   requestAnimationFrame(() => {
     const canReturn = !selected && opener?.isConnected && opener !== document.body;
@@ -56,14 +72,29 @@ export function select(selected) {
   });
 }
 
-const loadNames = coalesce(async () => {
+/** Returns the first `names` or `groups` with a prefix in each scope, and where there are more. */
+async function readPrefix(list, parameter, scopes, prefix) {
+  const readScope = async (scope) => {
+    const parameters = { [parameter]: scope, prefix };
+    const page = await get(list, { ...parameters, limit: NAMES_MAX }).catch(() => ({ [list]: [] }));
+    const text = `List all such ${list}${scope === "default" ? "" : ` in ${scope}`}`;
+    return { entries: page[list], more: page.next ? [[text, { list, parameters }]] : [] };
+  };
+  const pages = await Promise.all(scopes.map(readScope));
+  return [pages.flatMap((page) => page.entries), pages.flatMap((page) => page.more)];
+}
+
+const findRegistered = coalesce(async () => {
   const prefix = state.query.trim();
   if (!prefix || !state.cluster) return;
-  const pages = state.cluster.registries.map((registry) =>
-    get("names", { registry, prefix, limit: NAMES_MAX }).catch(() => ({ names: [] })),
-  );
-  const names = (await Promise.all(pages)).flatMap((page) => page.names);
-  if (prefix === state.query.trim()) changed({ names });
+  const [[names, moreNames], [groups, moreGroups], past] = await Promise.all([
+    readPrefix("names", "registry", state.cluster.registries, prefix),
+    readPrefix("groups", "namespace", state.cluster.group_namespaces, prefix),
+    get("events", { name: prefix, limit: 1 }).catch(() => ({ events: [] })),
+  ]);
+  const story = past.events[0] ?? null;
+  const registered = { names, groups, more: [...moreNames, ...moreGroups], story };
+  if (prefix === state.query.trim()) changed({ registered });
 }, NAMES_INTERVAL_MS);
 
 /** Takes the query as a key, and also as a kind and a key. */
@@ -84,10 +115,48 @@ const findEntities = coalesce(async () => {
   if (query === state.query.trim()) changed({ found });
 }, NAMES_INTERVAL_MS);
 
-export function search(query) {
-  changed({ query, names: [], found: { entities: [] }, selected: null });
+/** Shows a selection or a page of a search, and loads what it needs. */
+export function showPanel({ selected = null, query, page = 1 }) {
+  changed({ selected, detail: null, query, page });
+  changed({ registered: NOTHING_REGISTERED, found: { entities: [] } });
+  loadDetail();
   findEntities();
-  loadNames();
+  findRegistered();
+}
+
+export function search(query) {
+  showPanel({ query });
+  writeAddress(true);
+}
+
+/** Like `search`, but all keys of one search are a single step for Back. */
+export function type(query) {
+  const isStep = Boolean(state.selected) || !state.query;
+  showPanel({ query });
+  writeAddress(isStep);
+}
+
+export function turnResults(page) {
+  changed({ page });
+  writeAddress(true);
+  document.getElementById("panel-title").focus();
+}
+
+/** The page loads again, so that it shows nothing that only the previous token may see. */
+export async function changeToken() {
+  const token = await askToken({ canCancel: true });
+  if (token === null) return;
+  setToken(token);
+  location.reload();
+}
+
+/** Returns a button that asks before it acts, if the client may use the action. */
+export function actionButton(body, verb, subject, text) {
+  if (!can(body.action)) return nothing;
+  const isDestructive = DESTRUCTIVE.includes(body.action);
+  const ask = () => act(body, { title: `${verb} ${subject}?`, text, verb, isDestructive });
+  return html`<button type="button" class=${isDestructive ? "danger" : nothing} @click=${ask}>
+    ${verb}</button>`;
 }
 
 /** Sends a request, and reports its failure. Returns the outcome, or `null`. */

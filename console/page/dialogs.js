@@ -94,9 +94,11 @@ export function showFailures({ title, remarks }) {
   dialog.showModal();
 }
 
-export function askToken(wasWrong) {
+/** Returns the token that the operator enters, or `null` after a cancel. */
+export function askToken({ error, canCancel }) {
   const dialog = document.getElementById("login");
   return new Promise((resolve) => {
+    const cancel = () => dialog.close();
     const submit = (event) => {
       event.preventDefault();
       resolve(event.target.elements.token.value.trim());
@@ -106,15 +108,18 @@ export function askToken(wasWrong) {
     };
     render(
       html`<form @submit=${submit}>
-        <h2 id="login-title">This console needs a token</h2>
-        <p>${wasWrong ? badge("error", "The token is wrong.") : "Only this tab keeps it."}</p>
+        <h2 id="login-title">${canCancel ? "Change the token" : "This console needs a token"}</h2>
+        <p>${error ? badge("error", error) : "Only this tab keeps it."}</p>
         <label>Token <input name="token" type="password" autocomplete="off" required></label>
-        <div class="buttons"><button class="primary">Connect</button></div>
+        <div class="buttons">
+          ${canCancel ? html`<button type="button" @click=${cancel}>Cancel</button>` : nothing}
+          <button class="primary">Connect</button>
+        </div>
       </form>`,
       dialog,
     );
     // The page has no data without a token. A late `close` event can find the dialog open.
-    dialog.onclose = () => dialog.open || dialog.showModal();
+    dialog.onclose = () => dialog.open || (canCancel ? resolve(null) : dialog.showModal());
     dialog.showModal();
   });
 }

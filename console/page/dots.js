@@ -119,6 +119,7 @@ export class Dots {
     for (const name of ["running", "waiting", "stranded", "quarantined", "moving", "text"]) {
       this.#colours[name] = style.getPropertyValue(`--${name}`);
     }
+    this.#colours.failing = this.#colours.quarantined;
     this.#clear(this.#resting);
     this.#drawResting([...this.#dots.values()].filter((dot) => !dot.flight));
     cancelAnimationFrame(this.#frame);
@@ -144,7 +145,7 @@ export class Dots {
         context.fillStyle = context.strokeStyle = this.#colours[state] ?? this.#colours.waiting;
       }
       // A few stuck children must be visible among thousands.
-      const isStuck = state === "stranded" || state === "quarantined";
+      const isStuck = state !== "running" && state !== "waiting";
       drawShape(context, state, dot, isStuck ? Math.max(this.#radius, 2.5) : this.#radius);
     }
   }
@@ -185,7 +186,7 @@ export class Dots {
 
 /** Draws the shape that the legend shows for `state`. */
 function drawShape(context, state, { x, y }, radius) {
-  if (state === "quarantined" || radius <= SQUARE_RADIUS) {
+  if (state === "quarantined" || state === "failing" || radius <= SQUARE_RADIUS) {
     context.fillRect(x - radius * 0.9, y - radius * 0.9, radius * 1.8, radius * 1.8);
     return;
   }

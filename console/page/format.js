@@ -29,6 +29,10 @@ export function time(ms) {
   return new Date(ms).toTimeString().slice(0, 8);
 }
 
+export function date(ms) {
+  return new Date(ms).toLocaleDateString("sv");
+}
+
 export const TIME_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 /** Swedish happens to write dates as ISO 8601 does. */

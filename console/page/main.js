@@ -1,17 +1,19 @@
 // Connects the stream to the state, and the state to the parts of the page.
 
 import { nothing, render } from "./vendor/lit-html.js";
-import { follow, setToken } from "./api.js";
+import { readPanel, writeAddress } from "./address.js";
+import { follow, getAccess, setToken } from "./api.js";
 import { health } from "./alerts.js";
-import { header, legend, timeline } from "./bars.js";
-import { refreshDetail, search, select } from "./commands.js";
-import { askToken } from "./dialogs.js";
+import { header, legend } from "./bars.js";
+import { refreshDetail, search, select, showPanel } from "./commands.js";
+import { askToken, notify } from "./dialogs.js";
 import { entitySheet } from "./entity.js";
+import { timeline } from "./events.js";
 import { homeSheet, kindSheet } from "./kinds.js";
 import { openList } from "./list.js";
 import { panel } from "./panel.js";
 import { drawRing } from "./ring.js";
-import { addressOf, openSheet, refreshSheet } from "./sheet.js";
+import { openSheet, refreshSheet } from "./sheet.js";
 import { apply, changed, onChange, showsSheet, state } from "./state.js";
 
 /** Follows the URL. Takes the token out of it, so that no bookmark or shared link has it. */
@@ -21,8 +23,24 @@ function readAddress() {
   if (parameters.get("token")) setToken(parameters.get("token"));
   openSheet(parameters);
   if (state.sheet?.kind && !state.sheet.key) openList(state.sheet);
-  const hash = addressOf(state.sheet).replace(/^#$/, "");
-  history.replaceState(null, "", location.pathname + location.search + hash);
+  showPanel(readPanel(parameters));
+  writeAddress(false);
+}
+
+/** Returns the name and the incarnation of the node that serves the page. */
+function observer() {
+  const own = state.cluster?.members.find(({ id }) => id === state.cluster.observer);
+  return { id: own?.id, incarnation: own?.incarnation };
+}
+
+/** Loads what depends on the cluster. `before` is the observer before the page has reconnected. */
+function handleConnection(before) {
+  const now = observer();
+  if (before.id && before.id === now.id && before.incarnation !== now.incarnation) {
+    notify(`Node ${now.id} has restarted, so the page shows what the cluster still remembers.`);
+  }
+  showPanel(state);
+  getAccess().then((access) => changed({ access }), () => {});
 }
 
 function sheet() {
@@ -67,7 +85,7 @@ addEventListener("keydown", (event) => {
 });
 addEventListener("hashchange", () => {
   readAddress();
-  const title = showsSheet() ? "sheet-title" : "panel-title";
+  const title = showsSheet() && !state.selected ? "sheet-title" : "panel-title";
   requestAnimationFrame(() => document.getElementById(title)?.focus());
 });
 
@@ -75,13 +93,16 @@ readAddress();
 changed();
 follow({
   onEvent(name, data) {
+    const isConnected = state.cluster && !state.lost;
+    const before = observer();
     apply(name, data);
+    if (!isConnected) handleConnection(before);
     refreshDetail();
     refreshSheet();
   },
   onLost: (lost) => changed({ lost }),
-  async askToken(wasWrong) {
-    setToken(await askToken(wasWrong));
+  async askToken(error) {
+    setToken(await askToken({ error }));
     // The list has failed without the token.
     changed({ list: null });
     readAddress();

@@ -1,8 +1,10 @@
 // The pieces of which the panel and the sheet consist.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { badge, count, mark } from "./format.js";
+import { select } from "./commands.js";
+import { badge, count, mark, sentence } from "./format.js";
 import { addressOf } from "./sheet.js";
+import { state } from "./state.js";
 
 /** The browser takes seconds to lay out megabytes of text. */
 const JSON_CHARACTERS_MAX = 50_000;
@@ -25,11 +27,28 @@ export function table(heading, columns, rows) {
 }
 
 export function figure(value, text) {
-  return html`<p><b>${value}</b> ${text}</p>`;
+  return html`<span class="figure"><b>${value}</b> ${text}</span>`;
 }
 
 export function link(text, click) {
   return html`<button class="link" @click=${click}>${text}</button>`;
+}
+
+export function memberLink(id) {
+  return id && link(id, () => select({ member: id }));
+}
+
+export function panelTitle(text, close) {
+  return html`<div class="title">
+    <h2 id="panel-title" tabindex="-1" title=${text}>${text}</h2>
+    ${close ? html`<button @click=${close}>Close</button>` : ""}
+  </div>`;
+}
+
+/** Says why the panel has no details yet. */
+export function noDetail() {
+  const error = state.detail?.error;
+  return note(error ? sentence(error) : "Loading…");
 }
 
 /** Without a key, the link leads to the kind. */

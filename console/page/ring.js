@@ -4,6 +4,7 @@ import { html, nothing, render, svg } from "./vendor/lit-html.js";
 import { select } from "./commands.js";
 import { Dots } from "./dots.js";
 import { badge, conditions, count, number, tone } from "./format.js";
+import { shortNames } from "./labels.js";
 import { changed, isBroken, nodes, state } from "./state.js";
 
 /** With more members, the labels are short, and only the selected member shows healthy links. */
@@ -52,7 +53,9 @@ export function drawRing() {
   stage.classList.toggle("crowded", !layout.isRoomy);
   drawDots(layout);
   render(lines(all, layout), element("links"));
-  render([all.map((node) => member(node, layout)), idle(layout)], element("members"));
+  const names = shortNames(all.map(({ id }) => id), labelLength(layout));
+  const members = all.map((node, index) => member(node, names[index], layout));
+  render([members, idle(layout)], element("members"));
 }
 
 function drawDots(layout) {
@@ -98,7 +101,11 @@ function arrow(from, to, kind, { discs, radius }) {
   </g>`;
 }
 
-function member(node, { discs, radius, centre, isRoomy }) {
+function labelLength({ isRoomy, radius }) {
+  return isRoomy ? Math.max(Math.floor(radius / 4), 8) : 6;
+}
+
+function member(node, name, { discs, radius, centre }) {
   const { x, y } = discs.get(node.id);
   const words = conditions(node);
   const shards = state.shards.get(node.id) ?? 0;
@@ -110,9 +117,6 @@ function member(node, { discs, radius, centre, isRoomy }) {
   const children = amounts.filter(Boolean).join(", ");
   const isObserver = node.id === state.cluster.observer;
   const label = [node.id, ...(words.length ? words : ["alive"]), children];
-  // Names often differ only at their end.
-  const room = isRoomy ? Math.max(Math.floor(radius / 4), 8) : 6;
-  const name = node.id.length > room + 1 ? `…${node.id.slice(-room)}` : node.id;
   return html`<button
     class="member ${tone(words[0] ?? "alive")} ${y > centre.y + 1 ? "below" : "above"}"
     .style=${`left:${x - radius}px;top:${y - radius}px;width:${2 * radius}px`}
@@ -133,7 +137,7 @@ function member(node, { discs, radius, centre, isRoomy }) {
 
 /** Returns the label of the children in the centre, which do not run. */
 function idle({ centre }) {
-  const amount = state.cluster.children.size - (state.counts.running ?? 0);
+  const amount = state.idle;
   if (amount === 0) return nothing;
   const place = `left:${centre.x}px;top:${centre.y + dots.centreRadius + 6}px`;
   return html`<span class="idle" .style=${place}>${number(amount)} not running</span>`;

@@ -1,23 +1,32 @@
 // All that the page shows. After a change, `changed` draws it once in the next frame.
 
+export const NOTHING_REGISTERED = { names: [], groups: [], more: [], story: null };
+
+/** @type {Record<string, any>} */
 export const state = {
   /** The snapshot, with `children` and `events` as maps by id; `null` before the first one. */
   cluster: null,
   /** The number of children in each state. */
   counts: {},
+  /** The number of children without a process. */
+  idle: 0,
   /** The number of shards on each member. */
   shards: new Map(),
   /** A number that grows when the children change. */
   childrenVersion: 0,
   /** Why the stream is closed; `null` while it is open. */
   lost: null,
-  /** `{child}`, `{member}` or `null`. */
+  /** The `name` and the `level` of the client, and whether it `hasToken`; `null` if unknown. */
+  access: null,
+  /** `{child}`, `{member}`, `{list, parameters}` or `null`. */
   selected: null,
-  /** The details of the selected child, or `{error}`. */
+  /** The details of the selected child, the page of the selected list, or `{error}`. */
   detail: null,
   query: "",
-  /** The registered names that begin with the query. */
-  names: [],
+  /** The page of the children that match the query, from 1. */
+  page: 1,
+  /** The names and groups that begin with the query, and the last event with that name. */
+  registered: NOTHING_REGISTERED,
   /** The entities that have the query as their key, and why the search for them has failed. */
   found: { entities: [] },
   /** What covers the ring: `{}` for all kinds, `{kind, filter}`, `{kind, key, rows}` or `null`. */
@@ -63,11 +72,13 @@ export function apply(name, { children, events, ...fields }) {
   if (children) {
     const counts = {};
     const shards = new Map();
+    let idle = 0;
     for (const child of state.cluster.children.values()) {
       counts[child.state] = (counts[child.state] ?? 0) + 1;
+      if (!child.node) idle += 1;
       if (child.is_shard) shards.set(child.node, (shards.get(child.node) ?? 0) + 1);
     }
-    changed({ counts, shards, childrenVersion: state.childrenVersion + 1 });
+    changed({ counts, idle, shards, childrenVersion: state.childrenVersion + 1 });
   }
   changed({ lost: null });
 }

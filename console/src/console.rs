@@ -35,8 +35,8 @@ pub struct Console {
 }
 
 impl Console {
-    /// Returns the console of `node`. From now on, a task records the events of the cluster. The
-    /// task ends when the node stops, or when the console and its routers are dropped.
+    /// Returns the console of `node`. From now on, a task asks the members for their faults every
+    /// few seconds. It ends when the node stops, or when the console and its routers are dropped.
     ///
     /// # Panics
     ///
@@ -54,8 +54,9 @@ impl Console {
     /// Grants `access` to requests with the header `Authorization: Bearer TOKEN`. Call it once for
     /// each token. A token must have at least 16 visible ASCII characters, and should be random.
     ///
-    /// The histories of entities and the audit log record `name`, so give each person and each
-    /// service a token of their own. Two tokens can share a name, as during a rotation.
+    /// The timeline, the histories of entities and the audit log record `name`, so give each
+    /// person and each service a token of their own. Two tokens can share a name, as during a
+    /// rotation.
     pub fn token(mut self, name: &str, access: AccessLevel, token: impl Into<String>) -> Self {
         self.tokens.push((Holder { name: name.into(), access }, token.into()));
         self

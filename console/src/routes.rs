@@ -12,6 +12,7 @@ use axum::routing::{any, get, post};
 use axum::{Extension, Router};
 
 use crate::access::{AccessLevel, Granted, restricted};
+use crate::convert::text::{parse_key, variant};
 use crate::convert::{child_id, node_id};
 use crate::feed::Feed;
 use crate::guard::Guard;
@@ -19,12 +20,15 @@ use crate::hex::from_hex;
 use crate::http::{HttpResult, bad_request, body, json, limit_of, parameters};
 use crate::live::Live;
 use crate::live::recording::Extent;
-use crate::model::{ApiError, ErrorCode, NameQuery};
+use crate::model::{Access, ApiError, ErrorCode, NameQuery};
 use crate::page::{FILES, HTML, INDEX};
+use crate::timeline::EventQuery;
 
-/// The default and the maximum number of names on a page.
-const NAMES_DEFAULT: usize = 1_000;
-const NAMES_MAX: usize = 10_000;
+/// The default and the maximum number of names, groups or events on a page.
+const PAGE_DEFAULT: usize = 1_000;
+const PAGE_MAX: usize = 10_000;
+
+const DEFAULT_SCOPE: &str = "default";
 
 /// The headers of all responses. The page can load only its own files, and no frame can show it.
 const HEADERS: [(&str, &str); 4] = [
@@ -67,11 +71,15 @@ pub(crate) fn router(live: Arc<Live>, guard: Guard, entity_routes: Router<Arc<Li
         ("/api/health", AccessLevel::Monitor, get(health)),
         ("/api/child", AccessLevel::Monitor, get(child)),
         ("/api/names", AccessLevel::Monitor, get(names)),
+        ("/api/groups", AccessLevel::Monitor, get(groups)),
+        ("/api/group", AccessLevel::Monitor, get(group)),
+        ("/api/events", AccessLevel::Monitor, get(events)),
         ("/api/plan", AccessLevel::Monitor, get(plan)),
         ("/api/action", AccessLevel::Operator, post(action)),
     ];
     let guarded = restricted(routes)
         .merge(entity_routes)
+        .route("/api/access", get(access))
         .route("/api", any(unknown_route))
         .route("/api/", any(unknown_route))
         .route("/api/{*unknown}", any(unknown_route))
@@ -146,16 +154,44 @@ async fn child(State(live): Shared, uri: Uri) -> HttpResult {
     Ok(json(&live.child(child_id(&id.unwrap_or_default())?).await?))
 }
 
+async fn access(Extension(holder): Granted) -> Response {
+    json(&Access { name: holder.name.to_string(), level: variant(&holder.access) })
+}
+
+async fn events(State(live): Shared, uri: Uri) -> HttpResult {
+    let [conditions @ .., limit] =
+        parameters(&uri, ["only", "child", "name", "member", "entry", "after", "limit"])?;
+    let query = EventQuery::parse(conditions, limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?)?;
+    Ok(json(&live.events(&query).await))
+}
+
 async fn names(State(live): Shared, uri: Uri) -> HttpResult {
-    let [registry, prefix, after, limit] =
-        parameters(&uri, ["registry", "prefix", "after", "limit"])?;
+    Ok(json(&live.names(name_query(&uri, "registry")?).await?))
+}
+
+async fn groups(State(live): Shared, uri: Uri) -> HttpResult {
+    Ok(json(&live.groups(&name_query(&uri, "namespace")?)?))
+}
+
+/// `scope` is the parameter that names the registry or the namespace.
+fn name_query(uri: &Uri, scope: &str) -> Result<NameQuery, ApiError> {
+    let [scope, prefix, after, limit] = parameters(uri, [scope, "prefix", "after", "limit"])?;
     let after = from_hex(&after.unwrap_or_default());
-    let after =
-        after.ok_or_else(|| bad_request("after must be the `next` of the previous page"))?;
-    let limit = limit_of(limit, NAMES_DEFAULT, NAMES_MAX)?;
-    let registry = registry.unwrap_or_else(|| "default".to_owned());
-    let query = NameQuery { registry, prefix: prefix.unwrap_or_default(), after, limit };
-    Ok(json(&live.names(query).await?))
+    Ok(NameQuery {
+        scope: scope.unwrap_or_else(|| DEFAULT_SCOPE.to_owned()),
+        prefix: prefix.unwrap_or_default(),
+        after: after.ok_or_else(|| bad_request("after must be the `next` of the previous page"))?,
+        limit: limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?,
+    })
+}
+
+async fn group(State(live): Shared, uri: Uri) -> HttpResult {
+    let [namespace, name, after, limit] =
+        parameters(&uri, ["namespace", "name", "after", "limit"])?;
+    let name = parse_key(&name.ok_or_else(|| bad_request("the parameter name is missing"))?)?;
+    let group = (namespace.as_deref().unwrap_or(DEFAULT_SCOPE), &name);
+    let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
+    Ok(json(&live.group_members(group, &after.unwrap_or_default(), limit).await?))
 }
 
 async fn plan(State(live): Shared, uri: Uri) -> HttpResult {

@@ -130,6 +130,15 @@ pub mod admin {
     pub use crate::process::supervisor::PlanMoves;
 }
 
+/// The recent events of each member, from which the console makes its timeline.
+pub mod history {
+    pub use crate::api::admin::history::{
+        NoEvents, OperatorAction, events_of, record_action, wall_ms,
+    };
+    pub use crate::telemetry::history::wording::{Severity, Wording, cause_of_move};
+    pub use crate::telemetry::history::{EventList, EventPage, Occurrence};
+}
+
 pub use ordu_transport_tcp::hosts;
 
 /// The details behind health, metrics and the console's views.
@@ -215,6 +224,11 @@ impl ChildWatch {
     pub fn take(&self) -> Vec<(Scope, ChildId, Option<ChildView>)> {
         self.node.view().take_changed(&self.changed)
     }
+}
+
+/// Returns the names of the namespaces of groups that any member declares, sorted.
+pub fn group_namespaces(admin: &Admin) -> Vec<String> {
+    admin.node.known_names(ordu_core::Namespace::Groups)
 }
 
 /// Returns a number that rises after each change of the node's local view: of members,

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ordu_core::internal::publications::{Author, PUBLICATION_HEADER_BYTES, PublicationStamp};
 use ordu_core::internal::services::{
-    ASK_CAPACITY, ASK_MAILBOX, ASK_STATE, CLOCK_NUMBER, HOLD_NUMBER, REPORT_NUMBER, STORE_NUMBER,
-    hold_request,
+    ASK_CAPACITY, ASK_MAILBOX, ASK_STATE, CLOCK_NUMBER, HISTORY_NUMBER, HOLD_NUMBER, REPORT_NUMBER,
+    STORE_NUMBER, hold_request,
 };
 use ordu_core::internal::{CarriedTimer, HandoverPayload};
 use ordu_core::placement::Placement;
@@ -47,6 +47,8 @@ use crate::process::handle::Handle;
 use crate::process::handle::pack_spec;
 use crate::process::state::UNFINISHED_IMPORT;
 use crate::telemetry::alert::Subject;
+use crate::telemetry::history::wording::{Severity, Wording};
+use crate::telemetry::history::{EventList, EventPage, Occurrence};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Jar {
@@ -251,10 +253,31 @@ fn edits_and_reports_match_their_golden_file() {
             is_warning: false,
         }],
         kinds: [("jar".into(), <_>::default())].into(),
+        failing: Vec::new(),
     };
     let samples =
         [encode(&edits), encode(&verdicts), encode(&place), encode(&(REPORT_NUMBER, report))];
     assert_golden("protocol-4/operators.txt", &samples.map(Result::unwrap));
+}
+
+#[test]
+fn history_matches_its_golden_file() {
+    let wording = Wording {
+        plural: Some("failures".into()),
+        member: Some(node().id().clone()),
+        is_loss: true,
+        ..Wording::new("child_failed", Severity::Error, "failed".into())
+    };
+    let child = Some(ChildId::from_bytes([7; 16]));
+    let occurrence = Occurrence { number: 2, wall_ms: 3, child, name: "cart".try_into().ok() };
+    let events = vec![(wording, vec![occurrence])];
+    let page = EventPage { events, last: 2, has_more: true, has_skipped: false };
+    let report = MemberReport { failing: child.into_iter().collect(), ..MemberReport::default() };
+    let lists = [EventList::Routine, EventList::Notable];
+    let severities = [Severity::Info, Severity::Warning];
+    let request = (HISTORY_NUMBER, (EventList::Notable, 1));
+    let samples = [encode(&request), encode(&page), encode(&(lists, severities)), encode(&report)];
+    assert_golden("protocol-4/history.txt", &samples.map(Result::unwrap));
 }
 
 #[test]

@@ -1,15 +1,15 @@
 //! The children of a cluster, with their numbers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ordu::internal::ShardKind;
 use ordu_core::internal::Census;
-use ordu_core::{ChildId, ChildView, NodeId, Scope};
+use ordu_core::{ChildId, ChildView, Name, NodeId, ProcessId, Scope};
 
 use crate::convert::scopes::ScopeNames;
 use crate::convert::text::name_text;
-use crate::model::{Child, ChildState};
+use crate::model::{Child, ChildName, ChildState};
 
 /// A copy of the children in a node's view. A change takes O(log n) time for n children.
 #[derive(Debug, Default)]
@@ -27,6 +27,7 @@ struct Rows {
     list: Arc<Vec<Child>>,
     /// The other inputs from which the rows were made.
     stuck: BTreeMap<(Scope, ChildId), ChildState>,
+    failing: BTreeSet<ChildId>,
     scopes: ScopeNames,
 }
 
@@ -80,9 +81,28 @@ impl SeenChildren {
         self.views.get(&(id, scope))
     }
 
+    /// Returns the name of a child of any supervisor.
+    pub(crate) fn name_of(&self, id: ChildId) -> Option<&Name> {
+        self.supervisors().find_map(|scope| self.get(scope, id))?.name.as_ref()
+    }
+
     /// Iterates over the children with their supervisors, sorted by id.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Scope, &ChildView)> {
         self.views.iter().map(|((_, scope), view)| (*scope, view))
+    }
+
+    /// Returns the children that these processes run. Takes time proportional to all children.
+    pub(crate) fn run_by<'a>(
+        &self,
+        processes: impl Iterator<Item = &'a ProcessId>,
+    ) -> BTreeMap<ProcessId, ChildName> {
+        let wanted = BTreeSet::from_iter(processes);
+        let found = self.views.values().filter_map(|view| {
+            let process = view.process.as_ref().filter(|process| wanted.contains(process))?;
+            let name = view.name.as_ref().map(name_text);
+            Some((process.clone(), ChildName { id: view.id.to_string(), name }))
+        });
+        found.collect()
     }
 
     /// Iterates over the supervisors that have a child.
@@ -103,25 +123,38 @@ impl SeenChildren {
     }
 
     /// Returns the children for a snapshot. Calls share the list while it is unchanged.
-    pub(crate) fn rows(&mut self, census: &Census, scopes: &ScopeNames) -> Arc<Vec<Child>> {
+    pub(crate) fn rows(
+        &mut self,
+        census: &Census,
+        failing: BTreeSet<ChildId>,
+        scopes: &ScopeNames,
+    ) -> Arc<Vec<Child>> {
         let stranded = census.stranded.iter().map(|key| (*key, ChildState::Stranded));
         let quarantined = census.quarantined.iter().map(|key| (*key, ChildState::Quarantined));
         let stuck = BTreeMap::from_iter(stranded.chain(quarantined));
-        if let Some(rows) =
-            self.rows.as_ref().filter(|it| it.stuck == stuck && it.scopes == *scopes)
+        if let Some(rows) = self
+            .rows
+            .as_ref()
+            .filter(|it| it.stuck == stuck && it.failing == failing && it.scopes == *scopes)
         {
             return Arc::clone(&rows.list);
         }
         let list = Arc::new(Vec::from_iter(self.iter().map(|(scope, view)| {
-            row(view, scopes.name(scope), stuck.get(&(scope, view.id)).copied())
+            let stuck = stuck.get(&(scope, view.id)).copied();
+            row(view, scopes.name(scope), stuck, failing.contains(&view.id))
         })));
-        self.rows = Some(Rows { list: Arc::clone(&list), stuck, scopes: scopes.clone() });
+        self.rows = Some(Rows { list: Arc::clone(&list), stuck, failing, scopes: scopes.clone() });
         list
     }
 }
 
 /// Returns a child. `stuck` is its state if it is stranded or in quarantine.
-pub(super) fn row(view: &ChildView, supervisor: String, stuck: Option<ChildState>) -> Child {
+pub(super) fn row(
+    view: &ChildView,
+    supervisor: String,
+    stuck: Option<ChildState>,
+    is_failing: bool,
+) -> Child {
     let node = view.process.as_ref().map(|process| process.node().to_string());
     Child {
         id: view.id.to_string(),
@@ -129,7 +162,12 @@ pub(super) fn row(view: &ChildView, supervisor: String, stuck: Option<ChildState
         kind: view.kind.clone(),
         is_shard: ShardKind::decode(&view.kind).is_some(),
         supervisor,
-        state: if node.is_some() { ChildState::Running } else { stuck.unwrap_or_default() },
+        state: match (&node, stuck) {
+            (None, Some(stuck)) => stuck,
+            _ if is_failing => ChildState::Failing,
+            (Some(_), _) => ChildState::Running,
+            (None, None) => ChildState::Waiting,
+        },
         node,
     }
 }

@@ -1,9 +1,8 @@
 //! Explains one child, as data and in sentences.
 
+use ordu::internal::history::cause_of_move;
 use ordu_core::internal::NodeInternals as _;
-use ordu_core::{
-    ChildError, ChildId, ClaimView, DeletionReason, Explanation, Node, NodeId, Scope, StartDelay,
-};
+use ordu_core::{ChildError, ChildId, ClaimView, Explanation, Node, NodeId, Scope, StartDelay};
 use serde_json::{Value, json};
 
 use crate::convert::children::row;
@@ -14,7 +13,7 @@ use crate::model::{ApiError, Child, ChildDetail, ChildState};
 
 /// Returns what `machine` knows about a child of one of the `supervisors`.
 ///
-/// The caller sets `events`, `mailbox`, and `state` or `state_note`.
+/// The caller adds the events, and what it learns about the process.
 ///
 /// # Errors
 ///
@@ -23,7 +22,7 @@ pub(crate) fn child(
     machine: &Node,
     scopes: &ScopeNames,
     supervisors: &[Scope],
-    child: ChildId,
+    (child, is_failing): (ChildId, bool),
 ) -> Result<ChildDetail, ApiError> {
     let found = supervisors.iter().find_map(|&scope| Some((scope, machine.child(scope, child)?)));
     let (scope, (view, is_stranded)) = found.ok_or(ChildError::Unknown { child })?;
@@ -33,7 +32,7 @@ pub(crate) fn child(
     } else {
         is_stranded.then_some(ChildState::Stranded)
     };
-    let child = row(&view, scopes.name(scope), stuck);
+    let child = row(&view, scopes.name(scope), stuck, is_failing);
     Ok(ChildDetail {
         sentences: sentences(&child, &explanation),
         child,
@@ -86,7 +85,11 @@ fn data(of: &Explanation) -> Value {
 
 fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
     let mut sentences = vec![match (&child.node, child.state) {
+        (Some(node), ChildState::Failing) => {
+            format!("The child runs on {node}, but keeps failing.")
+        }
         (Some(node), _) => format!("The child runs on {node}."),
+        (None, ChildState::Failing) => "The child keeps failing.".to_owned(),
         (None, ChildState::Quarantined) => {
             "The child is in quarantine. Release it to start it again.".to_owned()
         }
@@ -129,7 +132,7 @@ fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
     if let Some(last) = of.moves.last() {
         let from = &last.from;
         let to = &last.to;
-        let cause = cause_text(last.cause, from);
+        let cause = cause_of_move(last.cause, from);
         say(format!("Earlier, it moved from {from} to {to}, because {cause}."));
     }
     sentences
@@ -146,21 +149,5 @@ fn delay_text(delay: StartDelay) -> &'static str {
         StartDelay::NoQuorum => "there is no quorum",
         StartDelay::AwaitsState => "its state is still on the way",
         _ => "the start is delayed",
-    }
-}
-
-fn cause_text(cause: DeletionReason, from: &NodeId) -> String {
-    match cause {
-        DeletionReason::LostConflict => format!("its process on {from} lost a conflict"),
-        DeletionReason::Moved => "of a rebalance or a drain".to_owned(),
-        DeletionReason::Left => format!("{from} left the cluster"),
-        DeletionReason::GivenUp => format!("it failed too often on {from}"),
-        DeletionReason::Ungranted => format!("{from} received no lease or no state"),
-        DeletionReason::LeaseExpired => format!("the lease of {from} expired"),
-        DeletionReason::NoQuorum => format!("{from} had no quorum"),
-        DeletionReason::NodeLost => format!("{from} was down or had restarted"),
-        DeletionReason::Ended | DeletionReason::Unregistered | _ => {
-            format!("its process on {from} ended")
-        }
     }
 }

@@ -10,11 +10,9 @@ mod plan;
 mod scopes;
 pub(crate) mod text;
 
-use ordu_core::{Holder, Name, Node, NodeId, Scope, WriteError};
+use ordu_core::{Node, NodeId, Scope, WriteError};
 
-use crate::convert::text::name_text;
-use crate::hex::to_hex;
-use crate::model::{Action, ApiError, ErrorCode, NameEntry, Names};
+use crate::model::{Action, ApiError, ErrorCode};
 
 pub(crate) use self::children::SeenChildren;
 pub(crate) use self::cluster::Facts;
@@ -22,20 +20,6 @@ pub(crate) use self::detail::child;
 pub(crate) use self::plan::Planning;
 pub(crate) use self::scopes::ScopeNames;
 pub(crate) use self::text::{child_id, node_id};
-
-/// Returns the first `limit` of the sorted `entries`. A further entry means that more pages follow.
-pub(crate) fn page(entries: &[(Name, Holder)], limit: usize) -> Names {
-    let entry = |(name, holder): &(Name, Holder)| NameEntry {
-        name: name_text(name),
-        node: holder.process.node().to_string(),
-        process: holder.process.to_string(),
-        value_bytes: holder.value.len(),
-    };
-    let (shown, rest) = entries.split_at(limit.min(entries.len()));
-    let last = shown.last().filter(|_| !rest.is_empty());
-    let next = last.map(|(name, _)| to_hex(name.as_bytes()));
-    Names { names: shown.iter().map(entry).collect(), next }
-}
 
 /// Checks that `action` has something to undo, if it is a release or an uncordon. The state machine
 /// accepts both in any case.
@@ -50,7 +34,7 @@ pub(crate) fn check_action(
 ) -> Result<(), ApiError> {
     let refused = |text: String| Err(ApiError::new(ErrorCode::Refused, text));
     if let Action::Release { child: id } = action {
-        let detail = child(machine, &ScopeNames::default(), supervisors, child_id(id)?)?;
+        let detail = child(machine, &ScopeNames::default(), supervisors, (child_id(id)?, false))?;
         // Before a quarantine, a release lets the nodes that have given up the child run it again.
         if detail.explanation["quarantined"] == false && detail.explanation["given_up"][0].is_null()
         {

@@ -14,7 +14,7 @@ use crate::http::bad_request;
 use crate::live::Live;
 use crate::live::entities::kind_names;
 use crate::model::{ApiError, ErrorCode};
-use crate::timeline::OperatorAction;
+use ordu::internal::history::{OperatorAction, record_action};
 
 /// How many exports and followed logs run at once.
 const STREAMS_MAX: usize = 16;
@@ -229,7 +229,8 @@ impl<'a> Audit<'a> {
         let Self { by, kind, .. } = self;
         let run = self.run.zip(*kind);
         let series = run.map(|(run, kind)| format!("{calls} of {kind} in {by}'s repair run {run}"));
-        self.live.note_action(OperatorAction { by: (*by).to_owned(), text, series });
+        let action = OperatorAction { text: format!("{by} {text}"), child: None, series };
+        record_action(&self.live.node().admin(), action);
     }
 
     fn subject(&self) -> String {

@@ -1,32 +1,24 @@
-//! Follows a running node, whether or not a page is open.
+//! Follows the children of a running node, and reads its state machine.
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::time::{Duration, SystemTime};
 
 use ordu::error::{QueryError, RequestError};
-use ordu::inspect::Missed;
 use ordu::internal::{ChildWatch, with_machine_in_steps};
-use ordu::{Event, Node, NodeId};
+use ordu::{ChildId, Node, NodeId};
 use ordu_core::Scope;
 use ordu_core::internal::{Census, NodeInternals as _};
 
 use crate::convert::text::millis;
 use crate::convert::{Facts, Planning, ScopeNames, SeenChildren};
-use crate::model::{ApiError, ErrorCode, Plan, Severity, Snapshot};
-use crate::timeline::{OperatorAction, Timeline};
+use crate::model::{ApiError, ErrorCode, Plan, Snapshot};
 
 /// How long the state machine may take to respond.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of events that wait for the names of their children.
-const PENDING_MAX: usize = 1_024;
 
-/// The timeline of a node, and its children as last read.
+/// The children of a node as last read.
 pub(super) struct Recording {
-    pub(super) timeline: Timeline,
-    /// The events since the last refresh, with their times. They can concern unknown children.
-    pending: Vec<(u64, Result<Event, Missed>)>,
-    /// Whether the node was ready at the last refresh.
-    was_ready: bool,
     watch: ChildWatch,
     children: SeenChildren,
 }
@@ -40,61 +32,30 @@ pub(crate) enum Extent {
 
 impl Recording {
     pub(super) fn new(node: &Node) -> Self {
-        Self {
-            timeline: Timeline::default(),
-            pending: Vec::new(),
-            was_ready: false,
-            watch: ChildWatch::new(&node.admin()),
-            children: SeenChildren::default(),
-        }
+        Self { watch: ChildWatch::new(&node.admin()), children: SeenChildren::default() }
     }
 
-    pub(super) fn push(&mut self, event: Result<Event, Missed>) {
-        self.pending.push((now_ms(), event));
-        if PENDING_MAX <= self.pending.len() {
-            self.record_pending();
-        }
-    }
-
-    /// Records what an operator has done through this console.
-    pub(super) fn note_action(&mut self, action: OperatorAction) {
-        self.record_pending();
-        self.timeline.record_action(now_ms(), action);
-    }
-
-    /// Brings the timeline and the children up to date.
-    pub(super) fn refresh(&mut self, node: &Node) {
-        let is_ready = node.is_ready();
-        let changes = self.watch.take();
-        if !self.pending.is_empty() {
-            self.timeline.learn_names(changes.iter().filter_map(|(.., view)| view.as_ref()));
-            self.record_pending();
-        }
-        // The children that a node finds when it joins have not just started.
-        let was_ready = mem::replace(&mut self.was_ready, is_ready);
-        let time_ms = (was_ready && is_ready && node.is_ready()).then(now_ms);
-        if !changes.is_empty() {
-            self.timeline.set_members(node.members());
-        }
-        for (scope, child, view) in changes {
-            self.timeline.record_child(time_ms, child, view.as_ref());
+    /// Brings the children up to date, and returns them.
+    pub(super) fn refresh(&mut self) -> &SeenChildren {
+        for (scope, child, view) in self.watch.take() {
             self.children.set(scope, child, view);
         }
+        &self.children
     }
 
     /// Returns the supervisors that have a child now.
-    pub(super) fn supervisors(&mut self, node: &Node) -> Vec<Scope> {
-        self.refresh(node);
-        self.children.supervisors().collect()
+    pub(super) fn supervisors(&mut self) -> Vec<Scope> {
+        self.refresh().supervisors().collect()
     }
 
-    /// Returns the cluster with its events.
+    /// Returns the cluster without its health and its events.
     pub(super) async fn snapshot(
         &mut self,
         node: &Node,
         extent: Extent,
+        failing: BTreeSet<ChildId>,
     ) -> Result<Snapshot, ApiError> {
-        let supervisors = self.supervisors(node).into_iter().collect();
+        let supervisors = self.supervisors().into_iter().collect();
         let scopes = scope_names(node);
         let (facts, scopes) =
             read(node, |machine| (Facts::read(machine, &scopes, supervisors), scopes)).await?;
@@ -104,9 +65,10 @@ impl Recording {
             let step = move |machine: &ordu_core::Node| {
                 machine.continue_census(&mut census).then(|| mem::take(&mut census))
             };
-            snapshot.children = self.children.rows(&read_in_steps(node, step).await?, &scopes);
+            let census = read_in_steps(node, step).await?;
+            snapshot.children = self.children.rows(&census, failing, &scopes);
         }
-        Ok(Snapshot { time_ms: now_ms(), events: self.timeline.events(), ..snapshot })
+        Ok(Snapshot { time_ms: now_ms(), ..snapshot })
     }
 
     /// Returns the moves of a rebalance of `supervisor`, or else of all supervisors, as if the
@@ -117,7 +79,7 @@ impl Recording {
         supervisor: Option<&str>,
         without: Option<NodeId>,
     ) -> Result<Plan, ApiError> {
-        self.refresh(node);
+        self.refresh();
         let scopes = scope_names(node);
         let mut planning = Planning::new(&self.children, &scopes, supervisor, without)?;
         let step = move |machine: &ordu_core::Node| match planning.step(machine) {
@@ -125,18 +87,6 @@ impl Recording {
             Err(error) => Some(Err(error)),
         };
         Ok(read_in_steps(node, step).await??.finish(&self.children, &scopes))
-    }
-
-    fn record_pending(&mut self) {
-        for (time_ms, event) in self.pending.drain(..) {
-            match event {
-                Ok(event) => self.timeline.record_event(time_ms, &event),
-                Err(missed) => {
-                    let text = format!("the console {missed}");
-                    self.timeline.note(time_ms, Severity::Warning, "missed", text);
-                }
-            }
-        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu::inspect::{self, Finding};
 use ordu::internal::inspect::MemberReport;
-use ordu::{Node, NodeId};
+use ordu::{ChildId, Node, NodeId};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
@@ -54,6 +54,12 @@ impl Surveys {
         drop(timeout(wait_max, latest.wait_for(is_recent)).await);
         younger_than(AGE_MAX, &latest.borrow())
     }
+}
+
+/// Iterates over the children that keep failing on any member.
+pub(super) fn failing(reports: Option<&Reports>) -> impl Iterator<Item = ChildId> {
+    let reports = reports.into_iter().flat_map(BTreeMap::values).flatten();
+    reports.flat_map(|report| report.failing.iter().copied())
 }
 
 /// Returns the `own` findings of the `observer`, with those of the other members. Equal ones share

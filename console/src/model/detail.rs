@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::snapshot::{Child, Event};
+use crate::model::events::Event;
+use crate::model::groups::Group;
+use crate::model::snapshot::Child;
 
 /// All that the console knows about one child.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -19,8 +21,16 @@ pub struct ChildDetail {
     /// The same facts, for programs: the [`Explanation`](ordu::inspect::Explanation) of the node.
     /// The guide lists its fields.
     pub explanation: serde_json::Value,
-    /// Its latest events, oldest first. Each entry is one event.
+    /// Its last 100 events on all members, oldest first. Each entry is one event.
     pub events: Vec<Event>,
+    /// Its last failure on any member, with the error.
+    pub last_failure: Option<Event>,
+    /// Up to 100 names that its process holds, in all registries.
+    #[serde(default)]
+    pub names: Vec<String>,
+    /// Up to 100 groups that its process is in.
+    #[serde(default)]
+    pub groups: Vec<Group>,
     /// The mailbox of its process, if the console can read it.
     pub mailbox: Option<Mailbox>,
     /// The state of its process, if the process allows inspection.

@@ -5,6 +5,8 @@
 
 mod detail;
 mod entities;
+mod events;
+mod groups;
 mod history;
 mod json;
 mod kinds;
@@ -18,16 +20,17 @@ pub use self::entities::{
     Backlog, CallRole, CallState, Collection, Entity, EntityName, Entry, List, ListedEntity,
     Location, PlannedRun, Repair, Reply, Rows, Step, StepState, Steps, StoredCall, Turn,
 };
+pub use self::events::{Event, EventSummary, Events, Gap, GapCause};
+pub use self::groups::{Group, GroupMember, GroupMembers, Groups};
 pub use self::history::{Cause, Change, EndedJob, History, HistoryEntry, TurnAction};
 pub use self::json::Json;
 pub use self::kinds::{Entities, Kind, Method, StuckCall};
 pub use self::lines::{ExportedEntity, Imported, Line, Timer};
 pub(crate) use self::requests::NameQuery;
 pub use self::requests::{
-    Action, ApiError, ErrorCode, NameEntry, Names, Outcome, Plan, PlannedMove,
+    Access, Action, ApiError, ChildName, ErrorCode, NameEntry, Names, Outcome, Plan, PlannedMove,
 };
 pub use self::snapshot::{
-    Child, ChildState, Event, Health, Link, Member, Problem, Severity, Snapshot, Subject,
-    Supervisor,
+    Child, ChildState, Health, Link, Member, Problem, Severity, Snapshot, Subject, Supervisor,
 };
 pub use self::update::{Changes, Update};

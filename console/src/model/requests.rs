@@ -8,8 +8,25 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Action {
-    /// Restarts the process of a child.
+    /// Restarts a child from its arguments, which discards its state.
     Restart {
+        /// The id of the child, as the snapshot shows it.
+        child: String,
+    },
+    /// Ends a child and its nested children, and discards their states.
+    Terminate {
+        /// The id of the child, as the snapshot shows it.
+        child: String,
+    },
+    /// Moves a child with its state to a member, which it prefers from then on.
+    Move {
+        /// The id of the child, as the snapshot shows it.
+        child: String,
+        /// The name of the member.
+        node: String,
+    },
+    /// Undoes a move, so that the placement of the child chooses its member again.
+    ClearMove {
         /// The id of the child, as the snapshot shows it.
         child: String,
     },
@@ -68,11 +85,11 @@ impl Outcome {
     }
 }
 
-/// A request for one page of the names in a registry.
+/// A request for one page of the names in a registry, or of the groups in a namespace.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct NameQuery {
-    /// The name of the registry.
-    pub registry: String,
+    /// The name of the registry or the namespace.
+    pub scope: String,
     /// The text with which the names begin.
     pub prefix: String,
     /// The last name of the previous page; empty for the first page.
@@ -103,6 +120,28 @@ pub struct NameEntry {
     pub process: String,
     /// The length of the value that is stored with the name.
     pub value_bytes: usize,
+    /// The child that the holder runs; `None` if it has no supervisor.
+    pub child: Option<ChildName>,
+}
+
+/// What identifies a child for programs and for people.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChildName {
+    /// The id of the child.
+    pub id: String,
+    /// The name in its specification.
+    pub name: Option<String>,
+}
+
+/// What the token of a client allows.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Access {
+    /// The name of the token, which the timeline and the audit log record.
+    pub name: String,
+    /// `monitor`, `read`, `call` or `operator`.
+    pub level: String,
 }
 
 /// The moves that would bring each child to the member where it belongs.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::model::entities::EntityName;
+use crate::model::events::{Event, EventSummary};
 use crate::model::kinds::Entities;
 
 /// A cluster at one moment, as one node sees it.
@@ -34,13 +35,19 @@ pub struct Snapshot {
     pub supervisors: Vec<Supervisor>,
     /// The names of the registries, sorted.
     pub registries: Vec<String>,
+    /// The names of the namespaces of groups, sorted.
+    #[serde(default)]
+    pub group_namespaces: Vec<String>,
     /// The children of all supervisors, sorted by id.
     pub children: Arc<Vec<Child>>,
     /// The kinds of entities, with their numbers.
     #[serde(default)]
     pub entities: Entities,
-    /// The latest events, sorted by id.
+    /// The latest events of all members, sorted by time.
     pub events: Arc<Vec<Event>>,
+    /// The totals of the events, and whose events are missing.
+    #[serde(default)]
+    pub event_summary: EventSummary,
 }
 
 /// What is wrong with a node or its cluster.
@@ -56,8 +63,7 @@ pub struct Health {
 /// One finding of a [`Health`] report.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Problem {
-    /// The kind of problem, for programs: one of the health codes of a
-    /// node.
+    /// The kind of problem, for programs: one of the health codes of a node, or `state-lost`.
     pub code: String,
     /// How urgent the problem is.
     pub severity: Severity,
@@ -178,7 +184,7 @@ pub struct Child {
     pub is_shard: bool,
     /// The name of its supervisor.
     pub supervisor: String,
-    /// The node that runs it; `None` unless it is running.
+    /// The node of its process; `None` if it has none.
     pub node: Option<String>,
     /// Whether it runs, or why not.
     pub state: ChildState,
@@ -193,6 +199,8 @@ pub enum ChildState {
     /// The child is starting, moving, or waiting for a restart.
     #[default]
     Waiting,
+    /// The child has failed three times in a row, and has not yet run for long since then.
+    Failing,
     /// No member can run the child.
     Stranded,
     /// The child has failed too often, and waits for a release.
@@ -205,30 +213,9 @@ impl ChildState {
         match self {
             Self::Running => "running",
             Self::Waiting => "waiting",
+            Self::Failing => "failing",
             Self::Stranded => "stranded",
             Self::Quarantined => "quarantined",
         }
     }
-}
-
-/// An entry of the timeline. Similar events within two seconds share one entry.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Event {
-    /// A number that is higher for later entries.
-    pub id: u64,
-    /// The time of the first event, on the clock of [`Snapshot::time_ms`].
-    pub time_ms: u64,
-    /// How urgent the event is.
-    pub severity: Severity,
-    /// The kind of event, for programs: for example `member_down` or `child_failed_over`.
-    pub kind: String,
-    /// What has happened, for people.
-    pub text: String,
-    /// The number of events in this entry.
-    pub count: u64,
-    /// The id of the child that all these events concern.
-    pub child: Option<String>,
-    /// The member that all these events concern.
-    pub member: Option<String>,
 }

@@ -86,6 +86,18 @@ async fn commands_show_and_change_the_cluster() {
     cli.text("uncordon b").await;
     assert_eq!(a.admin().cordons().await.unwrap(), []);
 
+    let process = a.supervisor().lookup("cart/7").and_then(|child| child.process).unwrap();
+    a.groups().join("shelf", process).await.unwrap();
+    assert_eq!(cli.text("groups").await, "GROUP  MEMBERS\nshelf  1\n");
+    assert!(cli.text("groups shelf").await.contains("cart/7  a"));
+    assert_eq!(cli.text("move cart/7 b").await, "moved cart/7 to b\n");
+    cli.text("clear-move cart/7").await;
+    assert_ne!(cli.run("terminate cart/7").await.0, 0, "it asks first");
+    assert_eq!(cli.text("terminate cart/7 --yes").await, "terminated cart/7\n");
+    let story = cli.text("events cart/7").await;
+    assert!(story.contains("cart/7 started on") && story.contains("told to end by ann"), "{story}");
+    assert!(cli.text("events --only actions --last 2").await.contains("the last 2 of "));
+
     assert!(cli.text("completion bash").await.contains("uncordon"));
 }
 

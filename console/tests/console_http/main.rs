@@ -17,3 +17,4 @@ mod server;
 #[cfg(feature = "cli")]
 mod steps;
 mod stream;
+mod timeline;

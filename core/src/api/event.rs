@@ -8,8 +8,8 @@
 //!    `Reporter`. Subscribers then receive it without further code.
 //! 3. Give it a level and a text in `ordu/src/telemetry/log.rs`. If it can repeat for each child or
 //!    message, use `counted!`.
-//! 4. Give it a sentence in `console/src/timeline/describe.rs`. Without steps 3 and 4, the log and
-//!    the console show its debug format.
+//! 4. Give it a sentence in `ordu/src/telemetry/history/wording.rs`. Without steps 3 and 4, the
+//!    log and the console show its debug format.
 //! 5. If it raises one of the totals, count it in `ordu/src/telemetry/counters.rs`.
 
 use alloc::string::String;

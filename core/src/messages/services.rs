@@ -24,6 +24,9 @@ pub const REPORT_NUMBER: u64 = u64::MAX - 3;
 /// The peer sends these no further one-way messages, and answers behind its last one.
 pub const HOLD_NUMBER: u64 = u64::MAX - 4;
 
+/// The service that returns a page of the node's own recent events.
+pub const HISTORY_NUMBER: u64 = u64::MAX - 5;
+
 /// Asks how many messages wait for the process, and for how long the oldest has waited.
 pub const ASK_MAILBOX: &[u8] = b"\xffordu/mailbox";
 

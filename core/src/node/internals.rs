@@ -11,7 +11,7 @@ use crate::node::audit::Audit;
 use crate::spec::{ChildOutcome, ChildSpec};
 use crate::supervisor::{Census, PartialPlan};
 use crate::types::{Blob, ChildId, Generation, MemberId, Name, NodeId, Scope, Stamp};
-use crate::wire::entry::{Key, MemberPhase, SharedKey};
+use crate::wire::entry::{DeletionReason, Key, MemberPhase, SharedKey};
 
 /// How much work is in progress on a node, by kind.
 ///
@@ -65,6 +65,13 @@ pub trait NodeInternals {
 
     /// Returns a child that has not ended, and whether it is [stranded](Node::stranded).
     fn child(&self, scope: Scope, child: ChildId) -> Option<(ChildView, bool)>;
+
+    /// Returns the other node that ran the child of the local process `number` before, and why it
+    /// no longer does.
+    fn predecessor(&self, number: u64) -> Option<(&NodeId, DeletionReason)>;
+
+    /// Returns how many states `member_id` has lost in its drains and its leave.
+    fn lost_states(&self, member_id: &MemberId) -> usize;
 
     /// Takes one bulk step of `census`. Returns whether it is complete.
     fn continue_census(&self, census: &mut Census) -> bool;
@@ -166,6 +173,15 @@ impl NodeInternals for Node {
         let child = self.children.child(&(scope, id))?;
         let view = child.view(id, child.process(&self.config.rule))?;
         Some((view, self.cluster().reports().is_stranded((scope, id), child)))
+    }
+
+    fn predecessor(&self, number: u64) -> Option<(&NodeId, DeletionReason)> {
+        let instance = self.supervisor.runs().instances().get(number)?;
+        self.earlier_node(self.me.as_ref()?, &instance.claim)
+    }
+
+    fn lost_states(&self, member_id: &MemberId) -> usize {
+        self.cluster().lost_states(member_id)
     }
 
     fn continue_census(&self, census: &mut Census) -> bool {

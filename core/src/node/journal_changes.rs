@@ -378,12 +378,24 @@ impl Node {
 
     /// Returns the move that has brought a child to `member_id`, once a process has started there.
     fn move_of(&self, member_id: &MemberId, claim: &ClaimEntry) -> Option<ChildMove> {
-        let (runner, cause) = claim.predecessor.filter(|_| claim.has_started)?;
+        if !claim.has_started {
+            return None;
+        }
+        let (from, cause) = self.earlier_node(member_id, claim)?;
+        let at = claim.rank_inputs.stamp.wall();
+        Some(ChildMove { at, from: from.clone(), to: member_id.node().clone(), cause })
+    }
+
+    /// Returns the other node that ran a child before `member_id` claimed it, and why it stopped.
+    pub(super) fn earlier_node(
+        &self,
+        member_id: &MemberId,
+        claim: &ClaimEntry,
+    ) -> Option<(&NodeId, DeletionReason)> {
+        let (runner, cause) = claim.predecessor?;
         let known = self.membership.table().by_key(runner);
         let from = known.or_else(|| self.replication.writer(runner))?.node();
-        let to = member_id.node();
-        let at = claim.rank_inputs.stamp.wall();
-        (from != to).then(|| ChildMove { at, from: from.clone(), to: to.clone(), cause })
+        (from != member_id.node()).then_some((from, cause))
     }
 
     /// Replaces the claim of `member_id` on a name, from the entry `before` to the entry `after`.

@@ -111,7 +111,8 @@ async fn tour(
     }
     progress.begin(&format!("starting {NODES} processes"));
     let mut cluster = Cluster::start(names, ports, progress.clone()).await?;
-    progress.note(&format!("watch the cluster at {}#cluster", console(&cluster).await?));
+    let port = serve_console(&cluster, 0).await?;
+    progress.note(&format!("watch the cluster at http://127.0.0.1:{port}/#cluster"));
 
     let step = format!("starting {children} children");
     cluster.start_children(progress.count(&step, children)).await?;
@@ -138,7 +139,8 @@ async fn tour(
         acts.push(act);
     }
     if arguments.stay {
-        progress.note(&format!("watch the new cluster at {}#cluster", console(&cluster).await?));
+        // The last act has killed the console's node. An open page reconnects to the new one.
+        serve_console(&cluster, port).await?;
     }
 
     let report = Report::new(children, acts);
@@ -147,7 +149,7 @@ async fn tour(
     Ok((report, cluster))
 }
 
-/// Serves the console on the first node, and returns its URL. Only the last act stops it.
-async fn console(cluster: &Cluster) -> Result<String, Failure> {
-    cluster.ask(0, &Request::ServeConsole).await
+/// Serves the console on the first node, and returns its port.
+async fn serve_console(cluster: &Cluster, port: u16) -> Result<u16, Failure> {
+    cluster.ask(0, &Request::ServeConsole { port }).await
 }

@@ -168,12 +168,12 @@ impl NodeService {
             Request::Cut { peers } => self.cut.cut(&peers),
             Request::Heal => self.cut.heal(),
             Request::Leave => self.node.leave().timeout(LEAVE_TIMEOUT).await?,
-            Request::ServeConsole => {
+            Request::ServeConsole { port } => {
                 let server = Console::new(self.node.clone())
                     .without_token(AccessLevel::Operator)
-                    .serve("127.0.0.1:0")
+                    .serve((Ipv4Addr::LOCALHOST, port))
                     .await?;
-                return Ok(server.url().into());
+                return Ok(server.local_addr().port().into());
             }
         }
         Ok(Value::Null)

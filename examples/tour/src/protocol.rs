@@ -62,8 +62,8 @@ pub(crate) enum Request {
     Heal,
     /// Leaves the cluster permanently.
     Leave,
-    /// Serves the console on a free port, and returns its URL.
-    ServeConsole,
+    /// Serves the console on `port`, or on a free one if that is 0. Returns the port.
+    ServeConsole { port: u16 },
 }
 
 /// How far the cluster is from convergence, as one node sees it.

@@ -7,6 +7,7 @@ use ordu_core::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::api::admin::drain::{is_draining, stuck_children};
 use crate::engine::lifecycle::Phase;
 use crate::engine::view::is_blocked;
 use crate::node::Node;
@@ -108,13 +109,19 @@ impl Health {
         let own = node.clone();
         let mut census = Census::default();
         let step = move |machine: &ordu_core::Node| {
-            machine.continue_census(&mut census).then(|| machine_problems(&own, machine, &census))
+            let is_complete = machine.continue_census(&mut census);
+            is_complete
+                .then(|| (machine_problems(&own, machine, &census), is_draining(&own, machine)))
         };
         let read = async {
-            match node.requests().inspect_in_steps(step).await {
-                Some(problems) => Ok(problems),
-                None => Err(node.lifecycle().stopped().await),
+            let Some((mut problems, is_draining)) = node.requests().inspect_in_steps(step).await
+            else {
+                return Err(node.lifecycle().stopped().await);
+            };
+            if is_draining {
+                problems.extend(stuck_children(node).await);
             }
+            Ok(problems)
         };
         let (is_alive, found) = match node.scheduler().until(deadline, read).await {
             Some(Ok(problems)) => (true, problems),

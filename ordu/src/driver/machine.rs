@@ -9,6 +9,7 @@ use ordu_core::{Input, Time, WallTime};
 use crate::driver::effects::Effects;
 use crate::driver::go_away::end_calls;
 use crate::driver::lag::LagMeter;
+use crate::driver::recorder::Recorder;
 use crate::engine::MailHandler;
 use crate::engine::lifecycle::Phase;
 use crate::engine::mail::Mail;
@@ -21,6 +22,7 @@ pub(crate) struct Machine {
     node: Node,
     core: ordu_core::Node,
     effects: Effects,
+    recorder: Recorder,
     now: Time,
     /// The wall time that the core knows.
     wall: Option<WallTime>,
@@ -47,6 +49,7 @@ impl Machine {
         let longest_input = Peak::default();
         node.engine().post(Mail::Input(Input::HoldLeave(true)));
         Self {
+            recorder: Recorder::new(node.clone()),
             node,
             core,
             effects,
@@ -103,8 +106,10 @@ impl Machine {
 
     fn carry_out(&mut self) {
         while let Some(output) = self.core.poll_output() {
+            self.recorder.handle_output(&self.core, &output);
             self.effects.carry_out(self.now, output);
         }
+        self.recorder.flush();
     }
 
     fn flush(&mut self) {
@@ -150,6 +155,7 @@ impl MailHandler<Mail> for Machine {
         self.report_lag(Some(&mail));
         match mail {
             Mail::Input(Input::Process { number, event }) => {
+                self.recorder.handle_process(&self.core, number, &event);
                 if self.effects.accept_event(number, &event) {
                     self.handle_input(Input::Process { number, event });
                 }

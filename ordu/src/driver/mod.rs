@@ -5,6 +5,7 @@ pub(crate) mod effects;
 mod go_away;
 mod lag;
 pub(crate) mod machine;
+mod recorder;
 pub(crate) mod retirement;
 pub(crate) mod runtime_watch;
 pub(crate) mod transport_events;

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use ordu_core::internal::routing::{self, ArrivalMode, Mailboxes};
-use ordu_core::internal::services::{CLOCK_NUMBER, CREDITS, REPORT_NUMBER, STORE_NUMBER};
+use ordu_core::internal::services::{
+    CLOCK_NUMBER, CREDITS, HISTORY_NUMBER, REPORT_NUMBER, STORE_NUMBER,
+};
 use ordu_core::internal::{Arrival, RemoteCall};
 use ordu_core::messages::{CallInfo, EndReason, Payload};
 use ordu_core::wire::WireError;
@@ -45,6 +47,10 @@ pub(crate) fn handle_frame(
     }
     if let Arrival::Message { number: REPORT_NUMBER, call: Some((call, ..)), .. } = arrival {
         node.surveys().push(link, call);
+        return Ok(false);
+    }
+    if let Arrival::Message { number: HISTORY_NUMBER, payload, call: Some((call, ..)) } = arrival {
+        link.reply(call, node.history().answer(&payload).as_deref().map_err(Clone::clone));
         return Ok(false);
     }
     let mut inbound = Inbound { node, link, thread, now: None, last: None, is_filling: false };

@@ -45,6 +45,7 @@ use crate::node::scopes::{Domains, UnknownName};
 use crate::node::surveys::Surveys;
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
+use crate::telemetry::history::History;
 use crate::telemetry::log_limiter::{LogLimiter, counted};
 use crate::telemetry::observer::{Activity, Fact, Observer, Watch};
 use crate::telemetry::problem::Problem;
@@ -104,6 +105,7 @@ struct NodeParts {
     links: Links,
     open_calls: Arc<OpenCalls>,
     publications: Mutex<Publications>,
+    history: History,
     reporter: Reporter,
     surveys: Surveys,
     layer: LayerSlot,
@@ -214,6 +216,7 @@ impl Node {
             links,
             open_calls: Arc::default(),
             publications: Mutex::default(),
+            history: History::default(),
             reporter: Reporter::new(config, setup.log_limiter.clone()),
             surveys: Surveys::default(),
             layer: LayerSlot::default(),
@@ -226,6 +229,10 @@ impl Node {
 
     pub(crate) fn downgrade(&self) -> WeakNode {
         WeakNode(Arc::downgrade(&self.parts))
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        &self.parts.history
     }
 
     pub(crate) fn surveys(&self) -> &Surveys {

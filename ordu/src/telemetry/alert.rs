@@ -49,6 +49,7 @@ pub(crate) const fn title_of(problem: &Problem) -> &'static str {
         Problem::OtherArguments { .. } => "A child runs with other arguments",
         Problem::Quarantined { .. } => "Children are in quarantine",
         Problem::StateTooLarge { .. } => "Children are too large to move",
+        Problem::DrainStuck { .. } => "A drain cannot finish",
         Problem::StartsFail { .. } => "Children cannot start on a node",
         Problem::Undecodable { .. } => "Data does not decode",
         Problem::MisreadData { .. } => "This release misreads data",

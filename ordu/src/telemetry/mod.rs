@@ -10,6 +10,7 @@ pub(crate) mod counters;
 pub(crate) mod drops;
 pub(crate) mod entity_reports;
 pub(crate) mod events;
+pub(crate) mod history;
 pub(crate) mod log;
 pub(crate) mod log_limiter;
 #[cfg(not(feature = "opentelemetry"))]

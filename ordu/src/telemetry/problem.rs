@@ -278,6 +278,18 @@ pub enum Problem {
         /// The size of the first child's encoded state.
         bytes: usize,
     },
+    /// This node is being drained, but no other member can take some of its children.
+    #[error(
+        "the drain cannot finish, because no other member can run {count} of the node's children, \
+         such as {}; add a member that can, or terminate them",
+        .names.join(", ")
+    )]
+    DrainStuck {
+        /// The number of children with this problem.
+        count: usize,
+        /// The names or else the ids of the first few.
+        names: Vec<String>,
+    },
     /// Children of one kind fail to start on this node, although they start on others. The node
     /// passes them on. The problem ends when one starts here, or none has failed for five minutes.
     #[error(
@@ -521,6 +533,7 @@ impl Problem {
             Self::OtherArguments { .. } => "other-arguments",
             Self::Quarantined { .. } => "quarantined",
             Self::StateTooLarge { .. } => "state-too-large",
+            Self::DrainStuck { .. } => "drain-stuck",
             Self::StartsFail { .. } => "starts-fail",
             Self::Undecodable { .. } => "undecodable",
             Self::MisreadData { .. } => "misread-data",

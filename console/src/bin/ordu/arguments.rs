@@ -40,9 +40,12 @@ pub(crate) fn command() -> Command {
         )
 }
 
-fn queries() -> [Command; 7] {
+fn queries() -> [Command; 9] {
     let prefix = || Arg::new("prefix").help("Only names that begin with this text");
-    let states = PossibleValuesParser::new(["running", "waiting", "stranded", "quarantined"]);
+    let states =
+        PossibleValuesParser::new(["running", "waiting", "failing", "stranded", "quarantined"]);
+    let sorts =
+        PossibleValuesParser::new(["faults", "failures", "duplicates", "losses", "actions"]);
     let count = option("count", "N", "Exit after N screens; default: 1, or no limit on a terminal");
     let without = "Plan as if this member had left; fail if children would stay";
     [
@@ -59,6 +62,19 @@ fn queries() -> [Command; 7] {
         Command::new("names")
             .about("List the names in a registry")
             .args([prefix(), option("registry", "NAME", "The registry").default_value("default")]),
+        Command::new("groups").about("List the groups, or the members of one").args([
+            Arg::new("group").help("The name of a group"),
+            option("namespace", "NAME", "The namespace").default_value("default"),
+        ]),
+        Command::new("events").about("List what has happened on all members, oldest first").args([
+            Arg::new("child")
+                .help("Only the child with this name or whole id, even if it has ended"),
+            option("only", "SORT", "Only events of this sort").value_parser(sorts),
+            option("node", "NODE", "Only events that concern this member"),
+            option("last", "N", "Only the last N events")
+                .value_parser(value_parser!(u64).range(1..))
+                .default_value("100"),
+        ]),
         Command::new("explain")
             .about("Explain where a child runs, or why it does not")
             .arg(child()),
@@ -72,12 +88,23 @@ fn queries() -> [Command; 7] {
     ]
 }
 
-fn actions() -> [Command; 9] {
+fn actions() -> [Command; 12] {
     let node = || Arg::new("node").required(true).help("The id of a member");
     let supervisor = || option("supervisor", "NAME", "The supervisor").default_value("default");
     let timeout = option("timeout", "SECONDS", "How long to wait; the drain continues after that");
     [
-        Command::new("restart").about("Restart the process of a child").arg(child()),
+        Command::new("restart")
+            .about("Restart a child from its arguments, which discards its state")
+            .arg(child()),
+        Command::new("terminate")
+            .about("End a child and its nested children, and discard their states")
+            .args([child(), yes()]),
+        Command::new("move")
+            .about("Move a child with its state to a member, which it prefers from then on")
+            .args([child(), node()]),
+        Command::new("clear-move")
+            .about("Undo a move, so that the placement of the child chooses its member again")
+            .arg(child()),
         Command::new("release").about("Release a child from quarantine").arg(child()),
         Command::new("drain")
             .about("Move all children away from a member, and wait until it is empty")

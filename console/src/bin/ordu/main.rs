@@ -5,6 +5,7 @@ mod bulk;
 mod client;
 mod entities;
 mod entity_text;
+mod events;
 mod history;
 mod import;
 mod list;
@@ -24,6 +25,7 @@ use ordu_console::model::{
     Severity, Snapshot,
 };
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use terminal_size::terminal_size;
 
 use crate::client::{Client, Failure};
@@ -68,6 +70,8 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
         }
         "children" => run.children(),
         "names" => run.names(),
+        "groups" => run.groups(),
+        "events" => run.events(),
         "explain" => {
             let detail: ChildDetail = run.client.get("child", &[("id", Some(&run.child()?))])?;
             run.print(&detail, || text::detail(&detail))
@@ -99,6 +103,9 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
         "top" => run.top(),
         "drain" => run.drain(),
         "restart" => run.act(&Action::Restart { child: run.child()? }),
+        "terminate" => run.terminate(),
+        "move" => run.act(&Action::Move { child: run.child()?, node: run.value("node") }),
+        "clear-move" => run.act(&Action::ClearMove { child: run.child()? }),
         "release" => run.act(&Action::Release { child: run.child()? }),
         "evict" => run.evict(),
         "cordon" => run.act(&Action::Cordon { node: run.value("node") }),
@@ -152,16 +159,27 @@ impl Run<'_> {
     }
 
     fn names(&self) -> Result<(), Failure> {
-        let [registry, prefix] = ["registry", "prefix"].map(|name| (name, self.option(name)));
-        let mut names = Vec::new();
-        let mut after = None;
+        let parameters = ["registry", "prefix"].map(|name| (name, self.option(name)));
+        let names = self.all_pages("names", &parameters, |page: Names| (page.names, page.next))?;
+        self.print(&names, || text::names(&names))
+    }
+
+    /// Returns the entries of all pages of a list. `open` returns those of a page, and its `next`.
+    fn all_pages<P: DeserializeOwned, T>(
+        &self,
+        path: &str,
+        parameters: &[(&str, Option<&str>)],
+        open: impl Fn(P) -> (Vec<T>, Option<String>),
+    ) -> Result<Vec<T>, Failure> {
+        let mut all = Vec::new();
+        let mut after = None::<String>;
         loop {
-            let parameters = [registry, prefix, ("after", after.as_deref())];
-            let page: Names = self.client.get("names", &parameters)?;
-            names.extend(page.names);
-            after = page.next;
+            let parameters = [parameters, &[("after", after.as_deref())]].concat();
+            let (entries, next) = open(self.client.get(path, &parameters)?);
+            all.extend(entries);
+            after = next;
             if after.is_none() {
-                return self.print(&names, || text::names(&names));
+                return Ok(all);
             }
         }
     }
@@ -229,7 +247,7 @@ impl Run<'_> {
                 }
                 Some("draining") => format!(
                     "the drain continues; children on {node}: {left}; \
-                     check with `ordu explain` whether another member can run them"
+                     `ordu health` names those that no other member can run"
                 ),
                 Some(_) | None => format!("the drain of {node} was cancelled"),
             };
@@ -238,6 +256,13 @@ impl Run<'_> {
         // The drain of an empty member fails if that member has lost a state.
         drain()?;
         self.report(&Outcome::new(format!("{node} is drained")))
+    }
+
+    fn terminate(&self) -> Result<(), Failure> {
+        let child = self.child()?;
+        let name = self.value("child");
+        self.confirm(&format!("{name} and its nested children lose their states. Terminate it?"))?;
+        self.act(&Action::Terminate { child })
     }
 
     fn evict(&self) -> Result<(), Failure> {
@@ -271,7 +296,10 @@ impl Run<'_> {
         }
         match ids.as_slice() {
             [id] => Ok((*id).to_owned()),
-            [] => Err(not_found(format!("no child has the name or id {wanted:?}"))),
+            [] => Err(not_found(format!(
+                "no child has the name or id {wanted:?}; `ordu names` finds the holder of a \
+                 registered name, and `ordu events` a child that has ended"
+            ))),
             _ => Err(Failure::Usage(format!("{wanted:?} is ambiguous; use {}", ids.join(" or ")))),
         }
     }

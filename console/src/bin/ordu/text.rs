@@ -1,8 +1,11 @@
 //! The output for people.
 
 use ordu_console::model::{
-    Child, ChildDetail, Entities, Event, Health, Kind, Member, NameEntry, Plan, Severity, Snapshot,
+    Child, ChildDetail, ChildName, Entities, Event, Health, Kind, Member, NameEntry, Plan,
+    Severity, Snapshot,
 };
+
+use crate::events::missing;
 
 /// The maximum number of events in `top`.
 const EVENTS_SHOWN: usize = 10;
@@ -40,8 +43,15 @@ pub(crate) fn children(children: &[&Child]) -> String {
 }
 
 pub(crate) fn names(names: &[NameEntry]) -> String {
-    let row = |entry: &NameEntry| [entry.name.clone(), entry.node.clone(), entry.process.clone()];
-    table(["NAME", "NODE", "PROCESS"], names.iter().map(row))
+    let row = |entry: &NameEntry| {
+        [entry.name.clone(), entry.node.clone(), entry.process.clone(), child_name(&entry.child)]
+    };
+    table(["NAME", "NODE", "PROCESS", "CHILD"], names.iter().map(row))
+}
+
+pub(crate) fn child_name(child: &Option<ChildName>) -> String {
+    let name = |child: &ChildName| child.name.clone().unwrap_or_else(|| short(&child.id));
+    child.as_ref().map(name).unwrap_or_default()
 }
 
 pub(crate) fn plan(plan: &Plan) -> String {
@@ -87,6 +97,16 @@ pub(crate) fn detail(detail: &ChildDetail) -> String {
     let name = name.as_deref().unwrap_or("child");
     let mut text = line(&format!("{name} (kind {kind}, supervisor {supervisor}, id {id})")) + "\n";
     text.extend(detail.sentences.iter().map(|sentence| line(sentence)));
+    if let Some(failure) = &detail.last_failure {
+        text +=
+            &line(&format!("Last failure, at {}: {}", timestamp(failure.time_ms), failure.text));
+    }
+    let groups: Vec<_> = detail.groups.iter().map(|group| group.name.clone()).collect();
+    for (heading, names) in [("Names", &detail.names), ("Groups", &groups)] {
+        if !names.is_empty() {
+            text += &line(&format!("{heading}: {}", names.join(", ")));
+        }
+    }
     let candidates =
         detail.explanation["candidates"].as_array().into_iter().flatten().map(|candidate| {
             let text = |field: &str| candidate[field].as_str().unwrap_or_default().to_owned();
@@ -165,9 +185,10 @@ pub(crate) fn top(snapshot: &Snapshot, size: Option<(usize, usize)>) -> String {
         ]
     });
     let head = format!(
-        "{}{}{}\n{}\n{}",
+        "{}{}{}{}\n{}\n{}",
         line(&title),
         health(&snapshot.health),
+        missing(&snapshot.event_summary.gaps),
         entities(observer, &snapshot.entities),
         members(&snapshot.members),
         table(["SUPERVISOR", "MODE", "CHILDREN", "QUORUM", "MOVES"], supervisors),
@@ -189,9 +210,9 @@ fn visible(text: &str, (width, height): (usize, usize)) -> String {
     text.lines().take_while(fits).map(line).collect()
 }
 
-fn events(events: &[Event]) -> String {
-    let rows = events.iter().map(|event| [clock(event.time_ms), event.text.clone()]);
-    if events.is_empty() { String::new() } else { format!("\n{}", table(["UTC", "EVENT"], rows)) }
+pub(crate) fn events(events: &[Event]) -> String {
+    let rows = events.iter().map(|event| [timestamp(event.time_ms), event.text.clone()]);
+    if events.is_empty() { String::new() } else { format!("\n{}", table(["TIME", "EVENT"], rows)) }
 }
 
 fn clock(time_ms: u64) -> String {

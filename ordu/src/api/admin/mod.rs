@@ -1,6 +1,7 @@
 //! Cluster administration: joins, drains, evictions, voters, rollouts and credentials.
 
 pub(crate) mod drain;
+pub(crate) mod history;
 pub(crate) mod survey;
 pub(crate) mod tools;
 

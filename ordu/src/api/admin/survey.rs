@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ordu_core::internal::services::REPORT_NUMBER;
-use ordu_core::{CallFailure, MemberStatus, NodeId};
+use ordu_core::messages::Payload;
+use ordu_core::{CallFailure, ChildId, MemberStatus, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::api::health::{Finding, Health};
@@ -13,12 +14,15 @@ use crate::encoding::decode_own;
 use crate::encoding::message::encode_reply;
 use crate::node::Node;
 use crate::telemetry::entity_reports::KindStats;
+use crate::telemetry::problem::Problem;
 
 /// A state machine that takes longer counts as unresponsive.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A report reads all processes, so peers get no more than five a second.
 const PAUSE: Duration = Duration::from_millis(200);
+
+const FAILING_MAX: usize = 10_000;
 
 /// What a member says about itself, from [`Admin::survey`](super::Admin::survey).
 /// A member that runs only `ordu-core` has no findings, and counts as ready while it is alive.
@@ -32,6 +36,9 @@ pub struct MemberReport {
     pub findings: Vec<Finding>,
     /// Each kind of entity that it has.
     pub kinds: BTreeMap<String, KindStats>,
+    /// Up to 10,000 children that keep failing on it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failing: Vec<ChildId>,
 }
 
 pub(super) async fn run(node: &Node, timeout: Duration) -> BTreeMap<NodeId, Option<MemberReport>> {
@@ -46,11 +53,7 @@ pub(super) async fn run(node: &Node, timeout: Duration) -> BTreeMap<NodeId, Opti
 }
 
 async fn ask(node: &Node, peer: &NodeId, timeout: Duration) -> Option<MemberReport> {
-    let link = node.links().get(peer)?;
-    let deadline = node.runtime().now() + timeout;
-    let send = || link.call_node(REPORT_NUMBER, &[], timeout);
-    let mut call = node.links().with_capacity(deadline, timeout, send).await.ok()?;
-    match node.scheduler().limit(deadline, &mut call.result).await?.ok()? {
+    match call_service(node, peer, REPORT_NUMBER, &[], timeout).await? {
         Ok(report) => decode_own(&report).ok(),
         // An embedded node has no health checks, but its refusal shows that its loop runs.
         Err(CallFailure::NoProcess) => {
@@ -64,13 +67,43 @@ async fn ask(node: &Node, peer: &NodeId, timeout: Duration) -> Option<MemberRepo
     }
 }
 
+/// Calls the service `number` of `peer`. Returns `None` if no answer arrives within `timeout`.
+pub(crate) async fn call_service(
+    node: &Node,
+    peer: &NodeId,
+    number: u64,
+    request: &[u8],
+    timeout: Duration,
+) -> Option<Result<Payload, CallFailure>> {
+    let link = node.links().get(peer)?;
+    let deadline = node.runtime().now() + timeout;
+    let send = || link.call_node(number, request, timeout);
+    let mut call = node.links().with_capacity(deadline, timeout, send).await.ok()?;
+    node.scheduler().limit(deadline, &mut call.result).await?.ok()
+}
+
 async fn report(node: &Node, timeout: Duration) -> MemberReport {
-    let health = Health::check(node, node.runtime().now() + timeout).await;
+    let deadline = node.runtime().now() + timeout;
+    let health = Health::check(node, deadline).await;
+    let mut failing = None;
+    if health.problems.iter().any(|problem| matches!(problem, Problem::Failing { .. })) {
+        failing = node.scheduler().until(deadline, failing_children(node)).await.flatten();
+    }
     MemberReport {
         is_ready: health.is_ready,
         findings: health.findings(),
         kinds: node.layer().kind_stats(),
+        failing: failing.unwrap_or_default(),
     }
+}
+
+async fn failing_children(node: &Node) -> Option<Vec<ChildId>> {
+    let supervisors = node.view().supervisors();
+    let read = move |machine: &ordu_core::Node| {
+        let kinds = supervisors.into_iter().flat_map(|scope| machine.failing(scope));
+        kinds.flat_map(|kind| kind.children).take(FAILING_MAX).collect()
+    };
+    node.requests().inspect(read).await
 }
 
 pub(crate) fn answer_surveys(node: &Node) {

@@ -1,0 +1,168 @@
+//! Chooses the events that a node records, so that the cluster has each of them once.
+
+use std::collections::BTreeMap;
+
+use ordu_core::internal::NodeInternals as _;
+use ordu_core::{
+    ChildId, ClaimKey, ConflictOutcome, Event, MemberId, MemberStatus, Output, ProcessEvent,
+    StateLoss, ViewChange,
+};
+
+use crate::instance::Instance;
+use crate::node::Node;
+use crate::telemetry::history::wording::{self, MemberChange, Wording};
+use crate::telemetry::history::{EventList, Subject};
+use crate::telemetry::log::ChildLabels as _;
+
+pub(crate) struct Recorder {
+    node: Node,
+    /// The members that are down or leaving.
+    absent: BTreeMap<MemberId, MemberStatus>,
+    /// A state that a winner has not merged. If the end of its conflict follows at once, that event
+    /// tells of the loss.
+    unmerged: Option<Event>,
+}
+
+impl Recorder {
+    pub(crate) fn new(node: Node) -> Self {
+        Self { node, absent: BTreeMap::new(), unmerged: None }
+    }
+
+    /// Records the start or the end of the local process `number`, if it runs a child.
+    pub(crate) fn handle_process(&self, core: &ordu_core::Node, number: u64, event: &ProcessEvent) {
+        let Some(instance) = self.node.processes().get(number) else { return };
+        let Some(start) = instance.start() else { return };
+        let here = self.node.id();
+        if *event == ProcessEvent::Started {
+            let wording = wording::of_start(here, start.reason, core.predecessor(number));
+            self.add_for(&instance, EventList::Routine, wording);
+        } else if let Some((list, wording)) = wording::of_end(here, event) {
+            self.add_for(&instance, list, wording);
+        }
+    }
+
+    /// Records an output of `core`, before the shell carries it out.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "most outputs are no events")]
+    pub(crate) fn handle_output(&mut self, core: &ordu_core::Node, output: &Output) {
+        match output {
+            Output::Event(event) => self.handle_event(core, event),
+            Output::Stop { number, reason, .. } => {
+                if let Some((list, wording)) = wording::of_stop(self.node.id(), reason)
+                    && let Some(instance) = self.node.processes().get(*number)
+                    && instance.start().is_some()
+                {
+                    self.add_for(&instance, list, wording);
+                }
+            }
+            Output::View(ViewChange::Member { node, view: Some(view) })
+                if view.status == MemberStatus::Leaving =>
+            {
+                self.absent.insert(MemberId::new(node.clone(), view.incarnation), view.status);
+            }
+            _ => (),
+        }
+    }
+
+    /// Records what has waited for the next output, because none follows.
+    pub(crate) fn flush(&mut self) {
+        if let Some(event) = self.unmerged.take() {
+            self.add_event(&event);
+        }
+    }
+
+    #[allow(clippy::wildcard_enum_match_arm, reason = "the other events need no choice")]
+    fn handle_event(&mut self, core: &ordu_core::Node, event: &Event) {
+        if let Event::ConflictResolved {
+            outcome: ConflictOutcome::Discarded, has_won: true, ..
+        } = event
+        {
+            self.unmerged = None;
+        }
+        self.flush();
+        match event {
+            Event::Joined { member_id } => self.add_change(member_id, MemberChange::Joined),
+            Event::MemberUp { member_id } => {
+                if self.absent.remove(member_id).is_some() {
+                    self.add_change(member_id, MemberChange::Returned);
+                } else if self.node.is_ready() {
+                    // The members that a node finds when it joins have not just joined.
+                    self.add_change(member_id, MemberChange::Joined);
+                }
+            }
+            Event::MemberDown { member_id, .. } => {
+                self.absent.insert(member_id.clone(), MemberStatus::Down);
+                self.add_change(member_id, MemberChange::Down);
+            }
+            Event::MemberRetired { member_id } => {
+                let change = match self.absent.remove(member_id) {
+                    Some(MemberStatus::Leaving) => {
+                        MemberChange::Left { lost_states: core.lost_states(member_id) }
+                    }
+                    _ => MemberChange::Removed,
+                };
+                if self.node.is_ready() {
+                    self.add_change(member_id, change);
+                }
+            }
+            Event::StateLost { reason: StateLoss::NotMerged, .. } => {
+                self.unmerged = Some(event.clone());
+            }
+            // The winner's node tells of a conflict once it is over. Failures, starts and moves
+            // are recorded when the process reports them.
+            Event::Conflict(_)
+            | Event::ConflictResolved { has_won: false, .. }
+            | Event::ChildFailed { .. }
+            | Event::StateMoved { .. }
+            | Event::MemberSuspect { .. }
+            | Event::Ready { .. } => (),
+            _ => self.add_event(event),
+        }
+    }
+
+    fn add_event(&self, event: &Event) {
+        let subject = self.subject_of(event);
+        let is_shard = subject.child.is_some_and(|child| self.node.is_shard(child));
+        // The store lets only one owner of a shard commit, and has all its data.
+        if is_shard && matches!(event, Event::ConflictResolved { .. } | Event::StateLost { .. }) {
+            return;
+        }
+        let (list, wording) = wording::of_event(self.node.id(), event);
+        self.add(list, subject, wording);
+    }
+
+    #[allow(clippy::wildcard_enum_match_arm, reason = "the other events concern no child")]
+    fn subject_of(&self, event: &Event) -> Subject {
+        match event {
+            Event::ConflictResolved { claim_key: ClaimKey::Name(_, name), .. } => {
+                Subject { child: None, name: Some(name.clone()) }
+            }
+            Event::ConflictResolved { claim_key: ClaimKey::Child(_, child), .. }
+            | Event::StateLost { child: Some(child), .. }
+            | Event::MoveAborted { child, .. }
+            | Event::ChildContinued { child, .. }
+            | Event::ChildGivenUp { child, .. }
+            | Event::ChildStranded { child, .. }
+            | Event::LeaseExpired(child) => self.child(*child),
+            _ => Subject::default(),
+        }
+    }
+
+    fn child(&self, child: ChildId) -> Subject {
+        let name = self.node.view().any_child(child).and_then(|view| view.name);
+        Subject { child: Some(child), name }
+    }
+
+    fn add_change(&self, member: &MemberId, change: MemberChange) {
+        self.add(EventList::Notable, Subject::default(), wording::of_member(member.node(), change));
+    }
+
+    fn add_for(&self, instance: &Instance, list: EventList, wording: Wording) {
+        let child = instance.child().map(|(_, child)| child);
+        let subject = Subject { child, name: instance.name().cloned() };
+        self.add(list, subject, Wording { is_of_shard: instance.kind().is_of_layer(), ..wording });
+    }
+
+    fn add(&self, list: EventList, subject: Subject, wording: Wording) {
+        self.node.history().add(list, self.node.runtime().wall(), subject, wording);
+    }
+}
