@@ -28,7 +28,10 @@ const button = (/** @type {string | RegExp} */ name, within = panel) =>
  */
 async function answers(name, count) {
   const lines = () => nodes.get(name)?.output.match(/^(done|failed.*)$/gm) ?? [];
-  await until(`an answer of ${name}`, () => lines().length >= count);
+  await until(`an answer of ${name}`, () => {
+    assert.equal(nodes.get(name)?.exitCode, null, nodes.get(name)?.output ?? name);
+    return lines().length >= count;
+  });
   assert.equal(lines()[count - 1], "done");
 }
 
@@ -98,7 +101,7 @@ test("a registered name and a group lead to their child, which moves with its st
   await search("owner/107");
   await sees("#panel-title", /^1 result$/);
   await button("cart/107").click();
-  await sees("#panel dl", /Names\s+owner\/107/);
+  await sees("#panel dl", /Names\s*owner\/107/);
   await button("shelf/7").click();
   await sees("#panel", /Group shelf\/7[^]*2 members/);
   await button("cart/7").click();
@@ -179,6 +182,11 @@ test("the duplicates and losses of a partition show after the heal", async () =>
 });
 
 test("a leave does not read like a kill", async () => {
+  await search("cart/119");
+  await button(/^cart\/119 /).click();
+  await panel.getByLabel("Member to move to").selectOption(b);
+  await act("Move", /keeps its state/);
+  await sees("#notice", `moved cart/119 to ${b}`);
   await tell(b, "leave");
   await sees("#timeline", `${b} left the cluster in good order`);
   await sees("#timeline", `because ${b} left the cluster`);

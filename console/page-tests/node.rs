@@ -68,7 +68,7 @@ async fn main() -> Result<(), Failure> {
     };
     let net = Arc::new(TokioNet::new(tokio::runtime::Handle::current()));
     let mut config = Config::new("shop", NodeId::new(name)?, address.parse()?);
-    config.secret = Some(Secret::from_bytes(vec![7; 32])?);
+    config.secret = Some(Secret::from_bytes(Vec::from_iter(0..32))?);
     let transport = Faulty::new(Tcp::bind(Arc::clone(&net), config).await?);
     let faults = transport.control();
     let builder = Node::builder(name).cluster("shop").child::<Cart>(()).child::<Poller>(());

@@ -29,14 +29,14 @@ function readAddress() {
 
 /** Returns the name and the incarnation of the node that serves the page. */
 function observer() {
-  const own = state.cluster?.members.find(({ id }) => id === state.cluster.observer);
-  return { id: own?.id, incarnation: own?.incarnation };
+  const id = state.cluster?.observer;
+  return { id, incarnation: state.cluster?.members.find((it) => it.id === id)?.incarnation };
 }
 
 /** Loads what depends on the cluster. `before` is the observer before the page has reconnected. */
 function handleConnection(before) {
   const now = observer();
-  if (before.id && before.id === now.id && before.incarnation !== now.incarnation) {
+  if (before.incarnation && before.id === now.id && before.incarnation !== now.incarnation) {
     notify(`Node ${now.id} has restarted, so the page shows what the cluster still remembers.`);
   }
   showPanel(state);

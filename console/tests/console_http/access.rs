@@ -22,7 +22,8 @@ const CALLERS: &[AccessLevel] = &[AccessLevel::Call, AccessLevel::Operator];
 const OPERATORS: &[AccessLevel] = &[AccessLevel::Operator];
 
 /// Every route with data, and who may use it.
-const ROUTES: [(&str, &str, &[AccessLevel]); 30] = [
+const ROUTES: [(&str, &str, &[AccessLevel]); 34] = [
+    ("GET", "api/access", &ALL),
     ("GET", "metrics", MONITORS),
     ("GET", "api/snapshot", MONITORS),
     ("GET", "api/overview", MONITORS),
@@ -30,6 +31,9 @@ const ROUTES: [(&str, &str, &[AccessLevel]); 30] = [
     ("GET", "api/health", MONITORS),
     ("GET", "api/child", MONITORS),
     ("GET", "api/names", MONITORS),
+    ("GET", "api/groups", MONITORS),
+    ("GET", "api/group", MONITORS),
+    ("GET", "api/events", MONITORS),
     ("GET", "api/plan", MONITORS),
     ("POST", "api/action", OPERATORS),
     ("GET", "api/kinds", MONITORS),

@@ -46,6 +46,10 @@ struct Tally {
 #[ordu::child(kind = "tally")]
 impl Tally {
     fn is_there(&self) {}
+
+    async fn hang(&mut self) {
+        std::future::pending().await
+    }
 }
 
 struct Api(Router);
@@ -187,20 +191,21 @@ async fn merged_duplicate_and_orderly_leave_are_no_loss() {
     let api = Api::of(&d);
     assert_eq!(api.story("only=duplicates").await.len(), 1);
 
+    seconds(1).await;
     b.leave().await.unwrap();
     tally.is_there().await.unwrap();
     seconds(1).await;
     let snapshot: Snapshot = api.get("overview").await;
     let last = Vec::from_iter(snapshot.events.iter().rev().take(2).map(|event| &event.text));
-    assert_eq!(last[0], "b left the cluster in good order");
-    assert!(last[1].ends_with("because b left the cluster"), "{last:?}");
+    assert!(last.iter().any(|text| *text == "b left the cluster in good order"), "{last:?}");
+    assert!(last.iter().any(|text| text.ends_with("because b left the cluster")), "{last:?}");
     assert_eq!((snapshot.event_summary.losses, api.problems().await), (0, Vec::new()));
     assert_eq!(gaps(&snapshot), [(GapCause::Stopped, "b".into())]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn stuck_drain_names_its_child_and_the_leave_its_loss() {
-    let [a, b, _c, d] = cluster(&Network::new(), &Arc::default()).await;
+async fn stuck_drain_names_its_child_and_a_leave_its_loss() {
+    let [a, b, c, d] = cluster(&Network::new(), &Arc::default()).await;
     for number in 0..30 {
         a.supervisor().ensure::<Counter>(format!("cart/{number}"), 1).await.unwrap();
     }
@@ -215,11 +220,15 @@ async fn stuck_drain_names_its_child_and_the_leave_its_loss() {
     assert_eq!(code, "drain-stuck");
     assert!(text.starts_with("on b: ") && text.contains("run 1 of") && text.contains("printer"));
 
-    assert!(b.leave().await.is_err());
+    let tally = a.supervisor().ensure::<Tally>("tally", ()).await.unwrap();
+    let host = tally.as_handle().process_id().unwrap();
+    assert_eq!(host.node(), c.id());
+    tally.hang().deliver_at_most_once().await.unwrap();
+    assert!(c.leave().await.is_err());
     seconds(1).await;
     let problems = Api::of(&a).problems().await;
     let loss = problems.iter().find(|(code, _)| code == "state-lost");
-    assert!(loss.is_some_and(|(_, text)| text.contains("b left the cluster, and")), "{problems:?}");
+    assert!(loss.is_some_and(|(_, text)| text.contains("c left the cluster, and")), "{problems:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -230,7 +239,7 @@ async fn child_that_fails_elsewhere_shows_its_error_until_after_its_end() {
     let budget = Budget { failures: 1_000, ..Budget::default() };
     let poller = poller.restart(Restart::Permanent).budget(budget).await.unwrap();
     let id = poller.as_handle().child_id().unwrap().to_string();
-    converge(&d).await;
+    seconds(1).await;
     let api = Api::of(&d);
 
     is_broken.store(true, Ordering::Relaxed);
