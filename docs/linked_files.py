@@ -1,8 +1,8 @@
-"""A preprocessor of mdBook that adds the files outside docs/src to which the guide links.
+"""A preprocessor of mdBook that adds the files outside a book to which that book links.
 
 A page links to such a file by its relative path, which works in a checkout and on a forge. The
 built book has no repository beside it. So each linked file becomes a page under `repository/`, and
-the link leads there.
+the link leads there. A link to the other book leads to where that is built.
 """
 
 import json
@@ -12,7 +12,10 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-GUIDE = ROOT / "docs" / "src"
+# The sources of each book, and its folder in the built site.
+BOOKS = {ROOT / "docs" / "src": Path(), ROOT / "entities" / "docs" / "src": Path("entities")}
+# mdBook runs a preprocessor in the folder of the book.
+GUIDE = Path.cwd().resolve() / "src"
 
 # Matches a block of code, which stays as it is, or the path of a relative link.
 CODE_OR_LINK = re.compile(r"^```.*?^```|\]\((?P<path>[^:#)\s]+)(?=[#)])", re.DOTALL | re.MULTILINE)
@@ -20,10 +23,10 @@ CODE_OR_LINK = re.compile(r"^```.*?^```|\]\((?P<path>[^:#)\s]+)(?=[#)])", re.DOT
 
 def page_of(file):
     """Returns the path of a file within the book."""
-    if file == GUIDE / "SUMMARY.md":
-        return Path("index.html")
-    if file.is_relative_to(GUIDE):
-        return file.relative_to(GUIDE)
+    for sources, folder in BOOKS.items():
+        if file.is_relative_to(sources):
+            page = "index.html" if file.name == "SUMMARY.md" else file.relative_to(sources)
+            return Path(os.path.relpath(folder / page, BOOKS[GUIDE]))
     page = "repository" / file.relative_to(ROOT)
     return page if page.suffix == ".md" else Path(f"{page}.md")
 
@@ -37,7 +40,7 @@ def redirect_links(text, file, linked):
         target = (file.parent / match["path"]).resolve()
         if not target.exists():
             sys.exit(f"{file} has a broken link: {match['path']}")
-        if not target.is_relative_to(GUIDE) and target not in linked:
+        if not any(map(target.is_relative_to, BOOKS)) and target not in linked:
             linked.append(target)
         return "](" + Path(os.path.relpath(page_of(target), page_of(file).parent)).as_posix()
 
@@ -73,7 +76,7 @@ def appendix(linked):
         name = file.relative_to(ROOT).as_posix()
         pages.append((name, page_of(file).as_posix(), content_of(file, name, linked)))
     pages.sort()
-    index = "# Linked files\n\nThe guide links to these files of Ordu's repository.\n\n"
+    index = "# Linked files\n\nThis book links to these files of Ordu's repository.\n\n"
     index += "".join(f"* [{name}](../{path})\n" for name, path, _ in pages)
     # The sidebar nests the chapters by their numbers, which it does not show.
     chapters = [chapter(*page, [0, number]) for number, page in enumerate(pages)]

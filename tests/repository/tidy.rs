@@ -188,6 +188,7 @@ fn pages_quote_the_tested_code() {
         .map(|folder| sources(folder, &["rs"]));
     let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
     let mut pages = sources("docs/src", &["md"]);
+    pages.extend(sources("entities/docs/src", &["md"]));
     pages.insert("README.md".into(), include_str!("../../README.md").to_owned());
     for page in [
         "README.md",

@@ -91,7 +91,9 @@ fn masked(line: &str) -> String {
 }
 
 fn blocks(recipe: &str, language: &str) -> Vec<String> {
-    let page = read(&root().join(format!("docs/src/recipes/{recipe}.md")));
+    let paths = ["docs", "entities/docs"].map(|book| format!("{book}/src/recipes/{recipe}.md"));
+    let path = paths.map(|path| root().join(path)).into_iter().find(|path| path.exists());
+    let page = read(&path.expect("one of the books has the recipe"));
     let fence = format!("```{language}\n");
     page.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
 }

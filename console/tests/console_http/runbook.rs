@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{TIMEOUT, builder, started, wait_until};
 use crate::rooms::operator_console;
 
-const RUNBOOK: &str = include_str!("../../../docs/src/bad-deploy.md");
+const RUNBOOK: &str = include_str!("../../../entities/docs/src/bad-deploy.md");
 const DEPLOYED_AT: &str = "2027-03-01T14:00Z";
 const RUN: &str = "correct_price@1803910000-7f3a";
 

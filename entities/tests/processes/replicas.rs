@@ -139,7 +139,7 @@ fn sick_round_trip_of_200_ms_fails_no_call() {
 
 #[test]
 fn sick_first_node_is_not_needed_after_a_crash_of_all() {
-    let guide = include_str!("../../../docs/src/tutorial.md");
+    let guide = include_str!("../../../entities/docs/src/tutorial.md");
     assert!(!guide.contains(".may_create_cluster("), "these nodes join like those of the guide");
     each_run(3, |run| {
         check(run, "all but the first node return", || {

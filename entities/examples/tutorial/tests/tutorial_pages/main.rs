@@ -14,7 +14,7 @@ use crate::page::{Step, steps};
 use crate::terminal::Terminal;
 
 const README: &str = include_str!("../../../../README.md");
-const TUTORIAL: &str = include_str!("../../../../../docs/src/tutorial.md");
+const TUTORIAL: &str = include_str!("../../../../../entities/docs/src/tutorial.md");
 
 #[test]
 fn pages_show_the_compiled_programs() {
