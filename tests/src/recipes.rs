@@ -1,9 +1,12 @@
-//! Checks that the page of a recipe shows its real code and its real output.
+//! Checks that the documentation of a recipe shows its real code and its real output.
+//!
+//! A recipe is documented by its page in one of the books. If it has no page, the `//!` comment of
+//! its program shows the output, in `text` blocks as a page would.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
@@ -17,7 +20,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// The word after each of these differs between runs.
 const LABELS: [&str; 3] = ["node", "id", "id:"];
 
-/// Compares each recipe of the package in the folder `package` with its page.
+/// Compares each recipe of the package in the folder `package` with its page. A recipe without a
+/// page must show its output in its `//!` comment.
 pub fn assert_pages_show_the_code(package: &str) {
     for file in fs::read_dir(Path::new(package).join("src")).unwrap() {
         let path = file.unwrap().path();
@@ -26,12 +30,18 @@ pub fn assert_pages_show_the_code(package: &str) {
             continue;
         }
         let source = read(&path).replace("pub(crate) async fn main", "async fn main");
-        let shown = blocks(&recipe, "rust,ignore").join("\n");
-        assert!(shown == source, "copy {} into {recipe}.md", path.display());
+        if let Some(page) = page(&recipe) {
+            let shown = blocks(&read(&page), "rust,ignore").join("\n");
+            assert!(shown == source, "copy {} into {recipe}.md", path.display());
+        } else {
+            let outputs = blocks(&module_comment(&source), "text");
+            assert!(!outputs.is_empty(), "{} has no page, and shows no output", path.display());
+        }
     }
 }
 
-/// Runs `recipes` side by side to their end, and compares the output of each with its page.
+/// Runs `recipes` side by side to their end, and compares the output of each with its
+/// documentation.
 pub fn assert_pages_show_the_output(binary: &str, recipes: &[&'static str]) {
     for mut program in Vec::from_iter(recipes.iter().map(|recipe| Program::start(binary, recipe))) {
         program.assert_shown(0, &Vec::from_iter(program.lines()));
@@ -71,13 +81,13 @@ impl Program {
         format!("http://{}/{path}", line.strip_prefix("listening on ").unwrap())
     }
 
-    /// Compares `lines` with the page's block of output that has this index.
+    /// Compares `lines` with the documented block of output that has this index.
     #[track_caller]
     pub fn assert_shown(&self, index: usize, lines: &[String]) {
-        let block = &blocks(self.recipe, "text")[index];
+        let block = &blocks(&documentation(self.recipe), "text")[index];
         let shown = Vec::from_iter(block.lines().filter(|line| !line.is_empty()).map(masked));
         let printed = Vec::from_iter(lines.iter().map(|line| masked(line)));
-        assert_eq!(printed, shown, "{}.md shows another output", self.recipe);
+        assert_eq!(printed, shown, "the documentation of {} shows another output", self.recipe);
     }
 }
 
@@ -90,12 +100,39 @@ fn masked(line: &str) -> String {
     words.join(" ")
 }
 
-fn blocks(recipe: &str, language: &str) -> Vec<String> {
-    let paths = ["docs", "entities/docs"].map(|book| format!("{book}/src/recipes/{recipe}.md"));
-    let path = paths.map(|path| root().join(path)).into_iter().find(|path| path.exists());
-    let page = read(&path.expect("one of the books has the recipe"));
+/// Returns the page of `recipe`, or else the `//!` comment of its program.
+fn documentation(recipe: &str) -> String {
+    if let Some(page) = page(recipe) {
+        return read(&page);
+    }
+    let file = format!("examples/recipes/src/{}.rs", recipe.replace('-', "_"));
+    module_comment(&read(&find(&file).expect("one of the packages has the recipe")))
+}
+
+fn page(recipe: &str) -> Option<PathBuf> {
+    find(&format!("docs/src/recipes/{recipe}.md"))
+}
+
+/// Looks for `file` in the root of the repository, and then in the folder `entities`.
+fn find(file: &str) -> Option<PathBuf> {
+    let paths = [root().join(file), root().join("entities").join(file)];
+    paths.into_iter().find(|path| path.exists())
+}
+
+/// Returns the Markdown in the `//!` lines at the top of `source`.
+fn module_comment(source: &str) -> String {
+    let mut markdown = String::new();
+    for line in source.lines().map_while(|line| line.strip_prefix("//!")) {
+        markdown.push_str(line.strip_prefix(' ').unwrap_or(line));
+        markdown.push('\n');
+    }
+    markdown
+}
+
+fn blocks(markdown: &str, language: &str) -> Vec<String> {
     let fence = format!("```{language}\n");
-    page.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
+    let rests = markdown.split(&fence).skip(1);
+    rests.map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
 }
 
 /// Git on Windows can change the ends of lines.
