@@ -55,6 +55,45 @@ use crate::schema::Schema;
 pub use crate::test_server::TestServer;
 
 /// A [`Store`] in the tables `ordu_*` of one schema.
+///
+/// The first node creates the tables and routines, and the first node of a new release migrates
+/// them. Between migrations, the database user only needs to read and write the tables and run the
+/// routines. When several nodes start at once on a new database, the server may log harmless errors
+/// about a missing table or a duplicate key.
+///
+/// A starting node waits while the server is down or is only a standby. It fails if the login is
+/// refused, or if the tables belong to another cluster, have another number of shards, or have a
+/// newer schema than it knows.
+///
+/// The store is tested with PostgreSQL 15 and 18, PgBouncer 1.18 and Citus 13.2. Other databases
+/// that speak the protocol may lack features that it uses, such as `ctid` or commits inside
+/// procedures. Test them with `ordu::store::conformance::check`, from the feature `unstable-store`.
+///
+/// # Settings of the server
+///
+/// * The transactions are written for `read committed`. Behind PgBouncer or a Citus coordinator, a
+///   stricter `default_transaction_isolation` costs retries, so set that default for the store's
+///   database user.
+/// * Set `tcp_keepalives_idle`, so that the server soon closes the sessions of a lost machine.
+/// * While a synchronous standby is down, waiting sessions can occupy up to half of the server's
+///   connections.
+///
+/// # Reclaim space
+///
+/// Autovacuum makes the space of deleted rows reusable, but the files rarely shrink. `REINDEX TABLE
+/// CONCURRENTLY ordu_rows` shrinks the indexes while the cluster keeps working. `VACUUM FULL
+/// ordu_rows` also shrinks the table, but all calls wait until it finishes.
+///
+/// # On Citus
+///
+/// Nodes connect to the workers at the addresses in `pg_dist_node`, with the login and the TLS
+/// settings of the URL. A node that can't reach a worker sends its queries through the coordinator,
+/// which is slower. If the only node that uses a worker can reach it in neither way, its shards
+/// stay unavailable until the connection returns or you stop that node.
+///
+/// While a worker is down, you can't list the keys of a kind, and a starting node may skip its
+/// check that it can decode the stored entities. A lock that another session holds on the rows of
+/// one partition can delay the messages to other partitions on the same worker.
 pub struct Postgres {
     /// An error if the settings are invalid. Every operation then returns that error.
     pool: Result<Pool, StoreError>,
@@ -90,6 +129,37 @@ impl Postgres {
     /// Citus cluster, and the store is distributed over its workers. This cannot be changed after
     /// the store is first used. It needs the feature `citus`; without that, every operation fails
     /// with [`StoreErrorKind::Mismatch`].
+    ///
+    /// # Parameters
+    ///
+    /// | about | parameters |
+    /// |---|---|
+    /// | hosts | `host`, `hostaddr`, `port`, `connect_timeout`, `load_balance_hosts` |
+    /// | role of the host | `target_session_attrs` (`any`, `read-write`, `primary`) |
+    /// | login | `user`, `password`, `dbname`, `channel_binding` |
+    /// | sessions | `options`, `application_name`, `fallback_application_name` |
+    /// | TLS files | `sslrootcert`, `sslcert`, `sslkey`, `sslcertmode` (`disable`, `allow`) |
+    /// | TLS handshake | `sslmode`, `sslsni`, `sslnegotiation` |
+    /// | TLS 1.2 and 1.3 | `ssl_min_protocol_version`, `ssl_max_protocol_version` |
+    /// | keepalives | `keepalives`, `keepalives_idle`, `keepalives_interval`, `keepalives_count` |
+    /// | TCP | `tcp_user_timeout` |
+    /// | without effect | `client_encoding`, `sslcompression`, `gssencmode` (`disable`, `prefer`) |
+    ///
+    /// Certificate files default to `~/.postgresql`. Each new connection reads them, so a renewed
+    /// certificate needs no restart.
+    ///
+    /// # Differences from libpq
+    ///
+    /// * With several hosts, a node skips any that is read-only or refuses the login. It starts
+    ///   with the one that it used last, and also tries the next after 0.5 s without a response.
+    /// * It doesn't read `.pgpass`, service files, revocation lists or encrypted keys, and doesn't
+    ///   check a key file's permissions.
+    /// * It verifies certificates with rustls, which rejects X.509 version 1 server certificates
+    ///   and SHA-1 signatures. Every certificate in `sslrootcert` counts as a root.
+    /// * It doesn't match the host against a certificate's common name if an intermediate
+    ///   certificate or any root has name constraints.
+    /// * `prefer` doesn't fall back to plain text after a wrong password, or if one of its TLS
+    ///   files is unusable.
     ///
     /// [to libpq]: https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
     pub fn new(url: impl AsRef<str>) -> Self {

@@ -90,6 +90,45 @@ const ERASURE_PERIOD: Duration = Duration::from_secs(7 * 24 * 3_600);
 ///
 /// Each node needs its own `Raft` value. Keep a clone if you want to check the status, take backups
 /// or change the replicas through that node.
+///
+/// # Disk space and memory
+///
+/// A replica needs twice the size of its data, plus 192 MiB. Once one replica lacks that, the store
+/// is full. It then refuses turns that add an entity, a message, a timer, a job or an idempotency
+/// key, write an entry of a map or a log, or enlarge a state. A call that is already committing can
+/// end with an unknown outcome instead. The store always accepts a turn that deletes its entity,
+/// and the outcome of a running job. If another program fills a disk until less than 64 MiB remain,
+/// that replica counts as failed, and the store keeps growing on the others.
+///
+/// A replica caches its files in 16 to 256 MiB of memory, depending on the number of cores.
+///
+/// # Failures
+///
+/// * **A slow disk.** A leader whose syncs keep taking 0.4 s or more transfers its leadership, if a
+///   majority has fast disks.
+/// * **I/O errors.** The replica closes its files, and keeps trying to reopen them.
+/// * **A damaged file.** The replica stops when it reads or compacts the damaged part, and copies
+///   the data from the others. It keeps its old files in a directory `set-aside-…`, so the disk
+///   needs space for both. A single replica cannot repair itself. After a power loss, damage to the
+///   last second of writes looks like an unfinished write, which only other replicas can supply.
+/// * **Lost writes.** A replica loses writes that it has confirmed if you put an old copy of its
+///   directory back, or if its disk ignores syncs. Usually the leader sends them again. But if that
+///   replica forms a majority with others that lack the writes, they are lost. A replica that has
+///   applied them sets its files aside, and [`Backup::recover`] can read those. If it has restarted
+///   or received a full copy meanwhile, it can drop the writes without a report.
+/// * **The wrong directory.** The node does not start if the directory is already open, or belongs
+///   to another node or cluster.
+/// * **Two stores in one cluster.** Stores that formed separately never merge. Stop all nodes, and
+///   keep one of them.
+///
+/// When you stop the whole cluster, the last node has no majority, so it logs warnings and takes a
+/// few seconds longer to shut down. No stored data is lost.
+///
+/// # Platforms
+///
+/// On Windows, the store doesn't know the size of the disk, so it neither warns nor refuses writes.
+/// It does not restrict access to its files there, and a power loss can undo a backup that has just
+/// finished. On macOS, a large store needs a higher `ulimit -n`.
 #[derive(Clone)]
 pub struct Raft {
     /// `None` on a node without a disk.

@@ -31,6 +31,11 @@ impl Admin {
     /// **Entities continue from whatever the store has, so the effects of some acknowledged calls
     /// are gone for good.** Timers, messages and jobs whose completion was lost will run again.
     ///
+    /// Only running nodes can detect such a loss. It goes unnoticed if all nodes that saw the
+    /// writes have stopped, or if 16 successive owners write to the shard before one of those nodes
+    /// contacts it. A new owner can serve stale data for about a second before it halts, and
+    /// listing keys never checks for a loss.
+    ///
     /// This calls each shard, and fails if any of those calls fails. Some shards may already have
     /// resumed by then, and it is safe to retry. After a failover, the returned list can be
     /// incomplete.

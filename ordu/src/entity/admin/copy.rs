@@ -92,6 +92,9 @@ pub enum CopyError {
 /// the end, and fails if a shard has been taken back. It waits by calling `sleep`, for which you
 /// can pass `tokio::time::sleep`.
 ///
+/// So the copy needs write access to the source too. It cannot notice a node that is frozen or cut
+/// off for those 10 s, and that node's later writes would be missing from the target.
+///
 /// # Cancel safety
 ///
 /// Dropping the future interrupts the copy. The source keeps all its rows, and no node starts on a

@@ -14,7 +14,8 @@ const PAGE: usize = 1_000;
 ///
 /// This removes the kind's states, collection entries, timers, jobs and pending messages. Stores
 /// cannot export a single kind, so it has to read the rows of all kinds. If a deletion is
-/// interrupted, run it again.
+/// interrupted, run it again before you deploy a kind with that name, or old entries of maps and
+/// logs can remain in the store.
 #[derive(Debug)]
 #[must_use = "nothing is deleted before `step`"]
 pub struct KindDeletion {

@@ -211,6 +211,9 @@ impl EntityAdmin {
 
     /// Deletes the state, the rows and the timers, as
     /// [`EntityHandle::delete`](crate::EntityHandle::delete) does. Returns whether they existed.
+    ///
+    /// Messages that were already sent to the entity run first, and the deletion is refused if one
+    /// of them keeps failing. Jobs keep running, so discard them first.
     pub async fn delete(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> Result<bool> {
         self.ask(Name::new(key)?, Query::Entity(Action::Delete)).await
     }

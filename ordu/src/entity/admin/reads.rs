@@ -75,6 +75,9 @@ impl EntityAdmin {
     /// back, pass the number of the first entry. An empty page is the end.
     ///
     /// The history is empty if the entity does not exist, or if its kind has never kept one.
+    ///
+    /// An upgrade of the state shows up among the changes of the first turn that stores it, unless
+    /// the entity has ever had a redacted field.
     pub async fn history(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
