@@ -1,7 +1,7 @@
 //! Each loss of a state that a node can observe is reported.
 //!
-//! The page on the state of a child has a table of these losses. Each test causes one of them, and
-//! the last one checks that the table and the tests name the same reports.
+//! The page on the guarantees has tables of these losses. Each test causes one of them, and the
+//! last one checks that the tables and the tests name the same reports.
 
 use std::assert_matches;
 use std::collections::BTreeSet;
@@ -259,8 +259,8 @@ fn guide_and_tests_cover_each_reason() {
     let reasons = BTreeSet::from_iter(error.split('`').skip(3).step_by(2));
     assert!(reasons.contains("NotMerged"), "{error}");
     for reason in reasons {
-        let guide = include_str!("../../../docs/src/state.md");
-        assert!(guide.contains(&format!("`{reason}`")), "state.md does not list {reason}");
+        let guide = include_str!("../../../docs/src/guarantees.md");
+        assert!(guide.contains(&format!("`{reason}`")), "guarantees.md lacks {reason}");
         let tests = include_str!("losses.rs");
         assert!(tests.contains(&format!("[StateLoss::{reason}")), "no test causes {reason}");
     }
