@@ -75,15 +75,14 @@ pub struct Config {
     /// A node waits longer while it runs late itself, or has a [lag](crate::Input::Lag).
     pub failure_timeout: Duration,
     /// The heartbeat interval. Default: 500 ms; maximum: a third of `failure_timeout`. Less
-    /// frequent heartbeats save bandwidth, but delay failure detection.
+    /// frequent heartbeats save bandwidth, but delay failure detection. With fewer than five
+    /// heartbeats per failure timeout, a single broken link can make a member seem down.
     pub heartbeat_interval: Duration,
     /// How long the cluster remembers a silent member and its journal. Default: 24 h. A forgotten
     /// node can only join again as a new incarnation.
     ///
-    /// Members keep a record of each ended child until all members acknowledge the record. A silent
-    /// member therefore prevents the removal of these records. Each record takes a few hundred
-    /// bytes. If more than two million such records pile up, the cluster immediately forgets the
-    /// member that has been down the longest.
+    /// While a member is silent, the others also keep the journals of stopped nodes, and a record
+    /// of each finished child of which that member may run a duplicate.
     ///
     /// A silent [client](Role::Client) is forgotten after 100 failure timeouts, if that is sooner.
     /// After half of that time without a member, it stops its processes, drops its copy of the
@@ -150,6 +149,11 @@ pub struct Config {
     /// add to the journal ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). To
     /// guard against faulty members, a node limits its copy of any member's journal to four times
     /// `max_journal_bytes`.
+    ///
+    /// A node remembers ended children as ranges, and keeps one range for each 128 bytes of this
+    /// limit, or two million by default. Each past run of a node takes a range, and so does each
+    /// child that is alive among ended ones. Beyond the limit, the node drops the oldest ranges. A
+    /// member that has been cut off since those children ended can then bring them back.
     pub max_journal_bytes: usize,
     /// Maximum size of this node's copies of all other journals together. Default: 2 GiB.
     ///

@@ -148,6 +148,10 @@ pub enum StopReason {
     /// The process lost a conflict with another process that runs the same child or claims the same
     /// name. The winner receives the state of this process. But a named child that loses a name to
     /// a different child keeps its state, and resumes without that name.
+    ///
+    /// If the winner ends before it has merged the state, the loser resumes from that state. The
+    /// winner also gets the loser's names and groups, except for a name that either side has
+    /// unregistered.
     Conflict(NameConflict),
     /// The node has stopped, or has restarted as a new incarnation.
     NodeDown,

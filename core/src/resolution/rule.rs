@@ -171,6 +171,10 @@ impl Rule {
     /// Returns the rule `oldest/1`: the process with the earlier [`Origin`] wins a conflict. The
     /// origin is the creation time of a child, or the spawn time of an unsupervised process. Under
     /// both built-in rules, the one in use wins among copies of a child that cannot merge.
+    ///
+    /// Which copy is in use depends on the side that had the majority of the members, not counting
+    /// clients. A member that has crashed earlier does not count if a majority has outlived it. A
+    /// node that has created a cluster alone, or has forgotten all others, is a minority.
     pub const fn oldest() -> Self {
         Self(Kind::Oldest)
     }

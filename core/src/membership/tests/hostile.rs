@@ -3,7 +3,7 @@
 use super::*;
 use crate::types::limits::MEMBERS_MAX;
 
-/// See also invariant S15 of the simulator.
+/// The simulator also checks that no node ever sees itself as down.
 #[test]
 fn impossible_counter_does_not_silence_a_node() {
     for mut cluster in clusters(20, 3) {

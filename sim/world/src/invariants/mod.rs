@@ -5,6 +5,9 @@
 //! the checks of `convergence` must succeed, and keep succeeding. While the cluster is healthy, the
 //! [model](crate::model) also checks each answer.
 //!
+//! A check begins its comment with the id of its promise, such as `S8` or `L3`, which is also what
+//! a failed run prints. `ordu-world list` describes all of them.
+//!
 //! Each check counts its [`Precondition`], so that a soak notices one that never applies.
 
 mod audits;

@@ -539,7 +539,8 @@ mod tests {
 
     use crate::World;
 
-    /// Otherwise L3 would expect the name of a dead process, if its registration is answered late.
+    /// Otherwise the checks would expect the name of a dead process whose registration is answered
+    /// late.
     #[test]
     fn process_of_an_earlier_incarnation_does_not_run() {
         let mut world = World::new(1, 2);

@@ -104,6 +104,9 @@ pub fn check_conflict_rule(rule: &dyn ConflictRule) -> Result<(), BrokenLaw> {
 /// Like [`check_conflict_rule`], but all precedences come from your strategy, for example
 /// `any::<u32>().prop_map(u32::to_be_bytes)`.
 ///
+/// To draw floats, map a range of integers. From a range of floats, the check cannot generate
+/// nearly equal values.
+///
 /// # Errors
 ///
 /// Returns the broken law with a shrunk counterexample. Also fails if a precedence is longer than

@@ -175,7 +175,7 @@ fn ends_of_one_name_do_not_pile_up() {
     }
 }
 
-/// Two nodes have no link to each other, but both reach the voters. S19 checks the leases.
+/// Two nodes have no link to each other, but both reach the voters. The world checks the leases.
 #[test]
 fn exclusive_child_never_runs_twice_across_its_generations() {
     for seed in seeds(8) {

@@ -462,7 +462,7 @@ fn late_state_does_not_change_a_later_lease_holder() {
 /// The largest state that moves in these tests.
 const LIMIT: usize = 20 * CHUNK_BYTES_MAX;
 
-/// Adds the kind of [`ballast`]. S48 checks the content of its states.
+/// Adds the kind of [`ballast`]. The world checks the content of its states.
 fn with_ballast(builder: WorldBuilder, behaviour: Behaviour) -> WorldBuilder {
     let builder = builder.configure(|_, config| config.tuning.handover_bytes_max = LIMIT);
     builder.kind("sized", Behaviour { replies: Replies::Ballast, ..behaviour })
@@ -472,7 +472,7 @@ fn ballast(bytes: usize) -> ChildSpec {
     ChildSpec::new("sized", Blob::from(bytes.to_string().as_str()))
 }
 
-/// S36 checks the content. The first chunks are lost.
+/// The world checks the content. The first chunks are lost.
 #[test]
 fn state_of_a_loser_reaches_the_winner_up_to_the_limit() {
     let max = LIMIT;

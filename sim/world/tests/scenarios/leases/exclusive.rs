@@ -1,8 +1,8 @@
 //! Children under leases: at most one process of each child runs at a time, regardless of the
 //! network.
 //!
-//! Every world checks all starts and renewals against true time (S18 to S23). The tests themselves
-//! check that children run, when, and where.
+//! Every world checks all starts and renewals against true time. The tests themselves check that
+//! children run, when, and where.
 
 mod assumptions;
 
@@ -187,8 +187,8 @@ fn node_that_only_receives_stops_its_children() {
 }
 
 /// Links are cut in one direction, links flap, and a machine freezes for half a minute. With leases
-/// no child ever runs twice, which S19 checks. Without them the cluster converges afterwards. In
-/// both cases each child runs once in the end.
+/// no child ever runs twice, which the world checks. Without them the cluster converges afterwards.
+/// In both cases each child runs once in the end.
 ///
 /// Covers B142 in `tests/BEHAVIOURS.md`.
 #[test]
@@ -248,7 +248,7 @@ fn expired_lease_of_running_process_is_not_renewed() {
         world.run_for(secs(10));
         world.thaw(N1);
         start_at_once(&mut world, [(N1, spec("ok"))]);
-        // S21 checks that the leases renewed meanwhile had not expired.
+        // The world checks that the leases renewed meanwhile had not expired.
         world.run_for(secs(2));
         let goes = |child: &ChildId| world.running_child(*child).contains(&N1);
         assert!(held.iter().all(goes), "a process stopped early");
@@ -446,7 +446,7 @@ fn restarted_process_has_a_new_token() {
         let crashing = spec("crash-after-50ms");
         let child = start_at_once(&mut world, [(N1, crashing)])[0];
         world.run_for(secs(10));
-        // S20 checks that the tokens increase.
+        // The world checks that the tokens increase.
         let (started, expired) = world.leases();
         assert!(5 < started && expired == 0, "{started}, {expired}");
         let runs = world.runs_of(child);

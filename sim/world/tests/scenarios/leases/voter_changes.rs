@@ -1,7 +1,7 @@
 //! Voter changes while children run under leases.
 //!
-//! Every world checks that each epoch has one voter set (S44) and that no two leases overlap (S19),
-//! with clocks at the limits of the allowed drift.
+//! Every world checks that each epoch has one voter set and that no two leases overlap, with clocks
+//! at the limits of the allowed drift.
 
 use std::assert_matches;
 

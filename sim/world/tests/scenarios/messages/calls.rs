@@ -100,7 +100,7 @@ fn monitors_and_calls_end_with_their_node() {
 }
 
 /// On bad links messages and replies are lost. Every call still ends in time, and no message
-/// arrives twice or late, which every world checks (S45 and S46).
+/// arrives twice or late, which every world checks.
 #[test]
 fn bad_links_lose_messages_but_repeat_none() {
     let mut sent = 0;

@@ -315,7 +315,8 @@ fn timeout_in_healthy_cluster_is_detected() {
     world.run_for(LONG);
 }
 
-/// `S31` compares the trace hashes of two runs, so even an output without any effect must count.
+/// The check of determinism compares the trace hashes of two runs, so even an output without any
+/// effect must count.
 #[test]
 fn additional_output_changes_the_trace_hash() {
     let hash = |follow: fn(&Output) -> Option<Output>| cluster_of(1, adding(follow)).trace_hash();
