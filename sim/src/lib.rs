@@ -92,7 +92,12 @@
 //!
 //! It also fails if code panics or spins, if a node cannot decode a value, if a call reuses an id
 //! or names a method that no longer exists, or if a turn or a job makes a write that Ordu rejects
-//! as unsafe. To check your application's own rules, add [`always`] or [`eventually`].
+//! as unsafe.
+//!
+//! None of these checks notices a child that loses its state in a crash, a race between a client's
+//! read and its write, a timer that always fails, or an upgrade that computes a wrong state. Timers
+//! that are due after the run never fire. To check your application's own rules, add [`always`] or
+//! [`eventually`].
 //!
 //! # What is simulated
 //!
@@ -109,6 +114,32 @@
 //!
 //! The module [`plan`] lists all faults. `embedding`, with the feature of that name, tests a shell
 //! of your own around `ordu-core`.
+//!
+//! ## Your own sockets
+//!
+//! * A writer waits once 256 KiB are unread, and lost bytes are sent again after at most 6.4 s. As
+//!   on Linux, an attempt to connect gives up after 127 s and a write after 15 minutes, and
+//!   keepalives and `TCP_USER_TIMEOUT` work.
+//! * A connection between nodes has the latency of their network. Any other adds 1 to 50 ms each
+//!   way, and loopback 0.1 ms.
+//! * Each machine has one IPv4 address and its own loopback. A listener can bind `[::]`. A host
+//!   that no machine has is not found. Variables such as `HTTP_PROXY` are hidden.
+//! * UDP, Unix sockets and blocking sockets fail the run. A library that makes system calls itself,
+//!   such as `smol`, gets `PermissionDenied` for an IP socket.
+//!
+//! ## Tasks, clocks and signals
+//!
+//! * Blocking work runs in a fixed order and takes no virtual time, so it must not wait for a task,
+//!   for other blocking work or for a timeout. Files are real, and all machines share them.
+//! * A task fails the run if it yields 10,000 times in a row without waiting for anything. Code
+//!   that never yields cannot be stopped, so after a real minute the simulator ends the test
+//!   program.
+//! * When a machine dies, the destructors of its `tokio::spawn` tasks run in an order that does not
+//!   follow the seed. That matters only if they reach beyond the machine, for example through a
+//!   [shared](Testbed::shared) channel.
+//! * A simulated clock error affects only the wall time that Ordu reads, and not `SystemTime`.
+//! * No signals arrive, so `leave_on_signal` waits until its node stops. If your code calls
+//!   `tokio::signal` itself, Ctrl-C does not end the test program.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(

@@ -9,8 +9,22 @@
 //! * [`check`] tests a shell on any other network, with a [`Harness`] of yours.
 //! * `ordu_sim::embedding` runs the suite on virtual time, and adds random faults.
 //!
-//! The page "Test your shell" of the guide shows all three. The suite does not test the durability
-//! of your disk, or a process that never returns.
+//! The page "Testing a shell" of the guide shows how to use them.
+//!
+//! # What stays untested
+//!
+//! A shell can pass and still be wrong. Review your code to make sure of the following:
+//!
+//! * The driver's seed comes from a secure random source, and the monotonic clock is not the wall
+//!   clock.
+//! * You check the lease before a start, a merge, and each timer or frame of a process.
+//! * A voter's record really reaches the disk, and you pass it back to the node after a restart.
+//! * A `Tick` never overtakes waiting inputs.
+//! * A stalled write does not block the loop, and you handle half-closed sockets. You set
+//!   `is_refused` in `DialFailed` only if nothing listens at the address.
+//! * You ignore outputs for a process that has just ended, accept a `Start` that reuses its number,
+//!   and let processes finish stopping after `Exit`.
+//! * You handle a process that panics, never returns or has a full queue.
 
 mod app;
 mod checks;

@@ -16,6 +16,8 @@ use crate::wire::Greeting;
 /// Which cluster a node belongs to, and how its members prove that to each other.
 ///
 /// The name of a cluster has 1 to 64 bytes. Nodes of the crate `ordu` use `"ordu"` by default.
+/// A secret needs the feature `secret`, and certificates the feature `tls`. Only a secret works
+/// without `std`.
 #[derive(Clone, Debug)]
 pub struct Access {
     cluster: String,

@@ -211,7 +211,8 @@ pub enum Output<T> {
     },
     /// Stop a process once it has handled its queued messages and merges; it receives no new ones.
     /// Answer with [`ProcessEvent::Stopped`] and the final state. If its lease has expired, the
-    /// process ends at once instead, and its state is lost.
+    /// process ends at once instead. You can still report its last state, from which the child
+    /// continues unless another node has run it since.
     ///
     /// In a planned move, the driver keeps the one-way messages that arrive from now on, and the
     /// next process receives them. After the answer, it waits for those that are still in flight.
@@ -262,6 +263,9 @@ pub enum Output<T> {
 #[allow(clippy::large_enum_variant, reason = "a box would burden each request")]
 pub enum Request {
     /// Changes or awaits something in the cluster. Gets [`Response::Command`].
+    ///
+    /// No [`Output::Start`] follows a [`Command::Spawn`], because you start an unsupervised process
+    /// yourself. Add it to your processes when the response arrives.
     Command {
         /// The command.
         command: Command,

@@ -41,6 +41,49 @@
 //! assert!(matches!(responses[..], [Response::Command(Reply::Start(Ok(_)))]));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! # Processes on their own threads
+//!
+//! Give each process one queue for `Deliver`, `Gap`, `Merge`, `AwaitCapacity` and `Stop`, so that
+//! they stay in order. Let `Renew` bypass the queue, or a busy process would lose its lease. Report
+//! a panic as `Exited`. You cannot stop a thread by force, so report `Stopped` only when it has
+//! really returned.
+//!
+//! A peer can have at most 768 one-way messages in the queue. Calls, published values and the
+//! node's own sends have no such backpressure, so bound the queue yourself. When it is full, reject
+//! calls with `CallFailure::Overloaded`, and drop and log other messages. After you drop a
+//! published value, tell the process of a gap.
+//!
+//! # When something goes wrong
+//!
+//! | mistake or fault | result |
+//! |---|---|
+//! | An output gets no answer. | `Event::ContractViolated`. An unanswered call just times out. |
+//! | A start exceeds its timeout. | `Event::ContractViolated` and a `Stop`. The start has failed. |
+//! | Ticks keep arriving a heartbeat interval late. | `Event::ContractViolated`. |
+//! | No tick arrives at all. | Detecting a failure can take eleven failure timeouts. |
+//! | Bytes are lost, repeated, reordered or altered. | The connection ends, and its calls fail. |
+//! | A connection ends. | Messages in flight are lost, and each subscriber gets a `Gap`. |
+//! | A process answers `Stop` with `Exited`, or ends before a merge. | `Event::StateLost`. |
+//! | 4 MiB are queued for a slow peer. | New messages to it fail with `Overloaded`. |
+//! | 32 MiB are queued. | The peer gets errors instead of replies. |
+//! | 64 MiB are queued. | The connection ends. |
+//! | A leave runs out of time. | Traffic in flight is lost, and the leave returns `TimedOut`. |
+//! | A second node joins under the same name. | The first one exits with `Superseded`. |
+//! | A peer has another secret, cluster name or version. | `Event::HandshakeFailed`. |
+//! | The seeds reject this node. | It exits with `Refused`. |
+//!
+//! # Beside nodes of the crate `ordu`
+//!
+//! Keep typed handles, versioned values, `Some(None)` and `Some(())` out of the types that both
+//! sorts of nodes decode, because `ordu` encodes them in its own way. A driver runs no timers, so
+//! it reports those of a child that moves here as `Event::MessageDropped`. The console shows a
+//! driver's children, but cannot inspect them or show the node's health checks.
+//!
+//! A driver cannot call an entity, so call a process on an ordinary node that forwards the call. To
+//! run entities in your own loop, see the crate `ordu-shards`, which the conformance suite does not
+//! cover. Run each of its shards as a child, so that nodes do not compete for it: pass the input
+//! `Own` when that child starts, and `Release` when it stops.
 
 // The driver takes over each obligation of a shell that needs no I/O. Its parts do not know each
 // other, and this file, `messages.rs`, `groups.rs` and `network.rs` route between them:

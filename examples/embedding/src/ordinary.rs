@@ -58,6 +58,8 @@ impl Runtime for Smol {
     }
 }
 
+// `compat()` adapts smol's streams to tokio's I/O traits, and needs the feature `compat` of
+// `tokio-util`. Ordu uses those traits and tokio's channels, but starts no tokio runtime.
 impl Net for Smol {
     type Stream = Compat<TcpStream>;
     type Listener = TcpListener;

@@ -9,6 +9,26 @@
 //! | `connect` | Dials and accepts connections. |
 //! | `session` | One stream and one bounded queue for each lane. |
 //!
+//! Any transport has to do six things:
+//!
+//! 1. **Authenticate the peer and its node name**, because the node trusts every session that it
+//!    gets. Here, both ends present a certificate that contains their name.
+//! 2. **Reject other clusters, duplicate names and unknown versions.** Exchange a `wire::Greeting`,
+//!    and let `Greeting::agree` decide.
+//! 3. **Keep one session per peer**, even if both nodes dial at once or one restarts. Here, the
+//!    node whose name sorts first chooses which connection to keep.
+//! 4. **Let control frames overtake bulk data**, so that a large transfer doesn't delay heartbeats.
+//!    Each frame belongs to a *lane*, and frames must stay in order only within their lane. Here,
+//!    each lane is a QUIC stream with its own priority.
+//! 5. **Bound its memory.** When a queue is full, `send` must fail rather than wait. The example
+//!    queues 4 MiB per lane, and checks the length of an incoming frame before it allocates.
+//! 6. **Report a closed port as `Refused`.** The cluster then takes over a crashed node's work
+//!    without waiting for the failure timeout, and a starting node learns that no cluster exists.
+//!    The QUIC library ignores closed ports, so the example probes the port with a UDP socket.
+//!
+//! A custom transport carries calls between processes in the same session as the cluster's own
+//! traffic, whereas the default transport opens a second connection for them.
+//!
 //! The example omits three things that the TCP transport has. It does not rotate certificates. It
 //! logs rejected incoming connections, but reports no event for them. It keeps a small entry for
 //! each node name that has ever authenticated.

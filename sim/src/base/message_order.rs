@@ -1,5 +1,5 @@
-//! S45. A process receives each message at most once, and the messages of one node in the order in
-//! which they were sent.
+//! Checks that a process receives each message at most once, and the messages of one node in the
+//! order in which they were sent.
 
 use std::collections::BTreeMap;
 

@@ -6,7 +6,9 @@ use std::ops::Range;
 use std::str::FromStr;
 
 /// The environment variable that selects a single seed for every test. In the command that a
-/// report prints, a slash and the way to the shrunk schedule follow the seed.
+/// report prints, a slash and the way to the shrunk schedule follow the seed. A replay prints your
+/// `tracing` events down to `DEBUG` and Ordu's warnings, unless `RUST_LOG` selects others. If the
+/// test passes, cargo shows them only with `-- --nocapture`.
 pub const SEED_VARIABLE: &str = "ORDU_SEED";
 
 /// The environment variable for the first seed of a test; 0 by default. Each soak run sets a

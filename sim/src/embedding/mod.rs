@@ -3,7 +3,7 @@
 //! A [`ShellSimulation`] calls your function once for each start of a node, on a simulated
 //! [`Machine`]. `Instant`, `SystemTime` and `RandomState` follow the simulation there. Threads and
 //! real sockets do not work: use the connections of the machine, or the tasks and sockets of
-//! madsim. The page "Embedding" of the guide has an example.
+//! madsim. The page "Testing a shell" of the guide has an example.
 //!
 //! An [`EmbeddedNode`] runs your shell in a cluster of ordinary nodes instead.
 
@@ -77,6 +77,10 @@ impl ShellSimulation {
     /// | L6, L10 | In the end, each child runs once and answers, and all nodes converge. |
     /// | S29, S31 | Nothing panics, and the first run and a failed one repeat from their seeds. |
     /// | obligation | No driver reports an unmet obligation. |
+    ///
+    /// A report names the broken promise by the label in the first column. If several copies of a
+    /// child hand over their states at once, a reported loss of one state can hide the loss of the
+    /// others.
     ///
     /// # Errors
     ///

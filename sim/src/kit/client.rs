@@ -124,7 +124,8 @@ impl Client {
     }
 
     /// Returns a string that is unique to this client run, for use as an [idempotency
-    /// key](ordu::EntityCall::idempotency_key).
+    /// key](ordu::EntityCall::idempotency_key). For two different calls to one entity, append a
+    /// suffix that tells them apart.
     pub fn id(&self) -> String {
         format!("{:x}", self.seed)
     }

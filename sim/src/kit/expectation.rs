@@ -233,6 +233,10 @@ impl fmt::Debug for Expectation {
 /// A turn cannot be replayed if it depends on a [fake](crate::Fake), a tokio task or timer, a
 /// random number or the system clock. Checking of that entity stops there, and the
 /// [summary](crate::Summary::unjudged_entities) counts it.
+///
+/// The check also skips the kinds that you add through [`configure`](crate::Simulation::configure).
+/// Exempt a kind whose replies depend on a cache or on a [shared](crate::Testbed::shared) value
+/// with [`except`](Expectation::except).
 pub fn linearizable() -> Expectation {
     Expectation::new("linearizable()", Sort::History(oracle::linearizable::check))
 }
@@ -247,6 +251,9 @@ pub fn deterministic() -> Expectation {
 }
 
 /// Expects that when a client retries a failed call or send, the entity is not changed twice.
+///
+/// The check misses the retries that a job or a spawned task makes. Remove it if a retry is meant
+/// to change the entity again.
 pub fn exactly_once() -> Expectation {
     Expectation::new("exactly_once()", Sort::History(oracle::once::check))
 }
@@ -272,7 +279,7 @@ fn no_failed_message(excepted: Vec<&'static str>) -> MomentCheck {
 ///
 /// Jobs that start in the second half of that period are ignored, because a correct application may
 /// keep starting new ones. For longer jobs, use [`within`](Expectation::within) or
-/// [`except`](Expectation::except).
+/// [`except`](Expectation::except), and also extend each [`eventually`] that waits for such a job.
 pub fn jobs_end() -> Expectation {
     Expectation::new("jobs_end()", Sort::JobsEnd(JOBS_END_WITHIN))
 }
@@ -319,13 +326,17 @@ fn no_old_job(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
 /// earlier one, such as raising a fencing token, is no repetition. But writing the same value
 /// again over the write of another request is one, because that write is lost.
 ///
-/// An effect is periodic, and may
-/// repeat, if a process repeats it after it has seen it succeed. To find that out, a run goes on
-/// for up to three minutes. For a longer period, put the round into the description.
+/// An effect is periodic, and may repeat, if a process repeats it after it has seen it succeed. To
+/// find that out, a run goes on for up to three minutes. If the period is above 90 s, put the round
+/// into the description. Use [`allow`](Expectation::allow) for an effect that you accept twice.
 ///
-/// The start and stop hooks of a child run once in each process by design, so their requests are
-/// not checked. Nor are those from `tokio::spawn`. Use [`allow`](Expectation::allow) for an effect
-/// that you accept twice.
+/// For requests made with [`Fake::call`](crate::Fake::call), the check misses:
+///
+/// * those of the start and stop hooks of a child, which run once in each process by design;
+/// * those from `tokio::spawn`;
+/// * the same effect from two jobs or two clients;
+/// * the retry of a request that has had its effect and got a reply, even if that reply meant
+///   "busy".
 pub fn effects_once() -> Expectation {
     Expectation::new("effects_once()", Sort::EffectsOnce)
 }
@@ -346,6 +357,13 @@ pub fn effects_once() -> Expectation {
 /// too. With [`ServiceFaults`](crate::RandomFault::ServiceFaults) and no script, all users leave at
 /// the end of a run, while outside services are down for 5 s. A child that still runs two minutes
 /// later fails the check if it ends within half that time in a second run without that outage.
+///
+/// The check misses:
+///
+/// * a loop that stops without a failed request or call, and with a script any loop that stops,
+///   because no run without the script's faults exists to compare with;
+/// * a child that outlives its users because of an earlier fault, or although no child of its kind
+///   has ended earlier in the run.
 pub fn children_recover() -> Expectation {
     Expectation::new("children_recover()", Sort::ChildrenRecover(EVENTUALLY_WITHIN))
 }
@@ -365,6 +383,9 @@ pub fn retries_back_off() -> Expectation {
 /// An error of your own, such as "sold out", can be the right answer forever. It counts only if the
 /// same clients end without errors in a second run that has no faults. The same goes for a
 /// [user](crate::Simulation::users) whose sessions keep returning errors.
+///
+/// With a script, only the errors of Ordu itself count for a client, because no run without the
+/// script's faults exists to compare with.
 pub fn calls_recover() -> Expectation {
     Expectation::new("calls_recover()", Sort::CallsRecover(EVENTUALLY_WITHIN))
 }
@@ -381,6 +402,12 @@ pub fn calls_recover() -> Expectation {
 /// Silence can be correct, as in an empty chat room. So it counts only if all such users or
 /// subscribers are served in a second run that has no faults. There, each user repeats the session
 /// that it was in at the end, with the same numbers from [`below`](crate::Outsider::below).
+///
+/// So let users choose their rooms with `below` or [`id`](crate::Outsider::id). Other choices don't
+/// repeat in the second run, and the check can then wrongly report a user who ends up alone.
+///
+/// Any push counts as service, so heartbeats hide a stream that has stopped. The check ignores the
+/// members that `join` adds to a group.
 pub fn streams_recover() -> Expectation {
     Expectation::new("streams_recover()", Sort::StreamsRecover(EVENTUALLY_WITHIN))
 }
@@ -397,6 +424,11 @@ pub fn streams_recover() -> Expectation {
 ///
 /// A turn of a child may depend on its own I/O or tasks, and then cannot be replayed. The
 /// [summary](crate::Summary::unjudged_merges) counts the merges with such a turn.
+///
+/// The check also skips the kinds that you add through [`configure`](crate::Simulation::configure).
+/// It tells a hand-written version number from a count by the replies of the methods that only
+/// read. So let your clients call those methods, or a wrong count beside a last-writer-wins value
+/// passes. Also let them write different values, or a correct version number fails.
 pub fn lossless_merges() -> Expectation {
     Expectation::new("lossless_merges()", Sort::History(oracle::merges::check))
 }
@@ -456,7 +488,7 @@ pub fn consistent_views() -> Expectation {
 }
 
 /// Expects `holds` to return `Ok` every 50 ms. A failure is reported under `label`. A panic counts
-/// as an error.
+/// as an error. If the error names a child in quotes, the report concentrates on that child.
 pub fn always(
     label: &str,
     holds: impl Fn(&Moment<'_>) -> Result<(), String> + Send + Sync + 'static,

@@ -132,7 +132,8 @@ impl Simulation {
 
     /// Runs `script` once the cluster has formed, on each seed. It calls the nodes and causes the
     /// faults in the order in which you write them, and can use tokio's timers and tasks. An error
-    /// or a panic fails the simulation. Calling this method again replaces the script.
+    /// or a panic fails the simulation, and so does a script that goes on for more than a virtual
+    /// hour. Calling this method again replaces the script.
     ///
     /// With a script, there are no random faults unless you ask for [some](Self::faults). Those and
     /// the [clients](Self::client) then run beside it, for the [duration](Self::duration). When
@@ -150,7 +151,8 @@ impl Simulation {
     /// Runs `client` on a random machine, on average once per `interval`. Its runs can overlap.
     ///
     /// Calls fail under faults, so an error only ends this run of the client. A panic fails the
-    /// simulation, and so do [errors that go on](crate::calls_recover) after the repair.
+    /// simulation, and so do [errors that go on](crate::calls_recover) after the repair. A client
+    /// must not loop forever, because the run waits for it.
     pub fn client(
         mut self,
         interval: Duration,
@@ -395,8 +397,9 @@ impl Simulation {
     ///
     /// # Panics
     ///
-    /// Panics if the simulation is invalid, or if it has no script and no call was answered in any
-    /// run.
+    /// Panics if the simulation has fewer than two machines, no seed, or neither a script, a client
+    /// nor a user, or if a client would start more than 10,000 times in a run. Also panics if it
+    /// has no script and no call was answered in any run.
     #[track_caller]
     pub fn check(&self) -> Result<Summary, Box<Counterexample>> {
         self.search(&|_, _| (), false).map(|passed| passed.summary)
