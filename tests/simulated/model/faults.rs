@@ -1,7 +1,7 @@
 //! Random faults between the two parts of the model, with requests whose answers nobody predicts.
 //!
-//! Three rules hold even then. A call that has failed as safe to retry has no effect (S53). A child
-//! whose termination was confirmed does not return (S55). And no node blames an honest peer (S56).
+//! Three rules hold even then. A call that has failed as safe to retry has no effect. A child whose
+//! termination was confirmed does not return. And no node blames an honest peer.
 
 use std::time::Duration;
 

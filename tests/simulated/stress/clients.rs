@@ -75,7 +75,7 @@ pub(super) async fn send_series(client: Client) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// L11 and S46. A request ends by its deadline, unless its machine freezes.
+/// A request ends by its deadline, unless its machine freezes.
 async fn in_time(client: &Client, what: &str, request: impl IntoFuture) {
     let began = Instant::now();
     let freezes = client.freezes();

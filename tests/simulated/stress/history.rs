@@ -190,7 +190,7 @@ impl History {
         self.allowed_to_end.insert(child);
     }
 
-    /// L6. `node` shows each accepted child, and each child that it shows runs once.
+    /// `node` shows each accepted child, and each child that it shows runs once.
     pub(super) fn check_children(&self, node: &Node) -> Result<(), String> {
         let shown = node.supervisor().children();
         for &id in self.accepted.keys() {
@@ -210,6 +210,8 @@ impl History {
         Ok(())
     }
 
+    /// A child is exempt if it is temporary, was once terminated, or has starts of its name with
+    /// different specifications. The runs of `ordu-world` check these cases.
     fn must_exist(&self, id: ChildId) -> bool {
         let Some(child) = self.accepted.get(&id) else { return false };
         let restarts = match child.restart {
@@ -252,8 +254,7 @@ impl History {
         registration.is_promised |= is_binding && !registration.may_be_removed;
     }
 
-    /// L3 and L4. A running process holds the names that it was promised, and no other process
-    /// holds a name.
+    /// A running process holds the names that it was promised, and no other process holds a name.
     pub(super) fn check_names(&self, node: &Node) -> Result<(), String> {
         for ((name, process), registration) in &self.registrations {
             let holder = node.registry().lookup(name);
@@ -324,7 +325,7 @@ impl History {
         }
     }
 
-    /// L11. Each monitor has ended with its process.
+    /// Each monitor has ended with its process.
     pub(super) fn check_monitors(&self) -> Result<(), String> {
         for (host, process) in self.monitors.values() {
             if self.hosts.contains(host) && !self.is_running(process) {

@@ -1,15 +1,14 @@
 //! Random requests to complete nodes, under the hardest faults of the kit.
 //!
 //! Processes record their own starts and ends, so no check relies on what a node reports about
-//! them. The promises are those of `ordu-world list`:
+//! them. A violation begins with the code of its promise, which `ordu-world list` describes.
 //!
 //! | promise | where it is checked |
 //! |---|---|
-//! | L5 L8 L9 S9 | `consistent_views()` |
-//! | S29 S31 | each simulation of the kit |
-//! | S17 S45 S47 S53 | `history`, at once |
-//! | L11 S46 | `clients`, at each reply |
-//! | L3 L4 L6 L10, and L11 of monitors | `check_end` |
+//! | All nodes show the same children and names. | `consistent_views()` |
+//! | Starts, messages, errors and reports of ends match what has happened. | `history`, at once |
+//! | A request ends by its deadline. | `clients`, at each reply |
+//! | The cluster converges, children run, names are held, and monitors end. | `check_end` |
 
 mod clients;
 mod history;
