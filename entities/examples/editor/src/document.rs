@@ -7,7 +7,8 @@ use yrs::{Doc, ReadTxn, StateVector, Transact};
 
 use crate::untrusted;
 
-/// The most that the encoded document may have. Its snapshot then fits into one entry of a log.
+/// The most that the encoded document may have. Its snapshot then fits into one entry of a log, and
+/// one call can send it to a new client.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 2_000_000;
 
 /// The edits are merged into the snapshot once they reach this size.
@@ -20,6 +21,7 @@ pub(crate) struct Document {
     snapshot_bytes: usize,
     edits: Log<Blob>,
     edit_bytes: usize,
+    /// Only a cache, which the start hook rebuilds.
     #[serde(skip)]
     doc: Doc,
 }

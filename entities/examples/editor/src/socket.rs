@@ -1,4 +1,14 @@
 //! Translates between one WebSocket of `y-websocket` and Ordu.
+//!
+//! Each socket has a task on the node that accepted it. The task passes the client's edits to the
+//! document, and forwards two streams: the document's log, and the events of a presence. A user's
+//! name is the metadata of the presence, and a cursor is a publication, so neither touches the
+//! store.
+//!
+//! If a client falls behind a compaction, its subscriber gets `Truncated`. The task then sends what
+//! the client lacks, on the same socket. After a reconnection, the task skips the client's edits
+//! until the client has answered the first sync request. A client of your own must answer it too,
+//! as `y-websocket` does.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,3 +1,47 @@
+//! An agent that streams the answer of a language model to browsers.
+//!
+//! The answer can take minutes. It must survive a closed tab, a crash or a deploy, and no word may
+//! appear twice. So each answer is an entity. Its job reads from the model, and appends each chunk
+//! to a log, which browsers receive as server-sent events. The user sees only stored chunks, so
+//! text that is already on screen never changes.
+//!
+//! A node runs up to 1,024 of these jobs, and the others wait in the store. Set
+//! `EntityConfig::max_concurrent_jobs` to suit the limits of your model.
+//!
+//! Start the server with `cargo run -p entity-recipes -- agent`. In a second terminal, ask a
+//! question and watch the answer. The client chooses the key, here `1`.
+//!
+//! ```sh
+//! curl -X PUT 127.0.0.1:8080/answers/1 -d 'good morning'
+//! curl -N 127.0.0.1:8080/answers/1
+//! ```
+//!
+//! ```text
+//! id: 19e720efb446cddf-00000000000000000001-9c41e2
+//! data: {"text":"good "}
+//!
+//! id: 19e720efb446cddf-00000000000000000002-9c41e2
+//! data: {"text":"morning"}
+//!
+//! id: 19e720efb446cddf-00000000000000000003-9c41e2
+//! data: "done"
+//! ```
+//!
+//! The client has to close the stream after `"done"` or `"failed"`, so press Ctrl-C. Then resume
+//! with the first id from your own output:
+//!
+//! ```sh
+//! curl -N 127.0.0.1:8080/answers/1 -H 'Last-Event-ID: <the first id>'
+//! ```
+//!
+//! ```text
+//! id: 19e720efb446cddf-00000000000000000002-9c41e2
+//! data: {"text":"morning"}
+//!
+//! id: 19e720efb446cddf-00000000000000000003-9c41e2
+//! data: "done"
+//! ```
+
 use std::error::Error;
 use std::time::Duration;
 
@@ -50,11 +94,19 @@ impl Answer {
         }
     }
 
+    /// If the model's stream breaks or the node crashes, the next attempt reads the stored text,
+    /// and lets the model continue from there. Its chunks are new ones, so the writes are marked
+    /// with `every_attempt` instead of being steps.
+    ///
+    /// During a network partition, two attempts can overlap, and the model may charge for both. The
+    /// entity accepts calls only from the current attempt, so their words do not mix.
     #[ordu(job)]
     async fn write(prompt: String, job: &Job<Self>) -> JobResult<()> {
         let written = job.handle().text().await?;
         let mut chunks = timeout(20 * SECOND, job.env().complete(&prompt, &written)).await??;
         while let Some(chunk) = timeout(20 * SECOND, chunks.next()).await? {
+            // This waits for a commit. If your model is faster than your store, batch the chunks
+            // with `StreamExt::ready_chunks`.
             job.handle().append(chunk?).every_attempt().await?;
         }
         Ok(())
@@ -184,6 +236,8 @@ mod tests {
         Ok(())
     }
 
+    /// To see this test catch a bug, replace `job.handle().text().await?` with `String::new()`. The
+    /// second attempt repeats a word, and the user sees "one one ".
     #[test]
     fn each_answer_ends_and_has_each_word_once() {
         Simulation::new(3)

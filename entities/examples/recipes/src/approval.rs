@@ -1,3 +1,27 @@
+//! An approval with reminders and a deadline.
+//!
+//! A manager must approve a purchase. They get a reminder every two days, and the request expires
+//! after five. Whatever happens, it ends with one verdict.
+//!
+//! Waiting for a person is work for an entity and its timers, which need no memory or task in the
+//! meantime. Only the emails are jobs. If all nodes are down for days, the timers fire afterwards,
+//! and the manager gets one reminder, however many were missed.
+//!
+//! ```sh
+//! cargo run -p entity-recipes -- approval
+//! ```
+//!
+//! ```text
+//! laptop: please decide
+//! laptop: reminder
+//! laptop: Approved
+//! yacht: please decide
+//! yacht: reminder
+//! yacht: reminder
+//! yacht: Expired
+//! a late approval returns Expired
+//! ```
+
 use std::error::Error;
 use std::time::Duration;
 
@@ -49,11 +73,15 @@ impl Request {
     }
 
     /// The first verdict wins. Returns the status that holds.
+    ///
+    /// If a decision must win against the deadline even when both wait through an outage, send it
+    /// as a message. Messages keep their order with timers, and direct calls do not.
     fn decide(&mut self, verdict: Status, cx: &mut Turn<Self>) -> Status {
         if self.status == Status::Pending {
             self.status = verdict;
             cx.cancel_timer("remind");
             cx.cancel_timer("expire");
+            // A reminder that is already in flight can still arrive after the verdict.
             cx.cancel_job("ask");
             cx.start_job("tell", cx.handle().mail(format!("{verdict:?}")), None);
         }
@@ -138,6 +166,8 @@ mod tests {
         equal(mailed, verdicts)
     }
 
+    /// To see this test catch a bug, remove the `if` from `decide`. A late decision overturns the
+    /// expiry, and "one verdict is mailed" fails.
     #[test]
     fn each_request_ends_with_one_verdict() {
         Simulation::new(3)

@@ -1,3 +1,24 @@
+//! Mails one sales report every morning at six, Berlin time.
+//!
+//! No sale may be missing or appear in two reports, even if all nodes are down at six. One entity
+//! has a schedule, which needs the Cargo feature `cron`. Each time the schedule fires, the entity
+//! decides which period the report covers, and starts a job to mail it. After an outage of several
+//! days, the timer fires once, and that report covers all of them.
+//!
+//! A sale can be timestamped just before six, but commit just after. Your code that reads the sales
+//! must wait for such transactions, or no report will include them.
+//!
+//! This schedule fires every two seconds, until you press Ctrl-C. Your ids will be different.
+//!
+//! ```sh
+//! SCHEDULE='*/2 * * * * *' cargo run -p entity-recipes -- daily-job
+//! ```
+//!
+//! ```text
+//! report 1 is mailed with the id d9183ab7-da5a-47f4-bae4-bb5a36a32e57
+//! report 2 is mailed with the id 03a869f8-5ea3-4ffe-b773-c6603158eecf
+//! ```
+
 use std::error::Error;
 use std::ops::Range;
 use std::time::Duration;
@@ -33,6 +54,8 @@ struct Reporter {
 
 #[ordu::entity(kind = "reporter", env = Box<dyn Mailer>)]
 impl Reporter {
+    /// Setting the same schedule again changes nothing, so a restart neither adds nor skips a
+    /// report.
     fn plan(&mut self, schedule: Schedule, cx: &mut Turn<Self>) {
         cx.set_schedule("daily", &schedule, cx.handle().begin());
     }
@@ -43,10 +66,14 @@ impl Reporter {
         self.covered_until = period.end;
         self.last_number += 1;
         let report = Report { number: self.last_number, period };
+        // Each report has a job name of its own, so reports can arrive in any order. With one name,
+        // this turn would be rolled back and retried until the previous job has ended.
         let name = format!("report {}", report.number);
         cx.start_job(&name, cx.handle().mail(report), None);
     }
 
+    /// After a crash, the job is retried with the same period and the same id. A mail service
+    /// without idempotency keys can then send the report twice.
     #[ordu(job)]
     async fn mail(report: Report, job: &Job<Self>) -> JobResult<()> {
         Ok(timeout(10 * SECOND, job.env().send(job.id(), report)).await??)
@@ -112,6 +139,8 @@ mod tests {
         equal(covered_until, moment.entities::<Reporter>()["sales"].covered_until)
     }
 
+    /// To see this test catch a bug, remove the line that sets `covered_until`. All reports then
+    /// begin at the same time, and "the periods join" fails.
     #[test]
     fn reports_cover_all_time_once() {
         Simulation::new(3)

@@ -1,3 +1,20 @@
+//! Sends a newsletter to many readers, ten emails at a time, and counts the emails.
+//!
+//! One job makes a step for each reader. Steps are ordinary futures, so `buffer_unordered` or
+//! `join_all` runs them concurrently. After a crash, the next attempt skips the recorded steps. At
+//! most ten requests are repeated, with the same keys, so nobody gets the email twice.
+//!
+//! A job can have 4,096 steps. For more readers, start a job for each batch, and add up their
+//! outcomes in the reply method.
+//!
+//! ```sh
+//! cargo run -p entity-recipes -- fan-out
+//! ```
+//!
+//! ```text
+//! 101 readers: Done(100)
+//! ```
+
 use std::collections::BTreeSet;
 use std::error::Error;
 
@@ -31,6 +48,12 @@ impl Newsletter {
         }
     }
 
+    /// The readers are a set, because each step needs a name of its own. They are an argument, so
+    /// that each attempt has the same list. If you load them in the job instead, do so in a step.
+    ///
+    /// An address that does not exist is the final error of one step, and the others carry on. A
+    /// network error makes the whole job back off, so an address that always fails in that way
+    /// holds up the rest. If the items must not affect each other, start a job for each.
     #[ordu(job)]
     async fn mail_all(readers: BTreeSet<String>, job: &Job<Self>) -> JobResult<u64> {
         let mail = |to: String| {
@@ -106,6 +129,8 @@ mod tests {
         equal(moment.fake::<Sent>().0.len(), expected)
     }
 
+    /// To see this test catch a bug, pass `job.id()` to `send` instead of `key`. The service takes
+    /// all emails for one, and "each reader has one email" fails.
     #[test]
     fn each_reader_gets_one_email() {
         Simulation::new(3)

@@ -1,3 +1,26 @@
+//! An index that lists the users of each city.
+//!
+//! Each user is an entity, which you can find only by its key. The index is a second kind of
+//! entity, with the city as its key. A user sends a city a message whenever it joins or leaves.
+//! These messages commit together with the change to the user, so no crash can make the index
+//! wrong.
+//!
+//! The index lags behind the users, so for a moment, a user can be in two cities or in none. To
+//! filter out stale entries, check each listed user's own `city`. To keep a value unique, such as
+//! an email address, make each address an entity. Ask it with `cx.ask` to reserve itself, and
+//! change the user only if that succeeds.
+//!
+//! ```sh
+//! cargo run -p entity-recipes -- index-entity
+//! ```
+//!
+//! ```text
+//! oslo: ann, bob, cid
+//! bob moves, and cid unregisters
+//! oslo: ann
+//! lima: bob
+//! ```
+
 use std::error::Error;
 use std::ops::Bound;
 
@@ -12,12 +35,15 @@ struct User {
 
 #[ordu::entity(kind = "user")]
 impl User {
+    /// Messages from one user to one city keep their order. So if a user moves away and straight
+    /// back, the second `add` cannot overtake the `remove`.
     fn move_to(&mut self, city: String, cx: &mut Turn<Self>) {
         self.leave_city(cx);
         cx.send(cx.entity::<City>(&city).add(cx.key().to_text()));
         self.city = Some(city);
     }
 
+    /// The last message of a deleted user still arrives.
     fn unregister(&mut self, cx: &mut Turn<Self>) {
         self.leave_city(cx);
         cx.delete();
@@ -35,6 +61,7 @@ impl User {
 /// The index has one entity for each city.
 #[derive(Default, Serialize, Deserialize)]
 struct City {
+    /// This is a map, so that a change does not rewrite the other entries.
     users: Map<String, ()>,
     /// The recent history of the user count, with one entry per change.
     sizes: Log<u64>,
@@ -87,6 +114,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     println!("bob moves, and cid unregisters");
     node.entity::<User>("bob").move_to("lima".into()).await?;
     node.entity::<User>("cid").unregister().await?;
+    // The subscriber continues where its first wait stopped, so it cannot match an old count.
     sizes.wait_for(|size| *size == 1).await?;
     println!("oslo: {}", oslo.page(None).await?.join(", "));
     let lima = node.entity::<City>("lima");
@@ -125,6 +153,9 @@ mod tests {
         equal(listed, users.filter_map(|(name, user)| Some((name, user.city?))).collect())
     }
 
+    /// To see this test catch a bug, remove `cx.send` from `move_to`, and let the client call `add`
+    /// afterwards. A fault between the two calls leaves a user unlisted, and "the index agrees"
+    /// fails.
     #[test]
     fn each_city_lists_exactly_its_users() {
         Simulation::new(3)

@@ -1,7 +1,16 @@
-//! Runs one recipe of the guide: `cargo run -p entity-recipes -- transfer`.
+//! Runs one recipe: `cargo run -p entity-recipes -- transfer`.
 //!
-//! Each module is a complete program with its test, and has a page in `docs/src/recipes`. The
-//! modules share one binary, so that the build links Ordu once.
+//! Each module is a complete `main.rs`. Its first comment explains it and shows its output, except
+//! for `saga`, which has a page in `entities/docs/src/recipes`. The modules share one binary, so
+//! that the build links Ordu once. They use `MemoryStore`, which loses its data on exit, so a real
+//! service needs another store.
+//!
+//! Each module ends with a simulation, which runs three nodes through crashes, network partitions
+//! and other random faults. Each seed produces different faults. To run all 16 of one recipe:
+//!
+//! ```sh
+//! ORDU_SEED_FACTOR=1 cargo test -p entity-recipes transfer::
+//! ```
 
 #![allow(clippy::print_stdout, reason = "the pages show the output")]
 

@@ -1,3 +1,22 @@
+//! Keeps at most five requests to a provider in flight, however many nodes run.
+//!
+//! A semaphore in each process cannot enforce that, and a counter in a database leaks a permit
+//! whenever its holder crashes. So one entity queues the requests. It takes a permit in the turn
+//! that starts a job, and releases it after the job's outcome. Every job has exactly one outcome,
+//! so no permit is lost or released twice.
+//!
+//! Nobody can recall a request after a crash or during a partition, so a retry can overlap the
+//! request that it repeats. This provider recognizes the id, and counts both as one. If yours does
+//! not, it can briefly see more than five, so turn its status 429 into `JobError::RetryAfter`.
+//!
+//! ```sh
+//! cargo run -p entity-recipes -- provider-limit
+//! ```
+//!
+//! ```text
+//! 12 requests, within the limit: true
+//! ```
+
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
@@ -15,6 +34,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 const PERMITS: usize = 5;
 /// The longest time for which a request that we have abandoned can keep the provider busy.
+/// Set it above the provider's own timeout.
 const COOLDOWN: Duration = Duration::from_secs(40);
 
 #[async_trait]
@@ -30,11 +50,14 @@ struct Queue {
     /// The numbers of the requests that hold a permit.
     running: BTreeSet<u64>,
     /// Each request's number and translation, which is `None` after a cancellation.
+    /// In a real service, trim it with `keep_last`, or send each result to the entity that needs
+    /// it.
     results: Log<(u64, Option<String>)>,
 }
 
 #[ordu::entity(kind = "queue", env = Arc<dyn Provider>)]
 impl Queue {
+    /// A caller that retries needs an idempotency key, or the text is queued twice.
     async fn submit(&mut self, text: String, cx: &mut Turn<Self>) -> u64 {
         self.last_number += 1;
         self.waiting.insert(self.last_number, text).await;
@@ -50,6 +73,8 @@ impl Queue {
         cx.cancel_job(&format!("request {number}"));
     }
 
+    /// A request keeps its permit while it is retried. To bound that time, give the job a
+    /// `timeout`.
     #[ordu(job)]
     async fn request(text: String, job: &Job<Self>) -> JobResult<String> {
         Ok(job.env().translate(job.id(), text).await?)
@@ -60,6 +85,7 @@ impl Queue {
         let (result, delay) = match outcome {
             JobOutcome::Done(translation) => (Some(translation), Duration::ZERO),
             JobOutcome::Failed(_) | JobOutcome::NeverBegan(_) => (None, Duration::ZERO),
+            // The provider may still be working on the request.
             JobOutcome::InDoubt { .. } => (None, COOLDOWN),
         };
         self.results.append((number, result));
@@ -162,6 +188,8 @@ mod tests {
         equal(times.windows(PERMITS + 1).find(|six| six[PERMITS] < six[0] + WORK), None)
     }
 
+    /// To see this test catch a bug, release the permit in `cancel`. The next request starts while
+    /// the cancelled one is still running, and "at most five at once" fails.
     #[test]
     fn limit_holds_and_no_permit_leaks() {
         Simulation::new(3)

@@ -1,3 +1,40 @@
+//! A chat room that keeps its history, and pushes new messages as server-sent events (SSE).
+//!
+//! The room is an entity with a log, which any node can subscribe to. A message's position in the
+//! log is its event id. The history and the new messages come from the same log, so a browser that
+//! loses its connection resumes on any node, without a gap or a duplicate. It sees a message only
+//! after the commit, and a slow browser delays no other.
+//!
+//! Start the server with `cargo run -p entity-recipes -- room`. In a second terminal, post two
+//! messages, sending the first one twice. Then subscribe to the room:
+//!
+//! ```sh
+//! curl 127.0.0.1:8080/rooms/lobby -H 'Idempotency-Key: 1' -d 'hello'
+//! curl 127.0.0.1:8080/rooms/lobby -H 'Idempotency-Key: 1' -d 'hello'
+//! curl 127.0.0.1:8080/rooms/lobby -H 'Idempotency-Key: 2' -d 'anyone here?'
+//! curl -N 127.0.0.1:8080/rooms/lobby
+//! ```
+//!
+//! ```text
+//! id: 949025e4e50742f6-00000000000000000001-9c41e2
+//! data: "hello"
+//!
+//! id: 949025e4e50742f6-00000000000000000002-9c41e2
+//! data: "anyone here?"
+//! ```
+//!
+//! Press Ctrl-C, and resume with the first id from your own output. A browser's `EventSource` sends
+//! this header automatically.
+//!
+//! ```sh
+//! curl -N 127.0.0.1:8080/rooms/lobby -H 'Last-Event-ID: <the first id>'
+//! ```
+//!
+//! ```text
+//! id: 949025e4e50742f6-00000000000000000002-9c41e2
+//! data: "anyone here?"
+//! ```
+
 use std::error::Error;
 
 use axum::extract::{DefaultBodyLimit, Path, State};
@@ -28,6 +65,8 @@ impl Room {
     }
 }
 
+/// After the status 503 or no response, the client retries with the same idempotency key, and the
+/// room stores the post once. Use random keys, so that those of different authors don't collide.
 async fn post(
     State(node): State<Node>,
     Path(room): Path<String>,
@@ -64,6 +103,8 @@ fn follow(node: &Node, room: &str, headers: &HeaderMap) -> LogSubscriber<String>
     node.entity::<Room>(room).messages().after(last)
 }
 
+/// The browser's last id is invalid once the room is deleted, or `keep_last` has removed the next
+/// message. The browser then gets a `reset` event, and its script should clear the messages.
 fn to_event(entry: Result<(Position, String), SubscribeError>) -> Result<Event, BoxError> {
     match entry {
         Ok((position, text)) => Ok(Event::default().id(position.to_string()).json_data(text)?),
@@ -146,6 +187,8 @@ mod tests {
         Ok(())
     }
 
+    /// To see this test catch a bug, remove `.idempotency_key(..)` from `post`. A client retries a
+    /// post that has already committed, and the browser shows it twice.
     #[test]
     fn browser_shows_each_message_once() {
         Simulation::new(3)

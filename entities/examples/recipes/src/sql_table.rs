@@ -1,3 +1,24 @@
+//! Keeps a copy of each order in a table of your own SQL database, for reports and searches.
+//!
+//! Ordu finds an entity by its key, and has no query language. So after each change, the order
+//! starts a job that writes its whole row, and is retried until the database has taken it. Each row
+//! has a version, so that a write which arrives late cannot replace a newer one. The program uses
+//! SQLite, so that it runs without a server. The same statements work in PostgreSQL.
+//!
+//! The table lags behind the orders, so use it to find them, and let each order decide for itself
+//! what may happen to it. To delete an order, first publish a row that is marked as deleted. If you
+//! removed the row instead, a late write could bring it back. Don't use its key again, because the
+//! new order's versions would start at 1.
+//!
+//! ```sh
+//! cargo run -p entity-recipes -- sql-table
+//! ```
+//!
+//! ```text
+//! ann: 1000 cents
+//! bob: 450 cents
+//! ```
+
 use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,6 +67,9 @@ impl Order {
     }
 
     /// Call this after each change. The job commits with the turn, so no crash can lose it.
+    ///
+    /// To fill a new table or column, make this method `pub(crate)`, and call it for every order
+    /// with `ordu repair order publish`.
     fn publish(&mut self, cx: &mut Turn<Self>) {
         self.version += 1;
         let row = (cx.key().to_text(), self.version, self.customer.clone(), self.cents);
@@ -144,6 +168,8 @@ mod tests {
         equal(database.revenue_by_customer().unwrap(), expected)
     }
 
+    /// To see this test catch a bug, remove the `WHERE` line from `UPSERT`. A late write then
+    /// leaves an old amount in the table, and "the table agrees" fails.
     #[test]
     fn table_ends_up_with_the_last_state_of_each_order() {
         Simulation::new(3)

@@ -1,3 +1,23 @@
+//! Moves money between two accounts, which may be on different nodes.
+//!
+//! Crashes and retries must never lose or duplicate money, and a refused transfer must be refunded.
+//! The sender lowers its balance and sends a message in one commit. That message waits in the
+//! store, and takes effect exactly once, as does its reply. A reader can see that the money has
+//! left one account before it reaches the other.
+//!
+//! ```sh
+//! cargo run -p entity-recipes -- transfer
+//! ```
+//!
+//! ```text
+//! request-1 sends 30 to bob: ann has 70, bob has 30
+//! request-1 sends 30 to bob: ann has 70, bob has 30
+//! request-2 sends 30 to eve: ann has 70, bob has 30
+//! ```
+//!
+//! The second line is a retry, so it changes nothing. Eve has no account, so Ann gets the money
+//! back.
+
 use std::error::Error;
 
 use ordu::store::MemoryStore;
@@ -26,10 +46,12 @@ impl Account {
 
     /// Returns the number of the transfer.
     fn transfer(&mut self, to: String, amount: u64, cx: &mut Turn<Self>) -> Result<u64, String> {
+        // An account runs one method at a time, so two transfers cannot spend the same money.
         self.balance = self.balance.checked_sub(amount).ok_or("too little money")?;
         self.pending += amount;
         self.last_transfer += 1;
         let number = self.last_transfer;
+        // This does not wait, so two accounts that pay each other cannot deadlock.
         cx.ask(cx.entity::<Self>(to).credit(amount), cx.handle().settle(number, amount));
         Ok(number)
     }
@@ -75,7 +97,9 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     bob.open(0).await?;
 
     for (request, to) in [("request-1", "bob"), ("request-1", "bob"), ("request-2", "eve")] {
+        // A caller that gets no reply retries with the same idempotency key, on any node.
         let number = ann.transfer(to.into(), 30).idempotency_key(request).await??;
+        // `transfer` returns before the receiver has replied.
         ann.settled().wait_for(|settled| *settled == number).await?;
         print!("{request} sends 30 to {to}: ");
         println!("ann has {}, bob has {}", ann.balance().await?, bob.balance().await?);
@@ -106,6 +130,8 @@ mod tests {
         Ok(())
     }
 
+    /// To see this test catch a bug, remove `.idempotency_key(client.id())`. A client pays twice
+    /// after a timeout, and the built-in check `exactly_once()` fails.
     #[test]
     fn money_is_neither_lost_nor_created() {
         Simulation::new(3)

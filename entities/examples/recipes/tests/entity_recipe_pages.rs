@@ -1,4 +1,4 @@
-//! The page of each recipe shows its real code and its real output.
+//! The page or the first comment of each recipe shows its real output, and a page its real code.
 
 #![allow(clippy::unwrap_used, reason = "the helpers belong to tests")]
 
