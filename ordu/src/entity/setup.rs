@@ -41,6 +41,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 impl NodeBuilder {
     /// Lets the node run [entities](Node::entity) of type `E`, with the environment `env`. The node
     /// needs a [store](Self::store).
+    ///
+    /// A node that only calls entities needs neither this nor a store. A minute after the last node
+    /// with a kind has left or is forgotten, the cluster stops that kind's shards. The data stays
+    /// in the store, so entities, timers and messages continue when a node has the kind again.
     pub fn entity<E: Entity>(self, env: E::Env) -> Self {
         self.entity_with::<E>(env, EntityConfig::new())
     }
@@ -62,6 +66,11 @@ impl NodeBuilder {
     /// store. [`start`](Self::start) fails if the store is a wrong one, for example that of another
     /// cluster, or if it rejects the password. If the store is only away, the node starts, and is
     /// not [ready](Node::wait_ready) until the store is back. Its health says why.
+    ///
+    /// A node that joins with another store than its peers is not ready and gets no shards, so
+    /// restart it with the right one. If nodes with different stores have started together, stop
+    /// all of them first. A client node remembers which store the cluster used at first, so restart
+    /// clients after a restore.
     pub fn store(mut self, store: impl Store) -> Self {
         self.entities().store = Some(Arc::new(store));
         self
@@ -70,6 +79,13 @@ impl NodeBuilder {
     /// Sets the number of shards per entity kind, from 1 to 1,024. The number is fixed when the
     /// store is first used, so plan ahead: choose about four per node of the largest cluster that
     /// you expect. Default: 64.
+    ///
+    /// To change the number later, stop all nodes, and copy the store with
+    /// `ordu::admin::copy_store`. Make sure that they have really stopped: the copy cannot notice a
+    /// node that is frozen or cut off, and would lack its later writes.
+    ///
+    /// A shard is a group of keys whose entities run on one node, its owner. A new owner increments
+    /// the shard's epoch in the store, which then rejects the commits of older epochs.
     pub fn shards(mut self, shards: u32) -> Self {
         let is_valid = (1..=1_024).contains(&shards);
         self.valid("number of shards", is_valid.then_some(()).ok_or("use 1 to 1024"));

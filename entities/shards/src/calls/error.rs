@@ -214,6 +214,15 @@ impl EntityError {
 
     /// Returns whether the entity has refused the call because it has too much work. An HTTP
     /// service would answer with the status 503.
+    ///
+    /// Each node measures how long its calls spend in queues, and limits how many it has in flight.
+    /// Further calls wait on the caller's node, so a short burst succeeds if the cluster can finish
+    /// it within the timeout. They are admitted fairly, so a flood on some entities barely delays
+    /// the others.
+    ///
+    /// A single entity refuses a call if its queue stays full, or if the reply would be late. Even
+    /// successful calls then take most of their timeout, so set a shorter one if you prefer a quick
+    /// refusal. Health names the entity under `slow-queues`.
     pub fn is_overloaded(&self) -> bool {
         matches!(self, Self::NotRun(NotRunCause::Refused { failure: CallFailure::Overloaded, .. }))
     }

@@ -50,6 +50,18 @@ impl EntityConfig {
     /// Sets how long a turn may run before it is rolled back. An entity handles no other call
     /// during a turn, so this limits how long a hanging method can block it. Must be above zero and
     /// at most one hour. Default: 60 s.
+    ///
+    /// A shard that moves waits for its running turns and stop hooks, and its other entities keep
+    /// replying meanwhile. If it stays busy, it starts only turns that have recently been fast. At
+    /// a deadline, it cuts off whatever is still running:
+    ///
+    /// | reason for the move | serves normally for | cuts off turns after |
+    /// |---|---|---|
+    /// | rebalancing, drain, rollout | half this timeout | 4 times this timeout, at least 30 s |
+    /// | leave | an eighth of the time until the cutoff | three quarters of the leave's timeout |
+    ///
+    /// A turn that was cut off can run again on the next node, including any I/O that it did. So
+    /// give a leave at least twice the time of your slowest turn and its hooks.
     pub const fn turn_timeout(mut self, timeout: Duration) -> Self {
         self.turn_timeout = timeout;
         self

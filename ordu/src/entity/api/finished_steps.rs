@@ -21,6 +21,10 @@ use crate::node::decoder::{decode_on, decoding_node};
 /// not taken effect, and never will. Any other step that is missing may have been cut short after
 /// it had an effect, so undo it by [its key](crate::JobId::step_key).
 ///
+/// The outcome waits for the writes that have begun, so a paused receiver delays it. An operator
+/// can end that wait by discarding the job a second time, but then the list may lack a write that
+/// still takes effect.
+///
 /// ```
 /// let steps = ordu::FinishedSteps::default().with("flight", &"LH 400".to_owned())?;
 /// assert!(steps.succeeded("flight") && !steps.succeeded("hotel"));

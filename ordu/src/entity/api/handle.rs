@@ -102,7 +102,8 @@ impl<E: Entity> EntityHandle<E> {
     /// On a store with several servers, such as Citus, the deletion does not wait for a message
     /// that is still in its sender's outbox.
     ///
-    /// A turn cannot await this operation. A job can, but only for its own entity.
+    /// A turn cannot await this operation. A job can, but only for its own entity, and needs no
+    /// step for it.
     pub fn delete(&self) -> Operation<Result<bool, EntityError>> {
         origin::operation_from(
             &self.origin,

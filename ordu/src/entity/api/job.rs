@@ -112,6 +112,9 @@ impl<E: Entity> Job<E> {
     /// the same id as before. If the entity has sent that message to itself, or if it is the
     /// outcome of a job, the job's arguments must be the same too, because such a loop can meet new
     /// work.
+    ///
+    /// **A direct call always starts its jobs with new ids.** So if a client retries a request that
+    /// a restore has undone, an outside service does not recognize the repeated job.
     pub fn id(&self) -> JobId {
         self.scope.run.id
     }
@@ -125,6 +128,9 @@ impl<E: Entity> Job<E> {
     /// Steps are found by name, so they can run concurrently, and a release can add or reorder
     /// them. Steps that run concurrently finish in the same order in every attempt, so a race keeps
     /// its winner. To call an entity, use [`EntityCall::step`](crate::EntityCall::step) instead.
+    ///
+    /// That order does not cover waits that are not recorded. So if one branch of a race reads an
+    /// entity outside a step, for example, the winner can change.
     ///
     /// ```
     /// use ordu::{Job, JobId, JobResult, OrFail};
@@ -237,6 +243,9 @@ impl<E: Entity> Job<E> {
     /// Returns a handle to the entity `key` of any kind. A call that can change it must be a
     /// [step](crate::EntityCall::step), or be meant for
     /// [every attempt](crate::EntityCall::every_attempt).
+    ///
+    /// Ordu cannot check that in a task which the job spawns, if that task creates its own handle.
+    /// The next attempt then repeats the writes of the task.
     pub fn entity<T: Entity>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> T::Handle {
         EntityHandle::new(self.node(), Name::new(key)).into()
     }

@@ -116,6 +116,9 @@ impl<E, O> JobCall<E, O> {
     /// attempt that ran that step. So each step gets this many tries. An attempt that is cut short
     /// by a crash or a shutdown counts too, so with a limit of 1, the job runs at most once.
     /// Default: no limit.
+    ///
+    /// If a release lacks the job's method or cannot decode its arguments, the job is retried
+    /// without using up an attempt.
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.policy.max_attempts = Some(attempts);
         self

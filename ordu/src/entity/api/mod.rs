@@ -25,6 +25,38 @@ use crate::process::{Actor, StartError};
 /// You never start an entity explicitly. A call wakes it, which loads it from the store, and it
 /// goes back to sleep when it is idle. An entity that has never been changed has its `Default`
 /// value. Each run of a method or hook is one [`Turn`].
+///
+/// An entity exists from its first successful write, even if its state equals the default. Reads
+/// and rolled-back turns create nothing, unless a hook writes.
+///
+/// # Changing the state's type
+///
+/// Prefer `#[serde(rename = "old")]` to an `alias`. An alias reads old data, but writes a name that
+/// old code does not know. If old code then sets the field, the state contains both names, and new
+/// code refuses it until an operator edits the state.
+///
+/// Code may not overwrite a value that it has misread, which means that decoding has dropped a
+/// field, a variant or an element. That check has limits:
+///
+/// * If you change a list into a set, the loss of its duplicates is noticed, but **the loss of its
+///   order is not**, not even by `Samples`.
+/// * If old code sees two elements of a list as equal, it cannot tell that it has swapped them, so
+///   their unknown fields stay in place.
+/// * Serde hides what it does inside tagged enums, untagged enums and `flatten`. There, a field
+///   counts as dropped if the type does not write it again, unless its value is blank or appears
+///   under another name. So if you add `skip_serializing_if` for a default that is not blank,
+///   declare that field as `removed`.
+/// * Ordu cannot see whether a field that encrypts itself has changed. If it shares a top-level
+///   field with unknown data, the old release cannot write the entity at all. `Samples` needs a
+///   fixed nonce for such a field.
+///
+/// Even within one release, Ordu refuses to write a value that would read back with other fields. A
+/// typical cause is an untagged enum whose first variant also accepts the data of the second.
+///
+/// A default that differs each time, such as `#[serde(default = "Uuid::new_v4")]`, is stored when
+/// the entity wakes, before any caller sees it. Ordu finds such defaults by decoding twice, so it
+/// can take today's date for a constant. Set a field like that in the start hook instead. The
+/// entries of maps and logs get their default anew at each read, until you write them.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an entity",
     label = "add `#[ordu::entity(kind = \"..\")]` to its `impl` block",
@@ -56,6 +88,9 @@ pub trait Entity:
 
     /// Runs each time that the entity wakes, before its first method. This is the place to fill
     /// caches.
+    ///
+    /// It also runs again after each rollback. If a method often returns `Err` without changing
+    /// anything, [`Turn::commit_on_error`] spares that reload.
     ///
     /// # Errors
     ///

@@ -42,6 +42,33 @@ use crate::util::locks::lock;
 /// For the same reason, a turn can await only the read-only methods of other entities. To change
 /// them, use [`send`](Self::send) or [`ask`](Self::ask).
 ///
+/// A read-only method commits like a write if it makes calls or publishes to a group, or if its
+/// call has an idempotency key, so that it runs only once.
+///
+/// # What Ordu cannot check
+///
+/// If a turn passes a handle to a spawned task, writes through that handle fail with `WriteInTurn`.
+/// But Ordu cannot detect writes through a handle that the task creates itself, or writes by a
+/// child that the turn calls. **Such a write survives a rollback, and can happen twice.**
+///
+/// Ordu also does not detect a deadlock that passes through a child or a log subscription. Those
+/// calls end at their timeouts.
+///
+/// # Children and groups
+///
+/// Awaiting a call to a child is like any other I/O: a rollback does not undo it, and it runs again
+/// if the turn does. `send_at_most_once` and `publish_at_most_once` wait for the commit instead,
+/// but a crash, a move or a shutdown right after it loses the message. Publications keep their
+/// order, and so do the messages to any one child. A child with a full mailbox delays only its own
+/// messages. An entity cannot join a group.
+///
+/// # Deferred replies
+///
+/// The future of a [`Later`](crate::Later) reply runs after the commit, and may not write to an
+/// entity. Its reply is not stored, so a retry fails with `ReplyLost`, and does not run. A move
+/// does not wait for the future, so a call that is pending then fails in the same way, unless its
+/// method only reads.
+///
 /// # Example
 ///
 /// ```
@@ -151,6 +178,17 @@ impl<E: Entity> Turn<E> {
     /// Returns the cluster's date and time, by which timers fire. This is the wall clock of this
     /// node, unless the other nodes show it to be wrong. If most clocks jump, it jumps with them.
     /// Nodes can differ from it by [`clock_tolerance`](crate::config::Config::clock_tolerance).
+    ///
+    /// With three or more nodes, one wrong clock cannot make a timer fire early by more than twice
+    /// that tolerance. The node with that clock keeps time with its monotonic clock, and its health
+    /// shows `clock-skew`. If most clocks jump together, the cluster's time follows within 2 s. A
+    /// jump forwards fires the timers that become due, and a jump backwards delays all stored
+    /// timers by its length.
+    ///
+    /// A starting node takes the time from its peers, and uses its own clock if none responds
+    /// within 3 s. A node also trusts its own clock if it is the only member, or one of two whose
+    /// clocks have never agreed. A node that starts well before the others is the only member at
+    /// first, so set `Config::min_members` to 3 to make its shards wait for them.
     pub fn wall_time(&self) -> WallTime {
         self.clock().wall_time()
     }
@@ -198,6 +236,9 @@ impl<E: Entity> Turn<E> {
     /// This turn is rolled back if the call has an invalid key, a timeout or an idempotency key, or
     /// cannot be encoded. A turn can write and send 8 MiB, and each message has about 150 bytes of
     /// overhead.
+    ///
+    /// For more messages than that, send one batch per turn, and let the entity send itself a
+    /// message to start the next.
     pub fn send<T: Entity, R>(&mut self, call: EntityCall<T, R>) {
         match call.into_stored() {
             Ok(message) => self.commands.push(CallCommand::Send(message)),
@@ -255,6 +296,9 @@ impl<E: Entity> Turn<E> {
     /// outcome, and `reply_to` receives that outcome exactly once**, in a later turn. In the
     /// meantime, the entity keeps handling calls, and can sleep or move. If the entity is deleted,
     /// the job keeps running, but can no longer call it or report its outcome.
+    ///
+    /// The outcome is a message whose sender is the job's name. So a reply method that keeps
+    /// failing holds up only the later jobs of that name.
     ///
     /// Pass `None` for `reply_to` if the entity does not need the outcome. If that job fails for
     /// good or runs out of time or attempts, it is kept as a paused job named `NAME (failed ID)`,
@@ -318,6 +362,9 @@ impl<E: Entity> Turn<E> {
     /// step, and is dropped after its [grace period](JobCall::grace). The
     /// [outcome](crate::JobOutcome) then says whether the job never began, has finished, or may
     /// have had an effect.
+    ///
+    /// If the entity has moved since the attempt began, the cancellation takes about a second to
+    /// reach it.
     pub fn cancel_job(&mut self, name: &str) {
         self.commands.push(CallCommand::CancelJob(name.to_owned()));
     }
@@ -329,6 +376,12 @@ impl<E: Entity> Turn<E> {
     ///
     /// However late it is, the timer runs after the messages and job outcomes that came before its
     /// due time, and before the later ones.
+    ///
+    /// In return, a backlog of messages delays the entity's timers, and the other way round. A
+    /// message counts once it has committed, and a timer that has failed counts by the time of its
+    /// retry. Direct calls are outside this order. There is one exception: if a timer's turn sets a
+    /// timer that is already due, messages can run until that turn has committed, so that such a
+    /// loop cannot starve them.
     ///
     /// Each timer is a row, so an entity can have any number. The turn is rolled back if the name
     /// has more than 1,000 bytes, or if the call is for another key or could not be sent.
@@ -381,6 +434,10 @@ impl<E: Entity> Turn<E> {
     /// the replies to earlier calls after a minute. The ids of recent calls and sends are kept for
     /// ten minutes. Idempotency keys survive for their full retention period, so if you create the
     /// entity again, use fresh ones, or your calls will be taken for retries.
+    ///
+    /// The arguments that idempotency keys have kept are erased with the replies, after one or two
+    /// minutes. A retry then fails with `ReplyLost`, and does not run. The entity's own key stays
+    /// in the store until its last idempotency key has expired. **Backups keep deleted data.**
     pub fn delete(&mut self) {
         self.request(TurnEnd::Delete);
     }

@@ -137,6 +137,9 @@ impl<E, R> EntityCall<E, R> {
     /// `HashMap` does not matter. Up to 512 bytes, they are stored with the key, and a retry is
     /// also recognised after a release has added a parameter with a default.
     ///
+    /// For a larger call, the key keeps only a hash, so its retry is refused after such a release.
+    /// So is the retry of a call with an argument that encrypts itself with a fresh nonce.
+    ///
     /// An entity keeps each key with its reply for [24 hours](crate::EntityConfig) by default,
     /// however many keys arrive and even if a node's clock is wrong. A call with a key costs a read
     /// and an extra row. If the reply was [`Later`](crate::Later), or was removed when the entity

@@ -42,6 +42,15 @@ use crate::telemetry::spans;
 /// A subscriber holds one page and reads only while it is polled, so a slow one delays neither the
 /// entity nor other subscribers. If many begin at once, they wait for each other.
 ///
+/// For subscribers that lag, their node keeps up to 8 MiB of the log's entries for 10 s, and 256
+/// KiB for longer. Beyond that, a subscriber reads from the store, where a truncation can overtake
+/// it.
+///
+/// A subscription begins with a call, and makes another after a move. Like any call, that runs the
+/// start hook of a deleted entity, and if the hook writes, the entity exists again. The method that
+/// returns the log also runs after each turn that writes, once for each subscribed node and set of
+/// arguments. If it then returns `None` or another log, the subscription ends.
+///
 /// # Example
 ///
 /// ```

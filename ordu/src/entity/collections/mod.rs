@@ -20,6 +20,17 @@
 //! | an encoded key of a map | 1,000 bytes |
 //! | the writes of one turn, with about 80 bytes for each entry | 8 MiB |
 //!
+//! Each collection takes about 50 bytes of the state. Never put `skip_serializing_if` on one,
+//! because even an empty collection has an id that must be saved.
+//!
+//! If an entry does not decode, the error names its key or its position. [`Map::discard`] removes
+//! such an entry. In a log, continue reading after that position, or pass it to
+//! [`Log::truncate_through`].
+//!
+//! To turn a `Vec` into a log, raise the version of the state, and `collect` the vector in
+//! `upgrade`. That happens in one turn, which limits it to about 40,000 small entries. For more,
+//! add the log as a second field, and let a timer move the entries over several turns.
+//!
 //! Outside a turn, a newly created collection works in memory, so unit tests don't need a node. A
 //! collection that was loaded from the store panics if it has to read outside a turn.
 

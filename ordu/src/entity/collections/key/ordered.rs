@@ -31,7 +31,8 @@ pub(super) const REVERSE: &str = "$reverse";
 /// * your structs and enums, with [`#[ordu::ordered_key]`](macro@crate::ordered_key).
 ///
 /// For any other type, wrap it, and name the numbers or strings by which it sorts. This is a
-/// promise, like that of `Eq`. A range rolls its turn back if the keys that it reads break it.
+/// promise, like that of `Eq`. A range rolls its turn back if the keys that it reads break it. It
+/// cannot check the other keys, so a wrong order can also make it miss entries.
 ///
 /// ```
 /// use serde::{Deserialize, Deserializer, Serialize, Serializer};
