@@ -492,9 +492,9 @@ pub use ordu_macros::Versioned;
 ///
 /// | hook | runs |
 /// |---|---|
-/// | `fn new(args) -> Self` | When the process receives no state. Without it, `Default` does. |
+/// | `fn new(args) -> Self` | At a start without a state. If it is missing, `Default` is used. |
 /// | `#[ordu(start)] fn(&mut self)` | At [each start](Child::start), also after a move. |
-/// | `#[ordu(stop)] fn(&mut self, reason)` | At each [orderly end](Child::stop), also its own. |
+/// | `#[ordu(stop)] fn(&mut self, reason)` | At each [orderly end](Child::stop) of the process. |
 /// | `#[ordu(receive)] fn(&mut self, value)` | For each value that its [`Groups`] publish. |
 /// | `#[ordu(gap)] fn(&mut self)` | When it may have missed such values, as in a move. |
 /// | `#[ordu(merge)] fn(&mut self, other: Self)` | When the process has won a conflict. |

@@ -1,3 +1,17 @@
+//! Supervises the code that you have: a loop, some tasks, and an actor from another library.
+//!
+//! Each should run once in the cluster, and start again when it fails or its machine does. You need
+//! not rewrite any of them, but there is one rule: **Ordu stops a child by dropping its future, so
+//! all work must belong to that future.**
+//!
+//! `cargo run -p recipes -- existing-code` prints:
+//!
+//! ```text
+//! the actor counts 42
+//! running: {"JoinSet", "cx.spawn", "plain future", "tokio::spawn"}
+//! after their children have ended: {"tokio::spawn"}
+//! ```
+
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::{Arc, Mutex};
@@ -40,6 +54,10 @@ async fn import(name: &'static str, running: Running) -> std::io::Result<()> {
     }
 }
 
+/// Supervises a plain future. An error or a panic restarts the child.
+///
+/// The `select!` makes it end as soon as it is told to stop. Without that, Ordu would wait for the
+/// grace period of 5 s, and then drop it.
 #[ordu::child(env = Running)]
 async fn importer(cx: Context<Self>) -> std::io::Result<()> {
     tokio::select! {
@@ -49,15 +67,24 @@ async fn importer(cx: Context<Self>) -> std::io::Result<()> {
     }
 }
 
+/// Starts a task in three ways, of which the last one is wrong.
+///
+/// If a library spawns tasks of its own, call its shutdown method after `cx.stopped()`, and protect
+/// its writes with a fencing token.
 #[ordu::child(env = Running)]
 async fn spawner(cx: Context<Self>) {
+    // Prefer `cx.spawn`. Such a task ends with the child, fails the child if it panics, and is not
+    // polled after a lease has expired.
     let running = cx.env().clone();
     cx.spawn(async { import("cx.spawn", running).await.expect("a panic fails the child") });
 
+    // A `JoinSet` aborts its tasks when it is dropped, which suits code that has no context. The
+    // tasks may run for a moment longer.
     let mut tasks = JoinSet::new();
     tasks.spawn(import("JoinSet", cx.env().clone()));
 
-    // Wrong: nothing ends this task.
+    // Wrong: nothing ends this task. It keeps running after the child has been terminated, has
+    // moved or has lost its lease, and each restart adds another copy.
     tokio::spawn(import("tokio::spawn", cx.env().clone()));
 
     cx.stopped().await;
@@ -87,6 +114,14 @@ impl Message<Add> for Tally {
 }
 
 /// The child that runs the actor, and lets other nodes call it.
+///
+/// An actor library calls `tokio::spawn` when you spawn an actor. With kameo, you can prepare the
+/// actor instead, and run it in a task of the child. The child's methods forward the messages that
+/// other nodes need, and the end of the actor fails the child. With a library that always spawns,
+/// such as ractor, keep the actor's reference in the struct, and kill the actor in `Drop`.
+///
+/// The actor's state lives outside the child, so it starts from its arguments after each move. To
+/// take it along, make it the state of the child.
 struct SupervisedTally(ActorRef<Tally>);
 
 #[ordu::child(stateless)]

@@ -1,7 +1,7 @@
-//! Runs one recipe of the guide: `cargo run -p recipes -- lobby`.
+//! Runs one recipe of the manual: `cargo run -p recipes -- lobby`.
 //!
-//! Each module is a complete program with its test, and has a page in `docs/src/recipes`. The
-//! modules share one binary, so that the build links Ordu once.
+//! Each module is a complete program with its test. A page in `docs/src/recipes` explains it, or
+//! else its own comments do. The modules share one binary, so that the build links Ordu once.
 
 #![allow(clippy::print_stdout, reason = "the pages show the output")]
 

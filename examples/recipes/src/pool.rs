@@ -1,3 +1,29 @@
+//! Runs a pool of workers, of which each node has an even share.
+//!
+//! The default placement, a hash ring, is even only for hundreds of children. With nine workers on
+//! three nodes, it often gives one node five, and another one none. So number the workers, and give
+//! each its number as `Placement::even`. The shares then differ by at most one worker, and a change
+//! of the size moves none. A node with twice the `weight` gets twice the share.
+//!
+//! `cargo run -p recipes -- pool` prints:
+//!
+//! ```text
+//! 6 workers: [3, 3]
+//! 10 workers: [5, 5]
+//! 4 workers: [2, 2]
+//! ```
+//!
+//! On bad days:
+//!
+//! * **The cluster starts.** The first node runs all workers. Ten seconds after the last node has
+//!   joined, the pool is even.
+//! * **A node leaves, joins or crashes.** The pool is even again ten seconds later. That moves more
+//!   workers than a hash ring would, each with its state.
+//! * **A deploy changes the size.** The node that has started last decides. If an old node restarts
+//!   in the middle, the next new one corrects the size again.
+//! * **The network is partitioned.** Each side runs the whole pool. To prevent that, use an
+//!   exclusive supervisor, as `singleton.rs` does.
+
 use std::collections::BTreeMap;
 use std::error::Error;
 
@@ -27,6 +53,8 @@ async fn resize_pool(node: &Node, size: u32) -> Result<(), Box<dyn Error>> {
     let supervisor = node.supervisor();
     for number in 0..size {
         let worker = supervisor.ensure::<Worker>(worker_name(number), ());
+        // If a worker is an `async fn`, add `.movable()`, because rebalancing leaves functions
+        // where they are by default.
         worker.placement(Placement::even(number)).keep_trying().await?;
     }
     let surplus = (size..).map_while(|number| supervisor.lookup(worker_name(number)));
@@ -95,6 +123,7 @@ mod tests {
         Ok(shares)
     }
 
+    /// To see this test fail, remove `.placement(..)` from `resize_pool`.
     #[tokio::test(start_paused = true)]
     async fn pool_stays_even() -> Result<(), Box<dyn Error>> {
         let network = Network::new();

@@ -78,6 +78,19 @@ use crate::telemetry::spans;
 /// instead of encoded. Debug builds and simulations encode them anyway, so that your tests catch a
 /// value that could not be sent to another node.
 ///
+/// # Overload
+///
+/// If a process falls behind, its replies could all come after their callers have given up. So a
+/// call that has waited in the mailbox runs only if enough of its timeout remains, judging by how
+/// long the method has recently taken. Otherwise it fails with
+/// [`Overloaded`](crate::error::CallFailure::Overloaded), and is safe to retry. A call to an idle
+/// process always runs, and a one-way message is never rejected for having waited.
+///
+/// After repeated rejections, the caller's node briefly limits how many calls to that process can
+/// be in flight, including long polls. You can still get `TimedOut` if the method itself is too
+/// slow, if the network round trip takes more than a tenth of the timeout, or if code blocks all
+/// threads of the runtime.
+///
 /// # Example
 ///
 /// ```
@@ -184,6 +197,14 @@ impl<R: Data> Call<R> {
     /// For a process on this node, `Ok` means that the message is in its mailbox. For another node,
     /// it means that the message is queued for sending. That message is lost if the session breaks
     /// or the child ends before it arrives. Up to 768 messages to one process can be in flight.
+    ///
+    /// A message is also dropped unread if its process stops because of a conflict, a lost quorum
+    /// or an expired lease, if a move loses the state, or if the child fails three times in a row
+    /// without completing a method. [`dropped_messages`](crate::inspect::Stats::dropped_messages)
+    /// counts these.
+    ///
+    /// **Unread messages that move with a state can be handled twice.** If a crash or a partition
+    /// starts two processes from that state, both receive them.
     ///
     /// A [turn](crate::Turn) of an entity holds the message back until it has committed, and then
     /// sends it with a default timeout of 60 s. A crash, a move or a shutdown in between loses it,

@@ -237,13 +237,17 @@ impl<P> Context<P> {
     /// let the timer call a method of this process, and await the call to the entity there.
     ///
     /// A timer moves with its child, and fires once, later by the time that the move has taken. It
-    /// ends with the process in a crash or a restart, if you [hold its `Timer`](Timer), or if the
-    /// child is an `async fn`.
+    /// ends with the process in a crash, a restart or a lost conflict. It also stays behind in a
+    /// move if you [hold its `Timer`](Timer), or if the child is an `async fn`.
     ///
     /// The start hook runs again after each move, and so does `new` of a `stateless` child. A timer
     /// that such a start sets replaces any that has moved here and has the same target, method and
     /// arguments. It also replaces those that the previous start has set for the same target and
     /// method. So the child gets each timer once.
+    ///
+    /// If a loop of timers passes through two methods, such as `poll` and `retry`, set its first
+    /// timer in `new`. A start hook cannot tell a pending `retry` from any other timer, and would
+    /// begin a second loop after the move.
     ///
     /// ```
     /// use std::time::Duration;
@@ -275,6 +279,8 @@ impl<P> Context<P> {
     /// The timer moves with its child like that of [`send_after`](Self::send_after). If the next
     /// process sets the same timer again, there is still one, and it keeps its rhythm. The periodic
     /// timers that a start sets replace all that the previous start has set.
+    ///
+    /// A call to another child is skipped if both children move while it is in the other's mailbox.
     pub fn send_every<R: Data>(&self, period: Duration, call: Call<R>) -> Timer {
         let period = period.max(PERIOD_MIN);
         timers::set(&self.local, call.untyped(), period, Some(period))

@@ -84,9 +84,9 @@ pub trait Actor: Sized + Send + 'static {
 /// state is lost if the process or its node fails, or if the current message outlasts the timeout
 /// of a leave.
 ///
-/// The encoded state can have 1 GiB, and 16 MiB for rebalancing. A child with a larger state stays
-/// on its node. A leave or a conflict loses a state above 1 GiB, and reports
-/// [`Event::StateLost`](crate::Event::StateLost).
+/// The encoded state can have 1 GiB, and 16 MiB for rebalancing. If it is larger, or cannot be
+/// encoded, the child stays on its node. A leave or a conflict loses a state above 1 GiB, and
+/// reports [`Event::StateLost`](crate::Event::StateLost).
 ///
 /// An error, a panic or an endless wait in one process affects neither other processes nor the
 /// node. Panics of destructors are caught too, with one exception: if the destructor of a local
@@ -96,6 +96,11 @@ pub trait Actor: Sized + Send + 'static {
 /// block all threads, all processes of the node wait. Other nodes still consider the node up, and
 /// do not take over its children. A process should use the clock and the tasks of its [`Context`],
 /// so that it can also run in a simulation.
+///
+/// A child can also take its whole node down, for example by a stack overflow, and then do the same
+/// to the node that takes over. Once three nodes in a row have died soon after starting the child,
+/// each further failover waits longer. That only slows the crashes down, so fix or terminate the
+/// child.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a child",
     label = "add `#[ordu::child]` to its `impl` block",
@@ -129,6 +134,11 @@ pub trait Child: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
     /// Return an error if this node cannot run the child now. If the first start of a child fails,
     /// the child tries one more node, and ends if it fails there too. Later starts are retried
     /// after a delay, and on another node if this one is the cause.
+    ///
+    /// To find out whether it is the cause, a node sends one of the failing children to another
+    /// node. If the child starts there, the node reports `starts-fail` in its health, and passes on
+    /// the other children of that kind. If the child fails there too, as in the outage of a shared
+    /// database, the others stay where they are.
     fn start(
         &mut self,
         cx: &mut Context<Self>,
@@ -144,6 +154,16 @@ pub trait Child: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
     /// This method must finish within the grace period of the child. In a planned move that period
     /// begins after the current message, and otherwise it includes that message.
     /// If this method panics or takes too long, the state from before the call is passed on.
+    ///
+    /// It runs once for each process, so a child that is terminated in the middle of a move or a
+    /// restart may see only that first reason.
+    ///
+    /// If its node leaves, and no node with its kind stays, the child first reads the messages in
+    /// its mailbox, for at most its grace period.
+    ///
+    /// When the whole cluster shuts down, a child does not start again if it is just moving to a
+    /// node that begins to leave. Its stop hook has then run only for the move. So tell all nodes
+    /// to stop at the same time, or wait for each leave before you begin the next.
     fn stop(
         &mut self,
         reason: StopReason,

@@ -100,6 +100,9 @@ impl Registry {
     /// If you give it to the handle of a child, it lasts as long as that child, through restarts
     /// and crashes. If a process takes it for itself, or you give it to a [`ProcessId`], it becomes
     /// free when that process ends. A start hook can register a name again after a move.
+    ///
+    /// If another process holds a given name when the child restarts, the child does not get it
+    /// back. While the child moves or restarts, this operation waits for its next process.
     pub fn register(
         &self,
         name: impl TryInto<Name, Error: Into<NameError>>,

@@ -148,6 +148,20 @@ impl<H> StartChild<H> {
 
     /// Sets how a node is chosen among those that can run the child. Default: [`Placement::Ring`].
     ///
+    /// * `Placement::Ring` suits hundreds of children or more. When a node joins or leaves, only
+    ///   its own share moves.
+    /// * `Placement::even(number)` gives each node an exact share of a pool of numbered workers.
+    ///   When a node joins or leaves, about half of the pool moves, or more.
+    /// * `Placement::bounded(125)` suits a few dozen large children with arbitrary names. It
+    ///   follows the ring, but skips a node that has 125 % of its share. Rebalancing moves children
+    ///   off a node that has 150 %.
+    /// * `Placement::spread_over("zone")` suits copies that must not fail together. Those with the
+    ///   same [placement key](Self::placement_key) go to different zones. They are not rebalanced.
+    /// * `Placement::Random` suits short tasks with the same placement key. They are not
+    ///   rebalanced.
+    ///
+    /// For any other rule, write a [`PlacementStrategy`](crate::placement::PlacementStrategy).
+    ///
     /// # Example
     ///
     /// Three copies of a cache, each in another zone if there are three zones:
@@ -208,10 +222,14 @@ impl<H> StartChild<H> {
         self.with(|spec| spec.pinned = false).stating(|own, to| to.pinned = own.pinned)
     }
 
-    /// Sets the restart budget: how often the child may fail before a node gives up the child, and
-    /// how many nodes may give up the child before it is quarantined. A quarantine lasts until an
-    /// operator ends it. By default a child has no budget: it is retried forever with a backoff of
-    /// up to [`max_backoff`](crate::config::Config::max_backoff), and its node's health shows it.
+    /// Sets the restart budget, which limits how long a failing child is retried. By default a
+    /// child has no budget: it is retried forever with a backoff of up to
+    /// [`max_backoff`](crate::config::Config::max_backoff), and its node's health shows it.
+    ///
+    /// With [`Budget::default`], a child that fails more than five times in 30 s moves to another
+    /// node, in case its node is the problem. Once this has happened on three nodes, the child is
+    /// *quarantined*. It stays stopped until you call [`Supervisor::release`], or one of those
+    /// nodes goes down or restarts.
     pub fn budget(self, budget: Budget) -> Self {
         self.with(|spec| spec.budget = Some(budget)).stating(|own, to| to.budget = own.budget)
     }
