@@ -210,8 +210,8 @@ impl History {
         Ok(())
     }
 
-    /// A child is exempt if it is temporary, was once terminated, or has starts of its name with
-    /// different specifications. The runs of `ordu-world` check these cases.
+    /// A child may be gone if it is temporary, has finished, or was once asked to terminate, and
+    /// so may its nested children. The runs of `ordu-world` check when such children end.
     fn must_exist(&self, id: ChildId) -> bool {
         let Some(child) = self.accepted.get(&id) else { return false };
         let restarts = match child.restart {
