@@ -22,7 +22,9 @@ pub struct Config {
     pub advertise: Option<String>,
     /// The secret that authenticates and encrypts sessions. Required unless the transport has
     /// `credentials`, or listens on loopback. There, the default is the secret in the file
-    /// `.ordu-secret-UID` of the user's home folder, which the first transport creates.
+    /// `.ordu-secret-UID` of the user's home folder, which the first transport creates. Without a
+    /// writable home folder, that file lies in the folder for temporary files. Without that too,
+    /// only nodes in the same process can join.
     pub secret: Option<Secret>,
     /// Two secrets or a certificate. If this field is set, the transport ignores `secret`.
     pub credentials: Option<Credentials>,

@@ -16,6 +16,17 @@
 //! again, the new session immediately replaces the old session. A control frame waits for at most
 //! one record (64 KiB) of bulk frames. With [`Tcp::separate_messages`], messages to processes use a
 //! second connection of the session, which opens on first use.
+//!
+//! # Floods of handshakes
+//!
+//! An attacker without credentials cannot disturb an open session, but has two ways to delay a new
+//! one. One is to overflow the listener's backlog of 1,024 connections. The other is to use up the
+//! handshakes that [`Limits`] allows, by repeating a valid first message from the member's IP
+//! address or from many others. With TLS anyone can produce such a message, whereas with a secret
+//! the attacker must have recorded one.
+//!
+//! Each TLS handshake costs a signature on the thread that also sends heartbeats. Failed ones are
+//! rate-limited, but prefer ECDSA or Ed25519 keys anyway, because large RSA keys sign slowly.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -1,4 +1,11 @@
-# Three nodes of entities/examples/service.rs. docs/src/kubernetes.md explains how to apply this file.
+# Three nodes of entities/examples/service.rs. docs/src/production.md explains the settings.
+# After the first command, push the image to a registry that your cluster can read, and put its name below.
+#
+#   docker build -f entities/examples/deploy/Dockerfile -t ordu-shop:0.1.0 .
+#   kubectl create secret generic shop \
+#       --from-literal=secret=$(openssl rand -hex 32) --from-literal=token=$(openssl rand -hex 32)
+#   kubectl apply -f entities/examples/deploy/kubernetes.yaml
+#   kubectl port-forward shop-0 8080   # the console, which asks for the token
 apiVersion: v1
 kind: Service
 metadata:
@@ -21,7 +28,8 @@ spec:
   # No pod is ready before the store has a majority, so they start together.
   podManagementPolicy: Parallel
   # A rolling update ignores the disruption budget, and can stop a second pod while one is down.
-  # The script `roll-out` replaces the pods within the budget.
+  # The script `roll-out` replaces the pods within the budget. `kubectl rollout restart` needs that
+  # script too, and `kubectl rollout status` doesn't work with this strategy.
   updateStrategy: { type: OnDelete }
   selector:
     matchLabels: { app: shop }

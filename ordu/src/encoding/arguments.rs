@@ -4,6 +4,10 @@
 //! `withdraw(100, dry_run: true)` as `withdraw(100)`. Ordu refuses such a call instead, unless the
 //! skipped value is blank, the receiver lists it as `removed`, or the sender lists it as
 //! `ignorable`. The sender's list travels with the arguments, because old code cannot know it.
+//!
+//! An enum variant or a struct, such as a `Duration`, is never blank, so a sender leaves its usual
+//! value out with `skip_serializing_if`. An `alias` inside a tagged enum or beside `flatten` looks
+//! like an unknown field, so the receiver lists the old name as `removed`.
 
 use serde::{Serialize, Serializer};
 

@@ -6,6 +6,8 @@
 //!
 //! Callers check [`are_enabled`] before they collect any field. Without a subscriber, that one
 //! atomic load is the whole cost.
+//!
+//! Requests to the node, and the starts and moves of children, have spans at the level `DEBUG`.
 
 use std::fmt::Display;
 

@@ -21,15 +21,24 @@ use crate::harness::{Puppet, Rig, pass, problems, started};
 
 #[tokio::test(start_paused = true)]
 async fn guide_lists_all_metrics() {
-    let mut table = "| name | type | labels | meaning |\n|---|---|---|---|\n".to_owned();
-    for metric in started(Rig::new().node("a")).await.stats().metrics() {
-        let name = metric.name;
-        let kind = metric.kind.as_str();
-        let labels = metric.labels.join(", ");
-        writeln!(table, "| `{name}` | {kind} | {labels} | {} |", metric.help).unwrap();
+    const OF_ENTITIES: [&str; 4] = ["ordu_shard", "ordu_entit", "ordu_jobs", "ordu_commit"];
+    let metrics = started(Rig::new().node("a")).await.stats().metrics();
+    for (page, guide, has_entities) in [
+        ("monitoring.md", include_str!("../../../docs/src/monitoring.md"), false),
+        ("operations.md", include_str!("../../../entities/docs/src/operations.md"), true),
+    ] {
+        let mut table = "| name | type | labels | meaning |\n|---|---|---|---|\n".to_owned();
+        for metric in &metrics {
+            let name = metric.name;
+            if OF_ENTITIES.iter().any(|prefix| name.starts_with(prefix)) != has_entities {
+                continue;
+            }
+            let kind = metric.kind.as_str();
+            let labels = metric.labels.join(", ");
+            writeln!(table, "| `{name}` | {kind} | {labels} | {} |", metric.help).unwrap();
+        }
+        assert!(guide.contains(&format!("\n{table}\n")), "put this into {page}:\n{table}");
     }
-    let guide = include_str!("../../../docs/src/monitoring.md");
-    assert!(guide.contains(&format!("\n{table}\n")), "put this into monitoring.md:\n{table}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -149,7 +149,10 @@ pub async fn problems(node: &Node) -> Vec<Problem> {
     let problems = node.health().await.problems;
     for problem in &problems {
         let code = problem.code();
-        let guide = include_str!("../../../docs/src/monitoring.md");
+        let guide = concat!(
+            include_str!("../../../docs/src/monitoring.md"),
+            include_str!("../../../entities/docs/src/operations.md"),
+        );
         assert_eq!(serde_json::to_value(problem).unwrap()["code"], code);
         assert!(guide.contains(&format!("| `{code}` |")), "the guide omits {code}");
     }

@@ -88,12 +88,8 @@ impl Admin {
     /// A node that cannot open a session, for example with outdated credentials, never hears of its
     /// eviction. It keeps running as the other side of a network partition, so stop its process.
     ///
-    /// **Stop the process of an unreachable node before you evict it.** The cluster no longer keeps
-    /// its records of terminated children and deleted metadata for that node. Members that know of
-    /// the eviction accept nothing from it, until the cluster forgets the eviction after
-    /// [`forget_after`](crate::config::Config::forget_after). But a node that has just started
-    /// can reach the evicted one first, and copy its old state. That brings such children and
-    /// metadata back for the whole cluster.
+    /// Stop the process of an unreachable node before you evict it. Otherwise it keeps running its
+    /// children, while the cluster starts them again.
     ///
     /// The operation completes when this node knows that the member has left. It returns an error
     /// if the member reports a lost state. A member that is down, goes down or is evicted at once
@@ -120,9 +116,7 @@ impl Admin {
     /// applies.
     ///
     /// Stop the process of an unreachable member before you take it off the list, for the reason
-    /// that [`evict`](Self::evict) gives. A list protects less than an eviction: only the members
-    /// that have seen the node go refuse its old state, and only until they restart or the node is
-    /// listed again.
+    /// that [`evict`](Self::evict) gives.
     ///
     /// When the operation completes, the list applies on this node. Other members receive the list
     /// after a network delay, and can [wait](Node::wait_for) for it with the returned causal token.
@@ -243,6 +237,9 @@ impl Admin {
     /// A rotation has three steps, and all nodes must finish each step before the next one: accept
     /// the new credentials too, then use them, then remove the old ones.
     ///
+    /// You can also switch a running cluster from a secret to certificates. A node that has
+    /// switched cannot open a session with one that has not, so switch all nodes at the same time.
+    ///
     /// # Errors
     ///
     /// Fails if a certificate does not contain the name of the node, or if the node does not run
@@ -293,6 +290,9 @@ impl Admin {
     ///
     /// The cordon lasts until [`Admin::uncordon`], even if the member restarts. It also applies to
     /// failovers, so a child does not run while all members that could run it are cordoned.
+    ///
+    /// Right after a cordon is set or removed, a new child that it affects takes up to a second
+    /// longer to start, so that two nodes don't both start it.
     pub fn cordon(&self, node: &NodeId) -> Operation<Result<CausalToken, WriteError>> {
         self.set_cordon(node, Some(Cordon::Closed))
     }

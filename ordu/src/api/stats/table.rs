@@ -72,6 +72,27 @@ pub enum MetricUnit {
 
 impl Stats {
     /// Returns all numbers as metrics, always in the same order.
+    ///
+    /// The labels take these values:
+    ///
+    /// | label | values |
+    /// |---|---|
+    /// | `status` | `joining`, `alive`, `suspect`, `leaving`, `down` |
+    /// | `kind` | The first 64 kinds, then `(other)`. Shards appear as `cart/shard`. |
+    /// | `key` | The key of an entity, the name of a child, or else an id. |
+    /// | `state` of children | `running`, `waiting` |
+    /// | `state` of leases | `held`, `requested` |
+    /// | `reason` of starts | `first`, `restart`, `failover`, `move` |
+    /// | `peer` | Each member, until the cluster forgets it. |
+    /// | `direction` | `sent`, `received` |
+    /// | `writer` | `self`, `others` |
+    ///
+    /// The `reason` of a call error is `not_found`, `unreachable`, `timed_out`, `overloaded`,
+    /// `ended`, `wrong_type`, `deadlock`, `rolled_back`, `store_unavailable` or `other`.
+    ///
+    /// The slow queues are the 8 longest ones in which a message has waited for 1 s.
+    /// `ordu_entity_message_delay_seconds` considers only the next message in each inbox, and
+    /// ignores failed ones.
     pub fn metrics(&self) -> Vec<Metric> {
         TABLE.iter().map(|row| row.metric(self)).collect()
     }
