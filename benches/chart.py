@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Draws the chart of the README from the first table of the page "Benchmarks"."""
+"""Draws the chart of the README from the first table of each page "Benchmarks"."""
 
 from pathlib import Path
 
-GUIDE = Path(__file__).parent.parent / "docs" / "src"
+ROOT = Path(__file__).parent.parent
+GUIDE = ROOT / "docs" / "src"
 WIDTH = 760
 BAR_LEFT = 240
 BAR_MAX = 335
@@ -22,10 +23,11 @@ text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 
 
 def rows():
-    paragraphs = (GUIDE / "benchmarks.md").read_text(encoding="utf-8").split("\n\n")
-    table = next(paragraph for paragraph in paragraphs if paragraph.startswith("|"))
-    for line in table.splitlines()[2:]:
-        yield [cell.strip(" *") for cell in line.split("|")[1:-1]]
+    for book in (GUIDE, ROOT / "entities" / "docs" / "src"):
+        paragraphs = (book / "benchmarks.md").read_text(encoding="utf-8").split("\n\n")
+        table = next(paragraph for paragraph in paragraphs if paragraph.startswith("|"))
+        for line in table.splitlines()[2:]:
+            yield [cell.strip(" *") for cell in line.split("|")[1:-1]]
 
 
 def bar(top, style, name, rate, highest):

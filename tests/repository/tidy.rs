@@ -187,21 +187,18 @@ fn pages_quote_the_tested_code() {
     let files = ["tests/simulated", "examples", "entities", "ordu/macros/tests", "console/tests"]
         .map(|folder| sources(folder, &["rs"]));
     let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
-    let mut pages = sources("docs/src", &["md"]);
-    pages.extend(sources("entities/docs/src", &["md"]));
-    pages.insert("README.md".into(), include_str!("../../README.md").to_owned());
     for page in [
         "README.md",
-        "production.md",
-        "simulation.md",
-        "six-bugs.md",
-        "bad-deploy.md",
-        "embedding.md",
-        "other-runtimes.md",
-        "testing-a-shell.md",
-        "recipes/editor.md",
+        "docs/src/production.md",
+        "docs/src/simulation.md",
+        "docs/src/failing-simulations.md",
+        "docs/src/embedding.md",
+        "docs/src/other-runtimes.md",
+        "docs/src/testing-a-shell.md",
+        "entities/docs/src/bad-deploy.md",
     ] {
-        for rest in pages[page].split("```rust,ignore").skip(1) {
+        let text = std::fs::read_to_string(ordu_tests::root().join(page)).unwrap();
+        for rest in text.split("```rust,ignore").skip(1) {
             let quote = rest.split("```").next().unwrap();
             assert!(code.contains(&words(quote)), "no test has this code of {page}: {quote}");
         }

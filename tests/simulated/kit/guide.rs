@@ -2,7 +2,7 @@
 //!
 //! `ORDU_BLESS=1 cargo test -p ordu-simulated-tests pictures` draws the pictures again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ordu::Context;
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-#[derive(Default, Serialize, Deserialize)]
-struct Lobby(BTreeSet<String>);
+#[derive(Default, Serialize, Deserialize, ordu::Merge)]
+struct Lobby(ordu::merge::Set<String>);
 
 #[ordu::child(kind = "lobby")]
 impl Lobby {
@@ -22,11 +22,6 @@ impl Lobby {
 
     fn players(&self) -> Vec<String> {
         self.0.iter().cloned().collect()
-    }
-
-    #[ordu(merge)]
-    fn merge(&mut self, other: Self) {
-        self.0.extend(other.0);
     }
 }
 

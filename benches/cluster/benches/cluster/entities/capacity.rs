@@ -1,4 +1,4 @@
-//! Measures what `docs/src/limits.md` reports of entities: whether memory and failover depend on
+//! Measures what `entities/docs/src/limits.md` reports: whether memory and failover depend on
 //! the number of sleeping entities, and how much memory an awake one takes.
 
 use std::ops::Range;

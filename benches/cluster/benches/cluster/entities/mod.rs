@@ -1,5 +1,22 @@
 //! The rows about entities. Most measure three nodes behind HTTP, beside what a user would take
-//! instead. They need Linux, and 10 GB of disk.
+//! instead. They need Linux, and 10 GB of disk. The parts measure:
+//!
+//! * `orders`, `history`: the realistic turn against hand-written SQL, and with a history against
+//!   none.
+//! * `etcd`, `sql`: the counters against etcd, and against plain SQL.
+//! * `stale`, `idempotency`: stale reads against linearizable ones, and writes with idempotency
+//!   keys against writes without.
+//! * `keys`, `capacity`: the rate and the time of a restart with 500,000 counters, and memory and
+//!   failover with up to 5 million.
+//! * `threads`: 256 local callers that write to one node with the memory store.
+//! * `append`, `followers`: appends to logs of different sizes, and 1,000 connections that follow
+//!   one log as server-sent events.
+//! * `transfers`, `fan-out`, `jobs`, `kills`: messages and jobs among 1,000 accounts, and how soon
+//!   they resume after a kill.
+//! * `backlog`, `transaction`: the delivery of a million waiting messages, also while a `REPEATABLE
+//!   READ` transaction stays open.
+//! * `burst`, `flood`, `large-flood`, `child-flood`: 10,000 calls at once, and a minute of overload
+//!   with small messages, large ones, or busy children.
 
 mod bank;
 mod capacity;
