@@ -385,7 +385,8 @@ fn restore_point_under_load_is_consistent() {
         standby.stop();
         standby.resume();
     }
-    let guide = fs::read_to_string(ordu_tests::root().join("entities/docs/src/growing.md")).unwrap();
+    let guide =
+        fs::read_to_string(ordu_tests::root().join("entities/docs/src/growing.md")).unwrap();
     let recipe =
         guide.split("```").find(|block| block.contains("pg_create_restore_point")).unwrap();
     client.send_rounds(0..2);
