@@ -96,6 +96,20 @@
 //! (401), `forbidden` (403), `not_found` (404), `method_not_allowed` (405), `refused` (409),
 //! `stale` (412), `too_large` (413), `too_many_streams` (429), `unsupported` (501), `unavailable`
 //! (503) and `timed_out` (504). After `timed_out`, a change may still have been made.
+//!
+//! ## Limits
+//!
+//! | what | limit for each console | status at the limit |
+//! |---|---|---|
+//! | request body | 64 KiB; 4 MiB for the arguments of a call; 32 MiB for a state | 413 |
+//! | open pages, or `/api/stream` | 32 of operators, and 32 of others | 429 |
+//! | exports and followed logs | 16 at once | 429 |
+//! | subscriptions with `Call` tokens | 64 at once | 429 |
+//! | calls with `Call` tokens | 256 at once | 503 |
+//! | other changes to entities | 8 at once | 503 |
+//!
+//! A page of names, groups or events has 1,000 entries by default, and at most 10,000. A page of
+//! entities has 100, and at most 1,000.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(

@@ -161,6 +161,9 @@ pub struct Config {
     /// the limit, the node refuses further entries, even from correct members, and logs the
     /// refusal. Choose a value well above the total size of all journals, including those of down
     /// members.
+    ///
+    /// In the worst case, with unfinished transfers, a node holds twice this size plus 512 MiB of
+    /// journals. With their indexes, it can use a few times as much memory.
     pub max_all_journals_bytes: usize,
     /// The rule that chooses the winner when two processes claim the same child or name. Default:
     /// the oldest process wins, but among copies of a child that cannot merge, the one in use does.

@@ -116,7 +116,8 @@ pub enum Problem {
         /// The name that both programs use.
         node: NodeId,
     },
-    /// A peer has another protocol version, conflict rule, voter set or mode.
+    /// A peer has another protocol version, conflict rule, voter set or mode. A node that a member
+    /// list refuses can report this too. Sometimes only one of the two nodes reports it.
     #[error("no session with {peer}: {reason}; use compatible versions and the same settings")]
     Incompatible {
         /// The name or the address of the other node.
@@ -450,7 +451,8 @@ pub enum Problem {
     },
     /// A wall clock is off by more than
     /// [`Config::clock_tolerance`](crate::config::Config::clock_tolerance). Skew can change which
-    /// process wins a conflict, and when timers fire.
+    /// process wins a conflict, and when timers fire. The report can be wrong if the first message
+    /// of a connection has arrived about a minute late.
     #[error(
         "the clock of node {node} differs by {ahead_ms:+} ms from {}; synchronise the clocks, for \
          example with NTP",

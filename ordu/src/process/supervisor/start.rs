@@ -150,8 +150,8 @@ impl<H> StartChild<H> {
     ///
     /// * `Placement::Ring` suits hundreds of children or more. When a node joins or leaves, only
     ///   its own share moves.
-    /// * `Placement::even(number)` gives each node an exact share of a pool of numbered workers.
-    ///   When a node joins or leaves, about half of the pool moves, or more.
+    /// * `Placement::even(number)` gives each node an exact share of a pool of up to 1,024 numbered
+    ///   workers. When a node joins or leaves, about half of the pool moves, or more.
     /// * `Placement::bounded(125)` suits a few dozen large children with arbitrary names. It
     ///   follows the ring, but skips a node that has 125 % of its share. Rebalancing moves children
     ///   off a node that has 150 %.
