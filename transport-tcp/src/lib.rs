@@ -26,8 +26,8 @@
 //! the attacker must have recorded one.
 //!
 //! Each TLS handshake costs a signature on the thread that also sends heartbeats. Failed ones are
-//! limited to 256 a second, but prefer ECDSA or Ed25519 keys anyway, because large RSA keys sign
-//! slowly.
+//! limited to 256 a second by default, but prefer ECDSA or Ed25519 keys anyway, because large RSA
+//! keys sign slowly.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -88,7 +88,7 @@ use crate::telemetry::spans;
 ///
 /// After repeated rejections, the caller's node briefly limits how many calls to that process can
 /// be in flight, including long polls. You can still get `TimedOut` if the method itself is too
-/// slow, if the network round trip takes more than a tenth of the timeout, or if code blocks all
+/// slow, if the network round trip takes more than an eighth of the timeout, or if code blocks all
 /// threads of the runtime.
 ///
 /// # Example
