@@ -75,6 +75,8 @@ pub use crate::test_server::TestServer;
 ///   stricter `default_transaction_isolation` costs retries, so set that default for the store's
 ///   database user.
 /// * Set `tcp_keepalives_idle`, so that the server soon closes the sessions of a lost machine.
+/// * If another program locks the row of one shard, the other shards continue after a few seconds.
+///   Locked rows in several shards make a node give up its shards.
 /// * While a synchronous standby is down, waiting sessions can occupy up to half of the server's
 ///   connections.
 ///

@@ -42,9 +42,12 @@ impl NodeBuilder {
     /// Lets the node run [entities](Node::entity) of type `E`, with the environment `env`. The node
     /// needs a [store](Self::store).
     ///
-    /// A node that only calls entities needs neither this nor a store. A minute after the last node
-    /// with a kind has left or is forgotten, the cluster stops that kind's shards. The data stays
-    /// in the store, so entities, timers and messages continue when a node has the kind again.
+    /// A node that only calls entities needs neither this nor a store. Nodes without the Cargo
+    /// feature `entities` can be members of the same cluster.
+    ///
+    /// A minute after the last node with a kind has left or is forgotten, the cluster stops that
+    /// kind's shards. The data stays in the store, so entities, timers and messages continue when a
+    /// node has the kind again.
     pub fn entity<E: Entity>(self, env: E::Env) -> Self {
         self.entity_with::<E>(env, EntityConfig::new())
     }

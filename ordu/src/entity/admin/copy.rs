@@ -95,6 +95,9 @@ pub enum CopyError {
 /// So the copy needs write access to the source too. It cannot notice a node that is frozen or cut
 /// off for those 10 s, and that node's later writes would be missing from the target.
 ///
+/// If a shard of the source has halted because of lost writes, all shards of its kind are halted in
+/// the target.
+///
 /// # Cancel safety
 ///
 /// Dropping the future interrupts the copy. The source keeps all its rows, and no node starts on a

@@ -237,7 +237,7 @@ impl EntityAdmin {
 
     /// Like [`restart_call`](Self::restart_call), but first replaces the call's
     /// [arguments](MethodCall::arguments), which this node must be able to decode. For an `ask`
-    /// whose message was discarded, they supply the reply.
+    /// whose message was discarded, they supply the reply. You cannot supply the result of a job.
     pub async fn correct_call(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,

@@ -39,6 +39,9 @@ pub enum JobOutcome<T, E = String> {
     Done(T),
     /// The job has returned this [final](JobError::Final) error. Its code had received the result
     /// of every step that is recorded or that it had begun, so it has had the chance to undo them.
+    ///
+    /// The exception is a step that an earlier attempt began but did not record. If a new release
+    /// fails before it reaches that step, the outcome is still `Failed`.
     Failed(E),
     /// No code of the job has run, and none will.
     NeverBegan(JobEnd),

@@ -35,6 +35,9 @@ use crate::process::{Actor, StartError};
 /// old code does not know. If old code then sets the field, the state contains both names, and new
 /// code refuses it until an operator edits the state.
 ///
+/// After a change of `version`, the state is stored in its previous version too, if both copies fit
+/// in 4 MiB. Otherwise only the new version is written, which old code cannot read.
+///
 /// Code may not overwrite a value that it has misread, which means that decoding has dropped a
 /// field, a variant or an element. That check has limits:
 ///
