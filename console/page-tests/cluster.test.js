@@ -106,7 +106,7 @@ test("a registered name and a group lead to their child, which moves with its st
   await sees("#panel", /Group shelf\/7[^]*2 members/);
   await button("cart/7").click();
   await act("Move", /keeps its state/);
-  await sees("#panel .events", /moved from \S+ to \S+, because of/);
+  await sees("#panel .events", /moved from \S+ to \S+, because of a request/);
   await sees("#panel pre", '"items": 1');
 });
 
@@ -152,7 +152,7 @@ test("a child that fails elsewhere shows its error, holds up a drain, and is end
   await act("Terminate", /ends on all nodes/);
   await sees("#panel", /The child has ended[^]*the database refuses[^]*told to end by olga/);
   await page.reload();
-  await sees("#panel-title", name);
+  await sees("#panel-title", /^poller\/x+…x+$/);
 });
 
 test("the duplicates and losses of a partition show after the heal", async () => {

@@ -58,7 +58,8 @@ export function addressWith(selected) {
     ...selected?.parameters,
   });
   const given = pairs.filter(([, value]) => value);
-  const parts = given.map(([name, value]) => `${name}=${encodeURIComponent(`${value}`.toWellFormed())}`);
+  const encode = (/** @type {unknown} */ value) => encodeURIComponent(`${value}`.toWellFormed());
+  const parts = given.map(([name, value]) => `${name}=${encode(value)}`);
   const hash = [addressOf(state.sheet).slice(1), ...parts].filter(Boolean).join("&");
   return `${location.pathname}${location.search}${hash && `#${hash}`}`;
 }

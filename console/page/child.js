@@ -3,14 +3,16 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { act, actionButton, select } from "./commands.js";
-import { eventList, gapNotes } from "./events.js";
-import { badge, childName, count, dateTime, number, seconds, sentence, words } from "./format.js";
+import { eventList, gapNotes, listEvents } from "./events.js";
+import { abbreviate, badge, childName, count, dateTime, number } from "./format.js";
+import { seconds, sentence, words } from "./format.js";
 import { groupLink } from "./lists.js";
 import { facts, jsonBlock, link, memberLink, noDetail, note, panelTitle, table } from "./parts.js";
 import { can, state } from "./state.js";
 
 /** @import { ChildDetail, Claim, Event, Events, Explanation } from "./types.js" */
 
+const EVENTS_SHOWN = 10;
 const LOSES_STATE = "What it holds only in memory is lost";
 
 /** @param {string} id */
@@ -20,7 +22,7 @@ export function childPanel(id) {
   /** @type {Events | undefined} */
   const past = detail?.past;
   const earlierName = past?.events.find((event) => event.name)?.name;
-  const name = row ? childName(row) : (earlierName ?? `child ${id.slice(0, 8)}`);
+  const name = row ? childName(row) : abbreviate(earlierName ?? `child ${id.slice(0, 8)}`);
   const body = past ? endedChild(past) : detail?.child ? livingChild(detail, name) : noDetail();
   return html`${panelTitle(name, () => select(null))}${body}`;
 }
@@ -46,9 +48,10 @@ function livingChild(detail, name) {
     items.length > 0 ? items.map((item) => html`<div>${item}</div>`) : null;
   return html`
     <p class="badges">${badge(child.state)}</p>
+    ${lastFailure(detail.last_failure)}
     <p>${detail.sentences.join(" ")}</p>
     <div class="buttons" role="group" aria-label="Actions">${actions(detail, name)}</div>
-    ${moveForm(detail, name)} ${lastFailure(detail.last_failure)}
+    ${moveForm(detail, name)}
     ${facts({
       Node: memberLink(child.node),
       Kind: child.kind,
@@ -57,13 +60,15 @@ function livingChild(detail, name) {
       Groups: lines(groups.map(groupLink)),
       Mailbox: mailbox && count(mailbox.length, "message") + age,
     })}
+    ${story(detail.events.toReversed())}
     <h3>State</h3>
     ${detail.state_note
       ? note(`Not available: ${sentence(detail.state_note)}`)
       : jsonBlock("State", detail.state)}
-    ${story(detail.events.toReversed())} ${placement(detail.explanation)}
+    ${placement(detail.explanation)}
     <h3>Identity</h3>
     ${facts({
+      Name: child.name,
       Id: html`<code>${child.id}</code>`,
       Process: detail.process && html`<code>${detail.process}</code>`,
       Parent: parent && link(parent, () => select({ child: parent })),
@@ -85,8 +90,11 @@ function lastFailure(failure) {
 function story(events) {
   const withoutName = (/** @type {Event} */ event) =>
     event.name ? { ...event, text: event.text.slice(event.name.length + 1) } : event;
+  const child = events[0]?.child;
+  const hasMore = child && events.length > EVENTS_SHOWN;
   return html`<h3>Events</h3>
-    ${eventList(events.map(withoutName))}
+    ${eventList(events.slice(0, EVENTS_SHOWN).map(withoutName))}
+    ${hasMore ? link("List all its events", () => listEvents({ child })) : nothing}
     ${note(events.length === 0 && "No member remembers an event of this child.")}
     ${gapNotes(state.cluster.event_summary.gaps)}`;
 }
@@ -97,7 +105,8 @@ function story(events) {
  */
 function actions({ child }, name) {
   /** @type {(action: string, verb: string, text: string) => unknown} */
-  const button = (action, verb, text) => actionButton({ action, child: child.id }, verb, name, text);
+  const button = (action, verb, text) =>
+    actionButton({ action, child: child.id }, verb, name, text);
   const restart = `It starts again from its arguments. ${LOSES_STATE}.`;
   const terminate =
     `It ends on all nodes, with its nested children. ${LOSES_STATE}, and so are its timers, ` +
@@ -114,26 +123,27 @@ function actions({ child }, name) {
  * @param {ChildDetail} detail
  * @param {string} name
  */
-function moveForm({ child, explanation }, name) {
+function moveForm({ child, explanation, moved_to }, name) {
   if (!can("move")) return nothing;
-  const fit = explanation.candidates.filter(({ node, exclusion }) => !exclusion && node !== child.node);
+  const fit = explanation.candidates.filter((it) => !it.exclusion && it.node !== child.node);
   /** @param {SubmitEvent & {target: HTMLFormElement}} event */
   const submit = (event) => {
     event.preventDefault();
     const node = new FormData(event.target).get("node");
     const title = `Move ${name} to ${node}?`;
     const text =
-      "It keeps its state, timers and unread messages, and prefers that member from now on. " +
-      "A stateless child starts afresh, and ends if it is temporary.";
+      "It keeps its state, timers and unread messages, unless its node fails first. It prefers " +
+      "that member from now on. A stateless child starts afresh, and ends if it is temporary.";
     act({ action: "move", child: child.id, node }, { title, text, verb: "Move" });
   };
-  const undo = "It no longer prefers the member of an earlier move. Nothing is lost.";
+  const undo = `It no longer prefers ${moved_to}, so a rebalance can move it. Nothing is lost.`;
+  const clear = { action: "clear_move", child: child.id };
   return html`<form class="buttons" @submit=${submit}>
     <select name="node" aria-label="Member to move to" ?disabled=${fit.length === 0}>
       ${fit.map(({ node }) => html`<option .value=${node}>${node}</option>`)}
     </select>
     <button ?disabled=${fit.length === 0}>Move</button>
-    ${actionButton({ action: "clear_move", child: child.id }, "Clear move", `of ${name}`, undo)}
+    ${moved_to ? actionButton(clear, "Clear move", `of ${name}`, undo) : nothing}
   </form>`;
 }
 

@@ -12,6 +12,7 @@ const NAMES_INTERVAL_MS = 200;
 const NAMES_MAX = 20;
 const ROWS_PER_PAGE = 50;
 const STORY_EVENTS_MAX = 100;
+const ID_DIGITS = 32;
 
 /** These actions can lose the state of a child. */
 const DESTRUCTIVE = ["evict", "restart", "terminate"];
@@ -38,7 +39,10 @@ export function coalesce(task, intervalMs) {
 let detailRequests = 0;
 
 /** Returns the details of a child, or else its `past` events. */
-function readChild(id) {
+function readChild(start) {
+  // The command line prints only the start of an id.
+  const ids = start.length < ID_DIGITS ? state.cluster?.children.keys() : null;
+  const id = ids?.find((whole) => whole.startsWith(start)) ?? start;
   return get("child", { id }).catch(async (error) => {
     if (error.code !== "not_found") throw error;
     return { past: await get("events", { child: id, limit: STORY_EVENTS_MAX }) };

@@ -3,7 +3,7 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { select } from "./commands.js";
-import { count, date, mark, time } from "./format.js";
+import { abbreviate, count, date, mark, time } from "./format.js";
 import { link, note } from "./parts.js";
 import { changed, nodes, state } from "./state.js";
 
@@ -69,11 +69,13 @@ export function eventList(events) {
   /** @param {Event} event */
   const row = (event) => {
     const subject = subjectOf(event, members);
+    const { name } = event;
+    const text = name ? event.text.replace(name, () => abbreviate(name)) : event.text;
     return html`<li>
       <span class="time">${time(event.time_ms)}</span>${mark(event.severity)}
       ${subject
-        ? html`<button class="plain" @click=${() => select(subject)}>${event.text}</button>`
-        : html`<span>${event.text}</span>`}
+        ? html`<button class="plain" @click=${() => select(subject)}>${text}</button>`
+        : html`<span>${text}</span>`}
     </li>`;
   };
   const days = [...Map.groupBy(events, (event) => date(event.time_ms))];

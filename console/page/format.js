@@ -57,8 +57,18 @@ export function sentence(text) {
   return /[.!?]$/.test(text) ? text : `${text}.`;
 }
 
+const NAME_LENGTH_MAX = 80;
+
+/** Leaves out the middle of a long name, because names differ at either end. */
+export function abbreviate(name) {
+  const letters = [...name];
+  if (letters.length <= NAME_LENGTH_MAX) return name;
+  const half = NAME_LENGTH_MAX / 2;
+  return `${letters.slice(0, half).join("")}…${letters.slice(-half).join("")}`;
+}
+
 export function childName(child) {
-  return child.name ?? `${child.kind} ${child.id.slice(0, 8)}`;
+  return abbreviate(child.name ?? `${child.kind} ${child.id.slice(0, 8)}`);
 }
 
 const TONES = new Map([

@@ -31,7 +31,7 @@ export function listPanel(shown) {
 /** @param {ListPage} shown */
 function titleOf({ list, parameters: { name, prefix, namespace, registry } }) {
   if (list === "events") return name ? `Events of ${name}` : "Events";
-  if (list === "group") return `Group ${name}`;
+  if (list === "group") return `Group ${name ?? ""}`;
   const scope = namespace ?? registry ?? "default";
   const parts = [list === "names" ? "Names" : "Groups", scope !== "default" && `in ${scope}`];
   return [...parts, prefix && `that begin with ${prefix}`].filter(Boolean).join(" ");
@@ -45,8 +45,8 @@ function rows(list, page) {
   if (list === "events") {
     return [note(count(page.total, "event")), gapNotes(page.gaps), eventList(page.events)];
   }
-  if (list === "names") return [nameTable(page.names), note(!page.names.length && "No names.")];
-  if (list === "groups") return [groupTable(page.groups), note(!page.groups.length && "No groups.")];
+  if (list === "names") return page.names.length ? nameTable(page.names) : note("No names.");
+  if (list === "groups") return page.groups.length ? groupTable(page.groups) : note("No groups.");
   const members = page.members.map((member) => [holder(member), memberLink(member.node)]);
   return [note(count(page.total, "member")), table("Members", ["Child", "Node"], members)];
 }

@@ -84,6 +84,8 @@ addEventListener("keydown", (event) => {
   }
 });
 addEventListener("hashchange", () => {
+  // The question was about what the page showed before.
+  document.getElementById("confirm").close();
   readAddress();
   const title = showsSheet() && !state.selected ? "sheet-title" : "panel-title";
   requestAnimationFrame(() => document.getElementById(title)?.focus());

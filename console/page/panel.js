@@ -127,11 +127,12 @@ function memberActions({ id, status, cordon, children }) {
   const button = (name, verb, text) => actionButton({ action: name, node: id }, verb, id, text);
   if (status === "down") {
     const warning = "Make sure that its process has stopped, or its children can run twice.";
-    return button("evict", "Evict", `The cluster forgets ${id}, and what only it holds. ${warning}`);
+    const text = `The cluster forgets ${id}, and what only it holds. ${warning}`;
+    return button("evict", "Evict", text);
   }
   const moving = count(children, "child moves", "children move");
   return [
-    button("drain", "Drain", `${moving} to other members with their states, and ${id} accepts no new ones.`),
+    button("drain", "Drain", `${moving} away with their states, and ${id} accepts no new ones.`),
     cordon
       ? button("uncordon", "Uncordon", `${id} accepts children again, and a drain stops.`)
       : button("cordon", "Cordon", `${id} keeps its children, and accepts no new ones.`),

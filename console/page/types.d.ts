@@ -80,6 +80,7 @@ export interface ChildDetail {
   child: Child;
   process: string | null;
   parent: string | null;
+  moved_to: string | null;
   sentences: string[];
   explanation: Explanation;
   events: Event[];

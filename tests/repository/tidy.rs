@@ -197,7 +197,7 @@ fn pages_quote_the_tested_code() {
         "docs/src/testing-a-shell.md",
         "entities/docs/src/bad-deploy.md",
     ] {
-        let text = std::fs::read_to_string(ordu_tests::root().join(page)).unwrap();
+        let text = fs::read_to_string(root().join(page)).unwrap();
         for rest in text.split("```rust,ignore").skip(1) {
             let quote = rest.split("```").next().unwrap();
             assert!(code.contains(&words(quote)), "no test has this code of {page}: {quote}");

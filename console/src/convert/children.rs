@@ -27,7 +27,7 @@ struct Rows {
     list: Arc<Vec<Child>>,
     /// The other inputs from which the rows were made.
     stuck: BTreeMap<(Scope, ChildId), ChildState>,
-    failing: BTreeSet<ChildId>,
+    failing: BTreeMap<ChildId, NodeId>,
     scopes: ScopeNames,
 }
 
@@ -126,7 +126,7 @@ impl SeenChildren {
     pub(crate) fn rows(
         &mut self,
         census: &Census,
-        failing: BTreeSet<ChildId>,
+        failing: BTreeMap<ChildId, NodeId>,
         scopes: &ScopeNames,
     ) -> Arc<Vec<Child>> {
         let stranded = census.stranded.iter().map(|key| (*key, ChildState::Stranded));
@@ -141,7 +141,7 @@ impl SeenChildren {
         }
         let list = Arc::new(Vec::from_iter(self.iter().map(|(scope, view)| {
             let stuck = stuck.get(&(scope, view.id)).copied();
-            row(view, scopes.name(scope), stuck, failing.contains(&view.id))
+            row(view, scopes.name(scope), stuck, failing.get(&view.id))
         })));
         self.rows = Some(Rows { list: Arc::clone(&list), stuck, failing, scopes: scopes.clone() });
         list
@@ -153,9 +153,10 @@ pub(super) fn row(
     view: &ChildView,
     supervisor: String,
     stuck: Option<ChildState>,
-    is_failing: bool,
+    failing_on: Option<&NodeId>,
 ) -> Child {
-    let node = view.process.as_ref().map(|process| process.node().to_string());
+    let failing_on = failing_on.filter(|_| stuck.is_none());
+    let node = view.process.as_ref().map(ProcessId::node).or(failing_on).map(NodeId::to_string);
     Child {
         id: view.id.to_string(),
         name: view.name.as_ref().map(name_text),
@@ -164,7 +165,7 @@ pub(super) fn row(
         supervisor,
         state: match (&node, stuck) {
             (None, Some(stuck)) => stuck,
-            _ if is_failing => ChildState::Failing,
+            _ if failing_on.is_some() => ChildState::Failing,
             (Some(_), _) => ChildState::Running,
             (None, None) => ChildState::Waiting,
         },

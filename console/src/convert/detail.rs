@@ -2,14 +2,25 @@
 
 use ordu::internal::history::cause_of_move;
 use ordu_core::internal::NodeInternals as _;
-use ordu_core::{ChildError, ChildId, ClaimView, Explanation, Node, NodeId, Scope, StartDelay};
+use ordu_core::{
+    ChildError, ChildId, ChildMove, ClaimView, Explanation, Node, NodeId, Scope, StartDelay,
+};
 use serde_json::{Value, json};
 
 use crate::convert::children::row;
 use crate::convert::scopes::ScopeNames;
 use crate::convert::text::{list, printable, variant};
 use crate::hex::to_hex;
-use crate::model::{ApiError, Child, ChildDetail, ChildState};
+use crate::model::{ApiError, Child, ChildDetail, ChildState, Event};
+
+/// What only other members can tell of a child.
+#[derive(Default)]
+pub(crate) struct Reported {
+    /// The member on which it keeps failing.
+    pub(crate) failing_on: Option<NodeId>,
+    /// Its last move or failover.
+    pub(crate) last_move: Option<Event>,
+}
 
 /// Returns what `machine` knows about a child of one of the `supervisors`.
 ///
@@ -22,7 +33,8 @@ pub(crate) fn child(
     machine: &Node,
     scopes: &ScopeNames,
     supervisors: &[Scope],
-    (child, is_failing): (ChildId, bool),
+    child: ChildId,
+    reported: &Reported,
 ) -> Result<ChildDetail, ApiError> {
     let found = supervisors.iter().find_map(|&scope| Some((scope, machine.child(scope, child)?)));
     let (scope, (view, is_stranded)) = found.ok_or(ChildError::Unknown { child })?;
@@ -32,9 +44,13 @@ pub(crate) fn child(
     } else {
         is_stranded.then_some(ChildState::Stranded)
     };
-    let child = row(&view, scopes.name(scope), stuck, is_failing);
+    let moved_to = machine.requested_node(scope, child).map(NodeId::to_string);
+    let child = row(&view, scopes.name(scope), stuck, reported.failing_on.as_ref());
+    let mut sentences = sentences(&child, &explanation, moved_to.as_deref());
+    sentences.extend(last_move(&explanation, reported.last_move.as_ref()));
     Ok(ChildDetail {
-        sentences: sentences(&child, &explanation),
+        sentences,
+        moved_to,
         child,
         process: view.process.map(|process| process.to_string()),
         parent: view.parent.map(|parent| parent.to_string()),
@@ -83,18 +99,17 @@ fn data(of: &Explanation) -> Value {
     })
 }
 
-fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
+fn sentences(child: &Child, of: &Explanation, moved_to: Option<&str>) -> Vec<String> {
     let mut sentences = vec![match (&child.node, child.state) {
-        (Some(node), ChildState::Failing) => {
-            format!("The child runs on {node}, but keeps failing.")
-        }
+        (Some(node), ChildState::Failing) => format!("The child keeps failing on {node}."),
         (Some(node), _) => format!("The child runs on {node}."),
-        (None, ChildState::Failing) => "The child keeps failing.".to_owned(),
         (None, ChildState::Quarantined) => {
             "The child is in quarantine. Release it to start it again.".to_owned()
         }
         (None, ChildState::Stranded) => "No member can run the child.".to_owned(),
-        (None, ChildState::Running | ChildState::Waiting) => "The child is not running.".to_owned(),
+        (None, ChildState::Running | ChildState::Waiting | ChildState::Failing) => {
+            "The child is not running.".to_owned()
+        }
     }];
     let mut say = |sentence: String| sentences.push(sentence);
     let visible = of.claims.iter().filter(|claim| claim.visible);
@@ -112,9 +127,10 @@ fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
         }
         ([] | [_], _) => (),
     }
-    match &of.preferred_node {
-        Some(node) => say(format!("The strategy {} prefers {node}.", of.strategy)),
-        None => say(format!("The strategy {} places it.", of.strategy)),
+    match (moved_to, &of.preferred_node) {
+        (Some(node), _) => say(format!("It prefers {node}, to which a request has moved it.")),
+        (None, Some(node)) => say(format!("The strategy {} prefers {node}.", of.strategy)),
+        (None, None) => say(format!("The strategy {} places it.", of.strategy)),
     }
     for claim in of.claims.iter().filter(|claim| !claim.visible) {
         say(format!("{} is down, and may still run it.", claim.rank.process.node()));
@@ -124,18 +140,22 @@ fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
         let times = if *failures == 1 { "once".to_owned() } else { format!("{failures} times") };
         say(format!("It failed {times} on {node}, last with: {reason}"));
     }
-    for candidate in &of.candidates {
+    // The table of candidates has the same, which explains nothing while the child has a node.
+    for candidate in of.candidates.iter().filter(|_| child.node.is_none()) {
         if let Some(exclusion) = &candidate.exclusion {
             say(format!("{} {exclusion}.", candidate.node));
         }
     }
-    if let Some(last) = of.moves.last() {
-        let from = &last.from;
-        let to = &last.to;
-        let cause = cause_of_move(last.cause, from);
-        say(format!("Earlier, it moved from {from} to {to}, because {cause}."));
-    }
     sentences
+}
+
+/// Every node knows the moves of a child, but only the `recorded` event of the new node tells a
+/// drain from a rebalance.
+fn last_move(of: &Explanation, recorded: Option<&Event>) -> Option<String> {
+    let ChildMove { from, to, cause, .. } = of.moves.last()?;
+    let what = format!("moved from {from} to {to}, because ");
+    let recorded = recorded.and_then(|event| Some(event.text.rsplit_once(&what)?.1.to_owned()));
+    Some(format!("Earlier, it {what}{}.", recorded.unwrap_or_else(|| cause_of_move(*cause, from))))
 }
 
 fn delay_text(delay: StartDelay) -> &'static str {

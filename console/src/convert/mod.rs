@@ -16,7 +16,7 @@ use crate::model::{Action, ApiError, ErrorCode};
 
 pub(crate) use self::children::SeenChildren;
 pub(crate) use self::cluster::Facts;
-pub(crate) use self::detail::child;
+pub(crate) use self::detail::{Reported, child};
 pub(crate) use self::plan::Planning;
 pub(crate) use self::scopes::ScopeNames;
 pub(crate) use self::text::{child_id, node_id};
@@ -34,7 +34,13 @@ pub(crate) fn check_action(
 ) -> Result<(), ApiError> {
     let refused = |text: String| Err(ApiError::new(ErrorCode::Refused, text));
     if let Action::Release { child: id } = action {
-        let detail = child(machine, &ScopeNames::default(), supervisors, (child_id(id)?, false))?;
+        let detail = child(
+            machine,
+            &ScopeNames::default(),
+            supervisors,
+            child_id(id)?,
+            &Reported::default(),
+        )?;
         // Before a quarantine, a release lets the nodes that have given up the child run it again.
         if detail.explanation["quarantined"] == false && detail.explanation["given_up"][0].is_null()
         {

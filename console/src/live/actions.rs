@@ -6,14 +6,14 @@ use ordu::admin::{DrainError, EvictError};
 use ordu::error::ChildError;
 use ordu::internal::history::{OperatorAction, record_action};
 use ordu::{ChildId, Name, NodeId, Supervisor};
-use ordu_core::MemberStatus;
+use ordu_core::{DeletionReason, MemberStatus};
 use tokio::time::sleep;
 
 use crate::convert::text::name_text;
-use crate::convert::{self, child_id, node_id};
+use crate::convert::{self, Reported, child_id, node_id};
 use crate::live::recording::read;
 use crate::live::{Live, entities, not_found};
-use crate::model::{Action, ApiError, ErrorCode, Event, Outcome};
+use crate::model::{Action, ApiError, ChildState, ErrorCode, Event, Outcome};
 
 /// How long the action `drain` waits for the member to become empty.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,7 +102,7 @@ impl Live {
 
     async fn find(&self, id: &str) -> Result<Target, ApiError> {
         let id = child_id(id)?;
-        let child = self.explain(id, false).await?.child;
+        let child = self.explain(id, Reported::default()).await?.child;
         let name = self.recording.lock().await.refresh().name_of(id).cloned();
         let label = name.as_ref().map_or_else(|| format!("child {id:?}"), name_text);
         Ok(Target { supervisor: self.supervisor(&child.supervisor)?, id, name, label })
@@ -154,9 +154,16 @@ impl Live {
             return Err(ApiError::new(ErrorCode::NotFound, format!("{node} is not a member")));
         }
         let target = self.begin(id, format!("was told to move to {node} by {by}")).await?;
+        let last_move = async || target.supervisor.explain(target.id).await.ok()?.moves.pop();
+        let before = last_move().await;
         let request = target.supervisor.child(target.id).move_to(&node).timeout(CHILD_TIMEOUT);
         self.explained(&target, request.await).await?;
-        Ok(Outcome::new(format!("moved {} to {node}", target.label)))
+        let label = &target.label;
+        let last = last_move().await.filter(|last| Some(last) != before.as_ref());
+        Ok(Outcome::new(match last.filter(|last| last.cause == DeletionReason::NodeLost) {
+            Some(last) => format!("{label} is on {node} without its state: {} is down", last.from),
+            None => format!("moved {label} to {node}"),
+        }))
     }
 
     async fn clear_move(&self, id: &str, by: &str) -> Result<Outcome, ApiError> {
@@ -172,7 +179,8 @@ impl Live {
         Ok(Outcome::new(format!("released {}", target.label)))
     }
 
-    /// Makes an error name its child, and a timeout say what the child waits for.
+    /// Makes an error name its child, and a timeout say what the child waits for. Records a
+    /// refusal, so that the story of the child does not end with a request that had no effect.
     async fn explained<T>(
         &self,
         target: &Target,
@@ -184,9 +192,14 @@ impl Live {
         };
         error.message = error.message.replace(&format!("child {}", target.id), &target.label);
         if error.code == ErrorCode::TimedOut
-            && let Ok(detail) = self.explain(target.id, false).await
+            && let Ok(detail) = self.child(target.id).await
         {
-            error.message = format!("{}. {}", error.message, detail.sentences.join(" "));
+            let is_failing = detail.child.state == ChildState::Failing;
+            let failure = detail.last_failure.filter(|_| is_failing).map(|event| event.text);
+            let sentences = Vec::from_iter(detail.sentences.into_iter().chain(failure));
+            error.message = format!("{}. {}", error.message, sentences.join(" "));
+        } else {
+            self.record(target, format!("has refused that request: {}", error.message));
         }
         Err(error)
     }

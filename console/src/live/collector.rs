@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::convert::text::list;
 use crate::model::{EventSummary, Events, Gap, GapCause};
-use crate::timeline::{EventQuery, Timeline};
+use crate::timeline::{EventQuery, RECENT_LOSS_MS, Timeline};
 
 /// How long a member may take for one page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -173,20 +173,30 @@ impl Collected {
 
     pub(super) fn summary(&self) -> EventSummary {
         let duplicates = self.timeline.duplicates();
-        EventSummary { duplicates, losses: self.timeline.losses(), gaps: self.gaps() }
+        EventSummary { duplicates, losses: self.timeline.losses(), gaps: self.gaps(0) }
     }
 
     pub(super) fn select(&self, query: &EventQuery) -> Events {
-        Events { gaps: self.gaps(), ..self.timeline.select(query) }
+        let mut gaps = self.gaps(0);
+        gaps.retain(|gap| gap.cause != GapCause::StartsDropped || query.includes_routine());
+        Events { gaps, ..self.timeline.select(query) }
     }
 
-    fn gaps(&self) -> Vec<Gap> {
+    /// Returns the gaps that can hide a recent loss.
+    pub(super) fn recent_gaps(&self, now_ms: u64) -> Vec<Gap> {
+        let mut gaps = self.gaps(now_ms.saturating_sub(RECENT_LOSS_MS));
+        gaps.retain(|gap| !matches!(gap.cause, GapCause::StartsDropped | GapCause::FaultsDropped));
+        gaps
+    }
+
+    /// Leaves out the members that have stopped before `since_ms`.
+    fn gaps(&self, since_ms: u64) -> Vec<Gap> {
         let mut gaps = BTreeMap::<GapCause, BTreeSet<&NodeId>>::new();
         let mut add = |cause, node| gaps.entry(cause).or_default().insert(node);
         for node in &self.down {
             add(GapCause::Unreachable, node);
         }
-        for node in self.timeline.stopped_members() {
+        for node in self.timeline.stopped_members(since_ms) {
             add(GapCause::Stopped, node);
         }
         for ((node, _, list), source) in &self.sources {
@@ -223,12 +233,12 @@ fn gap(cause: GapCause, nodes: &BTreeSet<&NodeId>) -> Gap {
     }
     let text = match cause {
         GapCause::Unreachable => format!("Out of reach, so events may be missing: {names}."),
-        GapCause::Loading => format!("Events have not arrived yet from: {names}."),
-        GapCause::Unsupported => format!("No record of events is kept by: {names}."),
-        GapCause::Stopped => format!("Events from before a stop may be missing: {names}."),
-        GapCause::FaultsDropped => format!("The oldest faults are no longer kept of: {names}."),
+        GapCause::Loading => format!("The events of {names} have not arrived yet."),
+        GapCause::Unsupported => format!("There is no record of the events of {names}."),
+        GapCause::Stopped => format!("Events of {names} from before a stop may be missing."),
+        GapCause::FaultsDropped => format!("The oldest faults of {names} have been dropped."),
         GapCause::StartsDropped => {
-            format!("The oldest starts, moves and ends are no longer kept of: {names}.")
+            format!("The oldest starts, moves and ends on {names} have been dropped.")
         }
     };
     Gap { cause, nodes: nodes.iter().map(ToString::to_string).collect(), text }

@@ -19,8 +19,8 @@ use ordu::{ChildId, Node, NodeId, ProcessId};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::convert;
 use crate::convert::text::millis;
+use crate::convert::{self, Reported};
 use crate::live::actions::ACTIONS;
 use crate::live::collector::{ALL_LISTS, Collector};
 use crate::live::entities::Readings;
@@ -42,6 +42,8 @@ const NOTABLE_INTERVAL: Duration = Duration::from_secs(5);
 const EVENTS_AGE: Duration = Duration::from_millis(500);
 /// The maximum number of events in the details of a child.
 const CHILD_EVENTS_MAX: usize = 100;
+/// The kinds of events in which a child changes its node.
+const MOVES: [&str; 2] = ["child_moved", "child_failed_over"];
 /// How long a snapshot waits for the other members. A frozen one must not hold it up.
 const SURVEY_WAIT: Duration = Duration::from_millis(500);
 /// How long the details of a child wait for its process.
@@ -78,11 +80,11 @@ impl Live {
         &self.node
     }
 
-    async fn explain(&self, child: ChildId, is_failing: bool) -> Result<ChildDetail, ApiError> {
+    async fn explain(&self, child: ChildId, reported: Reported) -> Result<ChildDetail, ApiError> {
         let scopes = scope_names(&self.node);
         let supervisors = self.recording.lock().await.supervisors();
         let explain = move |machine: &ordu_core::Node| {
-            convert::child(machine, &scopes, &supervisors, (child, is_failing))
+            convert::child(machine, &scopes, &supervisors, child, &reported)
         };
         read(&self.node, explain).await?
     }
@@ -102,7 +104,9 @@ impl Live {
     fn cluster_health(&self, own: &ordu::inspect::Health, reports: Option<&Reports>) -> Health {
         let mut health = survey::health(self.node.id(), own, reports);
         let now_ms = wall_ms(&self.node.admin());
-        health.problems.extend(self.collector.lock().timeline.recent_loss(now_ms));
+        let collected = self.collector.lock();
+        health.problems.extend(collected.timeline.recent_loss(now_ms));
+        health.gaps = collected.recent_gaps(now_ms);
         health
     }
 
@@ -155,8 +159,16 @@ impl Live {
             self.surveys.recent(&self.node, SURVEY_WAIT),
             self.collector.catch_up(ALL_LISTS, Duration::ZERO),
         );
-        let is_failing = survey::failing(reports.as_deref()).any(|failing| failing == child);
-        let mut detail = self.explain(child, is_failing).await?;
+        let query =
+            EventQuery { child: Some(child), limit: CHILD_EVENTS_MAX, ..Default::default() };
+        let mut events = self.collector.lock().timeline.select(&query).events;
+        let failing = survey::failing(reports.as_deref()).find(|(failing, _)| *failing == child);
+        let mut moves = events.iter().filter(|event| MOVES.contains(&event.kind.as_str()));
+        let reported = Reported {
+            failing_on: failing.map(|(_, node)| node),
+            last_move: moves.next().cloned(),
+        };
+        let mut detail = self.explain(child, reported).await?;
         if let Some(process) = self.process(child, &detail) {
             detail.names = self.names_of(&process);
             detail.groups = self.groups_of(&process);
@@ -164,11 +176,9 @@ impl Live {
         } else {
             detail.state_note = Some("the child is not running".to_owned());
         }
-        let query =
-            EventQuery { child: Some(child), limit: CHILD_EVENTS_MAX, ..Default::default() };
-        let timeline = &self.collector.lock().timeline;
-        detail.events = timeline.select(&query).events.into_iter().rev().collect();
-        detail.last_failure = timeline.last_failure(child);
+        events.reverse();
+        detail.events = events;
+        detail.last_failure = self.collector.lock().timeline.last_failure(child);
         Ok(detail)
     }
 

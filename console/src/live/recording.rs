@@ -1,6 +1,6 @@
 //! Follows the children of a running node, and reads its state machine.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::mem;
 use std::time::{Duration, SystemTime};
 
@@ -53,7 +53,7 @@ impl Recording {
         &mut self,
         node: &Node,
         extent: Extent,
-        failing: BTreeSet<ChildId>,
+        failing: BTreeMap<ChildId, NodeId>,
     ) -> Result<Snapshot, ApiError> {
         let supervisors = self.supervisors().into_iter().collect();
         let scopes = scope_names(node);

@@ -56,10 +56,11 @@ impl Surveys {
     }
 }
 
-/// Iterates over the children that keep failing on any member.
-pub(super) fn failing(reports: Option<&Reports>) -> impl Iterator<Item = ChildId> {
-    let reports = reports.into_iter().flat_map(BTreeMap::values).flatten();
-    reports.flat_map(|report| report.failing.iter().copied())
+/// Iterates over the children that keep failing, each with its member.
+pub(super) fn failing(reports: Option<&Reports>) -> impl Iterator<Item = (ChildId, NodeId)> {
+    reports.into_iter().flatten().flat_map(|(node, report)| {
+        report.iter().flat_map(|report| &report.failing).map(|child| (*child, node.clone()))
+    })
 }
 
 /// Returns the `own` findings of the `observer`, with those of the other members. Equal ones share
@@ -96,7 +97,11 @@ pub(super) fn health(
         }
         problem
     };
-    Health { ready: own.is_ready, problems: found.into_iter().map(named).collect() }
+    Health {
+        ready: own.is_ready,
+        problems: found.into_iter().map(named).collect(),
+        gaps: Vec::new(),
+    }
 }
 
 fn problems_of(report: Option<&MemberReport>) -> Vec<Problem> {

@@ -16,6 +16,8 @@ pub struct ChildDetail {
     pub process: Option<String>,
     /// The id of its parent, if it is nested.
     pub parent: Option<String>,
+    /// The member that it prefers, because a request has moved it there.
+    pub moved_to: Option<String>,
     /// Why it runs on its node or does not run, for people.
     pub sentences: Vec<String>,
     /// The same facts, for programs: the [`Explanation`](ordu::inspect::Explanation) of the node.

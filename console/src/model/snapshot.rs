@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::model::entities::EntityName;
-use crate::model::events::{Event, EventSummary};
+use crate::model::events::{Event, EventSummary, Gap};
 use crate::model::kinds::Entities;
 
 /// A cluster at one moment, as one node sees it.
@@ -58,6 +58,9 @@ pub struct Health {
     pub ready: bool,
     /// The problems of all members. Unless only the observer has one, their names precede its text.
     pub problems: Vec<Problem>,
+    /// Whose events of the last hour may be missing, so that a lost state would not show.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
 }
 
 /// One finding of a [`Health`] report.
@@ -184,7 +187,7 @@ pub struct Child {
     pub is_shard: bool,
     /// The name of its supervisor.
     pub supervisor: String,
-    /// The node of its process; `None` if it has none.
+    /// The node that runs it, or on which it keeps failing.
     pub node: Option<String>,
     /// Whether it runs, or why not.
     pub state: ChildState,

@@ -10,7 +10,8 @@ use crate::convert::text::list;
 use crate::model::Event;
 use crate::timeline::single::{Key, Single};
 
-const ENTRIES_MAX: usize = 500;
+/// The maximum number of entries that a timeline shows from one [`Entries`].
+const SHOWN_MAX: usize = 500;
 
 /// The longest pause between two events of one entry.
 const PAUSE_MS: u64 = 2_000;
@@ -23,7 +24,7 @@ const WITNESSES_NAMED_MAX: usize = 3;
 
 /// The latest entries, by the similarity of their events and then by their first event.
 #[derive(Debug, Default)]
-pub(super) struct Entries(BTreeMap<(u64, Key), Entry>);
+pub(super) struct Entries<const CAPACITY: usize = SHOWN_MAX>(BTreeMap<(u64, Key), Entry>);
 
 #[derive(Debug)]
 struct Entry {
@@ -38,7 +39,7 @@ struct Entry {
     witnesses: BTreeMap<NodeId, Key>,
 }
 
-impl Entries {
+impl<const CAPACITY: usize> Entries<CAPACITY> {
     /// Adds an event. If another node has recorded the same one, returns the later of the two.
     pub(super) fn add(&mut self, key: Key, single: &Single, last_id: &mut u64) -> Option<Key> {
         let is_shared = single.wording().is_shared;
@@ -59,7 +60,7 @@ impl Entries {
             entry = entry.join(self.0.remove(&(single.similarity, *first))?);
         }
         self.0.insert((single.similarity, entry.first), entry);
-        if ENTRIES_MAX < self.0.len()
+        if CAPACITY < self.0.len()
             && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, entry)| entry.last)
         {
             self.0.remove(&oldest);
@@ -90,13 +91,17 @@ impl Entries {
         (wall_ms <= entry.last.wall_ms).then_some(entry.first..=entry.last)
     }
 
-    pub(super) fn wordings(&self) -> impl Iterator<Item = &Wording> {
-        self.0.values().map(|entry| entry.latest.wording())
+    /// Iterates over the wordings of the entries that have an event at `wall_ms` or later.
+    pub(super) fn wordings_since(&self, wall_ms: u64) -> impl Iterator<Item = &Wording> {
+        let recent = self.0.values().filter(move |entry| wall_ms <= entry.last.wall_ms);
+        recent.map(|entry| entry.latest.wording())
     }
 
-    /// Iterates over the entries, each with its first event.
+    /// Iterates over the latest entries, each with its first event.
     pub(super) fn events(&self) -> impl Iterator<Item = (Key, Event)> {
-        self.0.values().map(|entry| (entry.first, entry.event()))
+        let mut entries = Vec::from_iter(self.0.values());
+        entries.sort_unstable_by_key(|entry| entry.last);
+        entries.into_iter().rev().take(SHOWN_MAX).map(|entry| (entry.first, entry.event()))
     }
 }
 

@@ -24,18 +24,24 @@ pub(crate) use crate::timeline::query::EventQuery;
 /// The maximum number of single events from each [`EventList`], for all members together.
 const SINGLES_MAX: usize = 65_536;
 
+/// The maximum number of changes of the members. They outlast the other entries, because they
+/// tell which reports are of one event, and whose events are missing.
+const SHARED_MAX: usize = 8_192;
+
 /// How long a lost state counts as a problem.
-const RECENT_LOSS_MS: u64 = 3_600_000;
+pub(crate) const RECENT_LOSS_MS: u64 = 3_600_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
     parts: BTreeMap<EventList, Part>,
+    /// The events that each node records when it notices them.
+    shared_entries: Entries<SHARED_MAX>,
     /// The last id of an entry.
     last_id: u64,
     duplicates: BTreeSet<Key>,
     losses: BTreeSet<Key>,
-    /// The entries as snapshots share them.
-    shared: OnceLock<Arc<Vec<Event>>>,
+    /// The entries as the last snapshot has them.
+    cache: OnceLock<Arc<Vec<Event>>>,
 }
 
 /// The events from one list of all members.
@@ -54,7 +60,7 @@ impl Timeline {
         wording: Wording,
         occurrences: Vec<Occurrence>,
     ) {
-        self.shared.take();
+        self.cache.take();
         let phrase = Arc::new(Phrase::new(node, wording));
         for occurrence in occurrences {
             self.add_single(list, Single::new(&phrase, occurrence));
@@ -69,7 +75,10 @@ impl Timeline {
             return;
         }
         // Of the nodes that have noticed one event, the first stands for all.
-        let redundant = part.entries.add(key, &single, &mut self.last_id);
+        let redundant = match single.wording().is_shared {
+            true => self.shared_entries.add(key, &single, &mut self.last_id),
+            false => part.entries.add(key, &single, &mut self.last_id),
+        };
         self.duplicates.extend(single.is_duplicate().then_some(key));
         self.losses.extend(single.wording().is_loss.then_some(key));
         part.singles.insert(key, single);
@@ -86,8 +95,9 @@ impl Timeline {
     /// Returns the entries for [`Snapshot::events`](crate::model::Snapshot::events). Calls return
     /// the same list until the next event.
     pub(crate) fn events(&self) -> Arc<Vec<Event>> {
-        Arc::clone(self.shared.get_or_init(|| {
+        Arc::clone(self.cache.get_or_init(|| {
             let mut events = Vec::from_iter(self.parts.values().flat_map(|it| it.entries.events()));
+            events.extend(self.shared_entries.events());
             events.sort_unstable_by_key(|(key, _)| *key);
             Arc::new(events.into_iter().map(|(_, event)| event).collect())
         }))
@@ -106,10 +116,9 @@ impl Timeline {
         self.parts.get(&list).is_some_and(|part| part.has_dropped)
     }
 
-    /// Iterates over the members of which an incarnation has ended lately.
-    pub(crate) fn stopped_members(&self) -> impl Iterator<Item = &NodeId> {
-        let notable = self.parts.get(&EventList::Notable).into_iter();
-        let wordings = notable.flat_map(|part| part.entries.wordings());
+    /// Iterates over the members of which an incarnation has ended at `since_ms` or later.
+    pub(crate) fn stopped_members(&self, since_ms: u64) -> impl Iterator<Item = &NodeId> {
+        let wordings = self.shared_entries.wordings_since(since_ms);
         wordings.filter(|it| it.kind == "member_retired").filter_map(|it| it.member.as_ref())
     }
 

@@ -60,6 +60,11 @@ impl EventQuery {
         })
     }
 
+    /// Returns whether a start, a move or an end can match.
+    pub(crate) fn includes_routine(&self) -> bool {
+        !matches!(self.only, Some(Only::Failures | Only::Duplicates | Only::Losses))
+    }
+
     fn matches(&self, single: &Single) -> bool {
         let has_name =
             |name: &String| single.name.as_ref().is_some_and(|it| name_text(it) == *name);

@@ -101,3 +101,15 @@ fn loss_is_a_problem_for_an_hour() {
     assert_eq!(text(5_000).unwrap(), "within the last hour, cart/2 ran twice");
     assert_eq!(text(9_001), None);
 }
+
+#[test]
+fn changes_of_members_outlast_other_entries() {
+    let member = NodeId::new("c").ok();
+    let retired = Wording { kind: "member_retired".into(), member, ..down() };
+    let failure = |count: u64| ("a", 10_000 + count * 3_000, wording("x", Warning, "failed"), None);
+    let of_a = [("a", 1_000, retired.clone(), None)].into_iter().chain((0..600).map(failure));
+    let timeline = timeline(of_a.chain([("b", 1_001, retired, None)]));
+
+    assert_eq!(timeline.select(&EventQuery::default()).total, 601);
+    assert_eq!([0, 2_000].map(|since| timeline.stopped_members(since).count()), [1, 0]);
+}

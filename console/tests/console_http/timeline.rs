@@ -145,6 +145,11 @@ async fn every_console_tells_of_a_partition_and_its_losses() {
     assert_eq!(gaps(&during), [(GapCause::Unreachable, "c".into())]);
     assert!(!during.events.iter().any(|event| event.text.contains("from a to c")));
 
+    // The other carts get a replacement that nobody uses.
+    for (number, node) in (0..700).flat_map(|number| [(number, &a), (number, &c)]) {
+        node.supervisor().get::<Counter>(format!("cart/{number}")).add(1).await.unwrap();
+    }
+
     network.heal();
     seconds(30).await;
     let after: Snapshot = watching.get("overview").await;
@@ -152,7 +157,7 @@ async fn every_console_tells_of_a_partition_and_its_losses() {
     assert!(after.events.iter().any(|event| event.text.contains("failed over from a to c")));
     assert!(after.events.iter().any(|event| event.text == "c is down, as seen by a, b, d"));
     assert!(after.events.iter().any(|event| event.text == "a is down, as seen by c"));
-    assert_eq!((after.event_summary.duplicates, after.event_summary.losses), (1_200, 1_200));
+    assert_eq!((after.event_summary.duplicates, after.event_summary.losses), (1_200, 700));
     assert_eq!(after.health.problems[0].code, "state-lost");
     for late in [&a, &c] {
         assert_eq!(account(&Api::of(late).get("overview").await), account(&after));
@@ -167,7 +172,8 @@ async fn every_console_tells_of_a_partition_and_its_losses() {
         assert_eq!(events.len() as u64, entry.count);
         names.extend(events.into_iter().filter_map(|event| event.name));
     }
-    assert_eq!(names.len(), 1_200);
+    assert_eq!(names, BTreeSet::from_iter((0..700).map(|number| format!("cart/{number}"))));
+    assert!(other.story("name=cart/700&only=duplicates").await[0].contains("nobody had written"));
     let survivor = a.supervisor().lookup("cart/7").unwrap().process.unwrap();
     let story = other.story("name=cart/7&only=losses").await;
     let start = format!("cart/7 ran twice; the process on {} survived", survivor.node());
@@ -201,6 +207,25 @@ async fn merged_duplicate_and_orderly_leave_are_no_loss() {
     assert!(last.iter().any(|text| text.ends_with("because b left the cluster")), "{last:?}");
     assert_eq!((snapshot.event_summary.losses, api.problems().await), (0, Vec::new()));
     assert_eq!(gaps(&snapshot), [(GapCause::Stopped, "b".into())]);
+    assert_eq!(snapshot.health.gaps, snapshot.event_summary.gaps);
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_does_not_hide_a_failover_or_a_refusal() {
+    let network = Network::new();
+    let [a, b, c, d] = cluster(&network, &Arc::default()).await;
+    let cart = a.supervisor().ensure::<Counter>("cart", 1).await.unwrap();
+    cart.as_handle().move_to(b.id()).await.unwrap();
+    let id = cart.as_handle().child_id().unwrap().to_string();
+    seconds(1).await;
+    let api = Api::of(&a);
+
+    api.act(json!({"action": "move", "child": id, "node": "d"})).await.unwrap_err();
+    assert!(api.story("only=actions").await[1].starts_with("cart has refused that request: "));
+
+    network.partition(&[&b], &[&a, &c, &d]);
+    let outcome = api.act(json!({"action": "move", "child": id, "node": "c"})).await;
+    assert_eq!(outcome.unwrap(), "cart is on c without its state: b is down");
 }
 
 #[tokio::test(start_paused = true)]
@@ -213,6 +238,7 @@ async fn stuck_drain_names_its_child_and_a_leave_its_loss() {
     let api = Api::of(&d);
     api.act(json!({"action": "drain", "node": "a"})).await.unwrap();
     assert_eq!(api.problems().await, []);
+    assert!(api.story("").await.iter().any(|text| text.ends_with("because a was drained")));
 
     api.act(json!({"action": "drain", "node": "b"})).await.unwrap();
     let problems = api.problems().await;
@@ -249,7 +275,10 @@ async fn child_that_fails_elsewhere_shows_its_error_until_after_its_end() {
     seconds(20).await;
     assert_eq!(api.get::<Snapshot>("snapshot").await.children[0].state, ChildState::Failing);
     let detail: ChildDetail = api.get(&format!("child?id={id}")).await;
-    assert_eq!(detail.child.state, ChildState::Failing);
+    assert_eq!(
+        (detail.child.state, detail.child.node.as_deref()),
+        (ChildState::Failing, Some("b"))
+    );
     assert!(detail.last_failure.unwrap().text.contains("wrong password"));
 
     let outcome = api.act(json!({"action": "terminate", "child": id})).await;
@@ -293,8 +322,10 @@ async fn name_and_group_lead_to_a_child_that_an_operator_moves() {
     let detail: ChildDetail = api.get(&format!("child?id={id}")).await;
     assert_eq!((detail.child.node.as_deref(), detail.state), (Some(to), Some(json!({"total": 5}))));
     assert_eq!((detail.names, detail.groups.len()), (vec!["owner/1".to_owned()], 2));
-    let moved = format!("cart/1 moved from {} to {to}, because", holder.node);
+    let moved = format!("cart/1 moved from {} to {to}, because of a request", holder.node);
     assert!(detail.events.last().unwrap().text.starts_with(&moved), "{:?}", detail.events);
+
+    assert!(detail.sentences.last().unwrap().ends_with("because of a request to move."));
 
     api.act(json!({"action": "clear_move", "child": id})).await.unwrap();
     seconds(120).await;

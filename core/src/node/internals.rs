@@ -8,6 +8,7 @@ use crate::leases::Voter;
 use crate::node::Node;
 use crate::node::answers::Answers;
 use crate::node::audit::Audit;
+use crate::placement::Cordon;
 use crate::spec::{ChildOutcome, ChildSpec};
 use crate::supervisor::{Census, PartialPlan};
 use crate::types::{Blob, ChildId, Generation, MemberId, Name, NodeId, Scope, Stamp};
@@ -69,6 +70,12 @@ pub trait NodeInternals {
     /// Returns the other node that ran the child of the local process `number` before, and why it
     /// no longer does.
     fn predecessor(&self, number: u64) -> Option<(&NodeId, DeletionReason)>;
+
+    /// Returns the node that `child` prefers, because a request has moved it there.
+    fn requested_node(&self, scope: Scope, child: ChildId) -> Option<&NodeId>;
+
+    /// Returns whether an operator has asked to empty `node`.
+    fn is_drained(&self, node: &NodeId) -> bool;
 
     /// Returns how many states `member_id` has lost in its drains and its leave.
     fn lost_states(&self, member_id: &MemberId) -> usize;
@@ -178,6 +185,14 @@ impl NodeInternals for Node {
     fn predecessor(&self, number: u64) -> Option<(&NodeId, DeletionReason)> {
         let instance = self.supervisor.runs().instances().get(number)?;
         self.earlier_node(self.me.as_ref()?, &instance.claim)
+    }
+
+    fn requested_node(&self, scope: Scope, child: ChildId) -> Option<&NodeId> {
+        Some(&self.children.child(&(scope, child))?.generations.current()?.preference()?.node)
+    }
+
+    fn is_drained(&self, node: &NodeId) -> bool {
+        self.placement_view.candidates().restrictions.cordons.get(node) == Some(&Cordon::Drained)
     }
 
     fn lost_states(&self, member_id: &MemberId) -> usize {

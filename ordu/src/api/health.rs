@@ -7,7 +7,7 @@ use ordu_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::api::admin::drain::{is_draining, stuck_children};
+use crate::api::admin::drain::stuck_children;
 use crate::engine::lifecycle::Phase;
 use crate::engine::view::is_blocked;
 use crate::node::Node;
@@ -111,7 +111,7 @@ impl Health {
         let step = move |machine: &ordu_core::Node| {
             let is_complete = machine.continue_census(&mut census);
             is_complete
-                .then(|| (machine_problems(&own, machine, &census), is_draining(&own, machine)))
+                .then(|| (machine_problems(&own, machine, &census), machine.is_drained(own.id())))
         };
         let read = async {
             let Some((mut problems, is_draining)) = node.requests().inspect_in_steps(step).await

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use ordu_core::internal::NodeInternals as _;
 use ordu_core::{
-    ChildId, ClaimKey, ConflictOutcome, Event, MemberId, MemberStatus, Output, ProcessEvent,
-    StateLoss, ViewChange,
+    ChildId, ClaimKey, Conflict, ConflictOutcome, DeletionReason, Event, MemberId, MemberStatus,
+    NodeId, Output, ProcessEvent, Start, StateLoss, ViewChange,
 };
 
 use crate::instance::Instance;
@@ -18,27 +18,54 @@ pub(crate) struct Recorder {
     node: Node,
     /// The members that are down or leaving.
     absent: BTreeMap<MemberId, MemberStatus>,
-    /// A state that a winner has not merged. If the end of its conflict follows at once, that event
-    /// tells of the loss.
+    /// A state that a winner has not merged. If the end of its conflict follows at once, the
+    /// loser's node tells of the loss.
     unmerged: Option<Event>,
+    /// The local processes that have lost a conflict, by child, and whether each was an unused
+    /// replacement.
+    losers: BTreeMap<ChildId, (u64, bool)>,
 }
 
 impl Recorder {
     pub(crate) fn new(node: Node) -> Self {
-        Self { node, absent: BTreeMap::new(), unmerged: None }
+        Self { node, absent: BTreeMap::new(), unmerged: None, losers: BTreeMap::new() }
     }
 
     /// Records the start or the end of the local process `number`, if it runs a child.
-    pub(crate) fn handle_process(&self, core: &ordu_core::Node, number: u64, event: &ProcessEvent) {
+    pub(crate) fn handle_process(
+        &mut self,
+        core: &ordu_core::Node,
+        number: u64,
+        event: &ProcessEvent,
+    ) {
         let Some(instance) = self.node.processes().get(number) else { return };
         let Some(start) = instance.start() else { return };
         let here = self.node.id();
         if *event == ProcessEvent::Started {
-            let wording = wording::of_start(here, start.reason, core.predecessor(number));
+            self.losers.remove(&start.child);
+            let wording = wording::of_start(here, start.reason, self.origin(core, start));
             self.add_for(&instance, EventList::Routine, wording);
+        } else if let Some((loser, is_unused)) = self.losers.get_mut(&start.child)
+            && matches!(event, ProcessEvent::Stopped { .. })
+        {
+            *is_unused = *loser == number && instance.is_unused_replacement();
         } else if let Some((list, wording)) = wording::of_end(here, event) {
             self.add_for(&instance, list, wording);
         }
+    }
+
+    /// Returns the other node that has run a child before `start`, and why the child has left it.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "the other reasons name their cause")]
+    fn origin<'a>(&self, core: &'a ordu_core::Node, start: &Start) -> Option<(&'a NodeId, String)> {
+        let (from, reason) = core.predecessor(start.number)?;
+        let is_requested = || core.requested_node(start.scope, start.child) == Some(self.node.id());
+        let cause = match reason {
+            DeletionReason::Moved if is_requested() => "of a request to move".to_owned(),
+            DeletionReason::Moved if core.is_drained(from) => format!("{from} was drained"),
+            DeletionReason::Moved => "of a rebalance or a rollout".to_owned(),
+            _ => wording::cause_of_move(reason, from),
+        };
+        Some((from, cause))
     }
 
     /// Records an output of `core`, before the shell carries it out.
@@ -53,6 +80,9 @@ impl Recorder {
                 {
                     self.add_for(&instance, list, wording);
                 }
+            }
+            Output::View(ViewChange::Child { child, view: None, .. }) => {
+                self.losers.remove(child);
             }
             Output::View(ViewChange::Member { node, view: Some(view) })
                 if view.status == MemberStatus::Leaving =>
@@ -107,10 +137,23 @@ impl Recorder {
             Event::StateLost { reason: StateLoss::NotMerged, .. } => {
                 self.unmerged = Some(event.clone());
             }
-            // The winner's node tells of a conflict once it is over. Failures, starts and moves
-            // are recorded when the process reports them.
+            Event::Conflict(Conflict { claim_key: ClaimKey::Child(_, child), loser, .. })
+                if loser.process.node() == self.node.id() =>
+            {
+                self.losers.insert(*child, (loser.process.number, false));
+            }
+            Event::ConflictResolved { claim_key, winner, loser, outcome, has_won: false } => {
+                let subject = self.subject_of(event);
+                let lost = subject.child.and_then(|child| self.losers.remove(&child));
+                let is_unused = lost == Some((loser.number, true));
+                let nodes = (winner.node(), loser.node());
+                let wording = wording::of_duplicate(claim_key, nodes, *outcome, is_unused);
+                self.add_unless_shard(EventList::Notable, subject, wording);
+            }
+            // The loser's node tells of a conflict, because only it knows what was lost. Failures,
+            // starts and moves are recorded when the process reports them.
             Event::Conflict(_)
-            | Event::ConflictResolved { has_won: false, .. }
+            | Event::ConflictResolved { .. }
             | Event::ChildFailed { .. }
             | Event::StateMoved { .. }
             | Event::MemberSuspect { .. }
@@ -120,14 +163,20 @@ impl Recorder {
     }
 
     fn add_event(&self, event: &Event) {
-        let subject = self.subject_of(event);
-        let is_shard = subject.child.is_some_and(|child| self.node.is_shard(child));
-        // The store lets only one owner of a shard commit, and has all its data.
-        if is_shard && matches!(event, Event::ConflictResolved { .. } | Event::StateLost { .. }) {
-            return;
-        }
         let (list, wording) = wording::of_event(self.node.id(), event);
-        self.add(list, subject, wording);
+        if let Event::StateLost { .. } = event {
+            self.add_unless_shard(list, self.subject_of(event), wording);
+        } else {
+            self.add(list, self.subject_of(event), wording);
+        }
+    }
+
+    /// The store lets only one owner of a shard commit, and has all its data. So neither a second
+    /// process nor a lost state does any harm.
+    fn add_unless_shard(&self, list: EventList, subject: Subject, wording: Wording) {
+        if !subject.child.is_some_and(|child| self.node.is_shard(child)) {
+            self.add(list, subject, wording);
+        }
     }
 
     #[allow(clippy::wildcard_enum_match_arm, reason = "the other events concern no child")]

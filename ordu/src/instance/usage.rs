@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use ordu_core::Time;
+use ordu_core::{StartReason, Time};
 
 use crate::instance::Instance;
 use crate::instance::current::{PathEntry, entry};
@@ -25,6 +25,7 @@ pub(super) struct Usage {
     /// Whether the node knows that the process has served, so that it needs no further note.
     is_noted: AtomicBool,
     has_written_through: AtomicBool,
+    has_taken_write: AtomicBool,
 }
 
 impl Instance {
@@ -58,6 +59,20 @@ impl Instance {
         self.usage.is_noted.store(false, Ordering::SeqCst);
         since.as_micros() < self.usage.served_at.load(Ordering::SeqCst)
             && !self.usage.is_noted.swap(true, Ordering::Relaxed)
+    }
+
+    /// Records that the process has completed a writing method for a message of another one.
+    #[inline]
+    pub(crate) fn record_write(&self) {
+        self.usage.has_taken_write.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the process has replaced a lost one, and nobody has written to it since.
+    /// A function does not tell what its messages change.
+    pub(crate) fn is_unused_replacement(&self) -> bool {
+        self.start().is_some_and(|start| start.reason == StartReason::FailedOver)
+            && !self.is_function()
+            && !self.usage.has_taken_write.load(Ordering::Relaxed)
     }
 
     /// Records that a process without a state begins a writing method.

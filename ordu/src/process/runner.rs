@@ -294,6 +294,9 @@ impl<'a, P: Child> Runner<'a, P> {
             }
             Err(error) => return self.refuse(handler.name, &error, reply),
         };
+        if sender == Sender::Other && !handler.keeps_state {
+            instance.record_write();
+        }
         let is_for_caller =
             sender == Sender::Other && !handler.name.is_empty() && handler.name != GAP_METHOD;
         // A process that can merge loses nothing, whichever copy wins.

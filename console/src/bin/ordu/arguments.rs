@@ -67,8 +67,7 @@ fn queries() -> [Command; 9] {
             option("namespace", "NAME", "The namespace").default_value("default"),
         ]),
         Command::new("events").about("List what has happened on all members, oldest first").args([
-            Arg::new("child")
-                .help("Only the child with this name or whole id, even if it has ended"),
+            Arg::new("child").help("Only the child with this name or id, even if it has ended"),
             option("only", "SORT", "Only events of this sort").value_parser(sorts),
             option("node", "NODE", "Only events that concern this member"),
             option("last", "N", "Only the last N events")

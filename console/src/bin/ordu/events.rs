@@ -16,13 +16,19 @@ impl Run<'_> {
         let wanted = usize::try_from(last).unwrap_or(usize::MAX);
         let child = self.option("child");
         let mut events = self.read_events(("name", child), wanted)?;
-        let is_id = |text: &&str| {
-            text.len() == ID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-        };
-        if let Some(id) = child.filter(is_id).filter(|_| events.total == 0) {
-            events = self.read_events(("child", Some(id)), wanted)?;
+        if let Some(text) = child.filter(|_| events.total == 0) {
+            let is_id = text.len() == ID_DIGITS && text.bytes().all(|it| it.is_ascii_hexdigit());
+            let id = if is_id { text.to_owned() } else { self.child_with_events(text)? };
+            events = self.read_events(("child", Some(&id)), wanted)?;
         }
         self.print(&events, || listing(&events))
+    }
+
+    /// Returns the id of a child that has ended under `name`, or else of one that `name` selects.
+    fn child_with_events(&self, name: &str) -> Result<String, Failure> {
+        let any: Events =
+            self.client.get("events", &[("name", Some(name)), ("limit", Some("1"))])?;
+        any.events.into_iter().find_map(|event| event.child).map_or_else(|| self.child(), Ok)
     }
 
     /// Returns the last `wanted` events about a `subject`, newest first.

@@ -298,7 +298,7 @@ impl Run<'_> {
             [id] => Ok((*id).to_owned()),
             [] => Err(not_found(format!(
                 "no child has the name or id {wanted:?}; `ordu names` finds the holder of a \
-                 registered name, and `ordu events` a child that has ended"
+                 registered name, and `ordu events` takes the whole name or id of an ended child"
             ))),
             _ => Err(Failure::Usage(format!("{wanted:?} is ambiguous; use {}", ids.join(" or ")))),
         }

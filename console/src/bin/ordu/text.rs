@@ -89,7 +89,7 @@ pub(crate) fn health(health: &Health) -> String {
         };
         line(&format!("  {severity}: {}: {}", problem.code, problem.text))
     });
-    line(summary) + &problems.collect::<String>()
+    line(summary) + &problems.collect::<String>() + &missing(&health.gaps)
 }
 
 pub(crate) fn detail(detail: &ChildDetail) -> String {
@@ -185,10 +185,9 @@ pub(crate) fn top(snapshot: &Snapshot, size: Option<(usize, usize)>) -> String {
         ]
     });
     let head = format!(
-        "{}{}{}{}\n{}\n{}",
+        "{}{}{}\n{}\n{}",
         line(&title),
         health(&snapshot.health),
-        missing(&snapshot.event_summary.gaps),
         entities(observer, &snapshot.entities),
         members(&snapshot.members),
         table(["SUPERVISOR", "MODE", "CHILDREN", "QUORUM", "MOVES"], supervisors),

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::vec;
 
 use ordu_core::internal::{NodeInternals as _, PartialPlan};
-use ordu_core::placement::Cordon;
 use ordu_core::{ChildId, ChildView, Scope, WriteError};
 
 use crate::node::Node;
@@ -44,12 +43,6 @@ pub enum DrainError {
     /// The node is not a member, or this node is not ready.
     #[error(transparent)]
     Write(#[from] WriteError),
-}
-
-/// Returns whether `node` is being drained, and still has children.
-pub(crate) fn is_draining(node: &Node, machine: &ordu_core::Node) -> bool {
-    let mut cordons = machine.cordons().into_iter();
-    cordons.any(|it| it.node == *node.id() && it.cordon == Cordon::Drained && 0 < it.children)
 }
 
 /// Returns the problem of a draining `node`, if no other member can take some of its children.

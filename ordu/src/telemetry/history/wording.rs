@@ -100,7 +100,7 @@ pub(crate) fn of_member(member: &NodeId, change: MemberChange) -> Wording {
 pub(crate) fn of_start(
     here: &NodeId,
     reason: StartReason,
-    earlier: Option<(&NodeId, DeletionReason)>,
+    earlier: Option<(&NodeId, String)>,
 ) -> Wording {
     let (kind, severity, text) = match (reason, earlier) {
         (StartReason::Resumed, _) => ("child_resumed", Info, format!("resumed on {here}")),
@@ -111,7 +111,6 @@ pub(crate) fn of_start(
             ("child_failed_over", Warning, format!("failed over to {here}"))
         }
         (StartReason::Moved, Some((from, cause))) => {
-            let cause = cause_of_move(cause, from);
             ("child_moved", Info, format!("moved from {from} to {here}, because {cause}"))
         }
         (StartReason::Restarted, _) | (StartReason::Moved, None) => {
@@ -181,9 +180,6 @@ pub(crate) fn of_event(here: &NodeId, event: &Event) -> (EventList, Wording) {
 #[allow(clippy::wildcard_enum_match_arm, reason = "`of_node` describes the other events")]
 fn of_children(here: &NodeId, event: &Event) -> Option<Wording> {
     let (kind, severity, text) = match event {
-        Event::ConflictResolved { claim_key, loser, outcome, .. } => {
-            return Some(of_duplicate(here, claim_key, loser.node(), *outcome));
-        }
         Event::StateLost { child, reason, .. } => {
             let subject = if child.is_some() { "" } else { "a process " };
             let text = format!("{subject}lost a state on {here}: {reason}");
@@ -220,11 +216,12 @@ fn of_children(here: &NodeId, event: &Event) -> Option<Wording> {
     Some(Wording::new(kind, severity, text))
 }
 
-fn of_duplicate(
-    winner: &NodeId,
+/// `is_unused` says that the loser had replaced the winner, and that nobody has written to it.
+pub(crate) fn of_duplicate(
     claim_key: &ClaimKey,
-    loser: &NodeId,
+    (winner, loser): (&NodeId, &NodeId),
     outcome: ConflictOutcome,
+    is_unused: bool,
 ) -> Wording {
     let what = match claim_key {
         ClaimKey::Child(..) => "ran twice",
@@ -232,11 +229,15 @@ fn of_duplicate(
     };
     let (severity, fate) = match outcome {
         ConflictOutcome::Merged => (Warning, format!("merged the state from {loser}")),
+        ConflictOutcome::Discarded if is_unused => {
+            (Warning, format!("nobody had written to its replacement on {loser}"))
+        }
         ConflictOutcome::Discarded => (Error, format!("the state from {loser} was lost")),
         ConflictOutcome::NoState | _ => (Warning, format!("that on {loser} had no state")),
     };
     let text = format!("{what}; the process on {winner} survived, and {fate}");
-    Wording { is_loss: severity == Error, ..Wording::new("conflict_resolved", severity, text) }
+    let wording = Wording::new("conflict_resolved", severity, text).about(loser);
+    Wording { is_loss: severity == Error, ..wording }
 }
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "`of_children` describes the other events")]
