@@ -72,9 +72,13 @@ export async function launch() {
   const errors = [];
   page.on("pageerror", (error) => errors.push(error.stack));
   page.on("console", (message) => {
-    // The tests refuse tokens and stop servers, and the browser logs each such request.
-    const isRequest = message.location().url.includes("/api/");
-    if (message.type() === "error" && !isRequest) errors.push(message.text());
+    // The tests refuse tokens and stop servers, and the browser logs each such request. It also
+    // loads the icon again whenever the URL changes.
+    const { url } = message.location();
+    const isIconOffline = url.endsWith("/icon.svg") && message.text().includes("ERR_CONNECTION");
+    if (message.type() === "error" && !url.includes("/api/") && !isIconOffline) {
+      errors.push(`${url}: ${message.text()}`);
+    }
   });
   return { browser, page, errors };
 }

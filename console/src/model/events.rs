@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::snapshot::Severity;
+use crate::model::severity::Severity;
 
 /// One event, or an entry of the timeline. Similar events share an entry while each follows the
 /// previous one within two seconds.

@@ -12,6 +12,7 @@ mod json;
 mod kinds;
 mod lines;
 mod requests;
+mod severity;
 mod snapshot;
 mod update;
 
@@ -30,7 +31,8 @@ pub(crate) use self::requests::NameQuery;
 pub use self::requests::{
     Access, Action, ApiError, ChildName, ErrorCode, NameEntry, Names, Outcome, Plan, PlannedMove,
 };
+pub use self::severity::Severity;
 pub use self::snapshot::{
-    Child, ChildState, Health, Link, Member, Problem, Severity, Snapshot, Subject, Supervisor,
+    Child, ChildState, Health, Link, Member, Problem, Snapshot, Subject, Supervisor,
 };
 pub use self::update::{Changes, Update};

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::entities::EntityName;
 use crate::model::events::{Event, EventSummary, Gap};
 use crate::model::kinds::Entities;
+use crate::model::severity::Severity;
 
 /// A cluster at one moment, as one node sees it.
 ///
@@ -90,19 +91,6 @@ pub enum Subject {
     Kind(String),
     /// One entity.
     Entity(EntityName),
-}
-
-/// How urgent an event or a problem is.
-#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// Normal operation.
-    #[default]
-    Info,
-    /// A fault that the cluster tolerates.
-    Warning,
-    /// A fault that needs an operator, or that has lost data.
-    Error,
 }
 
 /// A member of the cluster.

@@ -155,7 +155,6 @@ impl MailHandler<Mail> for Machine {
         self.report_lag(Some(&mail));
         match mail {
             Mail::Input(Input::Process { number, event }) => {
-                self.recorder.handle_process(&self.core, number, &event);
                 if self.effects.accept_event(number, &event) {
                     self.handle_input(Input::Process { number, event });
                 }

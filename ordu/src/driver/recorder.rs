@@ -1,15 +1,17 @@
 //! Chooses the events that a node records, so that the cluster has each of them once.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ordu_core::internal::NodeInternals as _;
 use ordu_core::{
-    ChildId, ClaimKey, Conflict, ConflictOutcome, DeletionReason, Event, MemberId, MemberStatus,
-    NodeId, Output, ProcessEvent, Start, StateLoss, ViewChange,
+    ChildId, ClaimKey, ConflictOutcome, DeletionReason, Event, MemberId, MemberStatus,
+    NameConflict, NodeId, Output, Start, StateLoss, StopReason, ViewChange,
 };
 
 use crate::instance::Instance;
 use crate::node::Node;
+use crate::node::shard_kind::ShardKind;
 use crate::telemetry::history::wording::{self, MemberChange, Wording};
 use crate::telemetry::history::{EventList, Subject};
 use crate::telemetry::log::ChildLabels as _;
@@ -21,9 +23,8 @@ pub(crate) struct Recorder {
     /// A state that a winner has not merged. If the end of its conflict follows at once, the
     /// loser's node tells of the loss.
     unmerged: Option<Event>,
-    /// The local processes that have lost a conflict, by child, and whether each was an unused
-    /// replacement.
-    losers: BTreeMap<ChildId, (u64, bool)>,
+    /// The local processes that have lost a conflict which is not over yet.
+    losers: BTreeMap<ChildId, Arc<Instance>>,
 }
 
 impl Recorder {
@@ -31,26 +32,25 @@ impl Recorder {
         Self { node, absent: BTreeMap::new(), unmerged: None, losers: BTreeMap::new() }
     }
 
-    /// Records the start or the end of the local process `number`, if it runs a child.
-    pub(crate) fn handle_process(
-        &mut self,
-        core: &ordu_core::Node,
-        number: u64,
-        event: &ProcessEvent,
-    ) {
+    fn handle_start(&mut self, core: &ordu_core::Node, start: &Start) {
+        self.losers.remove(&start.child);
+        let wording = wording::of_start(self.node.id(), start.reason, self.origin(core, start));
+        let is_of_shard = ShardKind::decode(&start.kind).is_some();
+        let name = self.node.view().read().scope(start.scope).children.name(start.child).cloned();
+        let subject = Subject { child: Some(start.child), name };
+        self.add(EventList::Routine, subject, Wording { is_of_shard, ..wording });
+    }
+
+    fn handle_stop(&mut self, number: u64, reason: &StopReason) {
         let Some(instance) = self.node.processes().get(number) else { return };
-        let Some(start) = instance.start() else { return };
-        let here = self.node.id();
-        if *event == ProcessEvent::Started {
-            self.losers.remove(&start.child);
-            let wording = wording::of_start(here, start.reason, self.origin(core, start));
-            self.add_for(&instance, EventList::Routine, wording);
-        } else if let Some((loser, is_unused)) = self.losers.get_mut(&start.child)
-            && matches!(event, ProcessEvent::Stopped { .. })
+        let Some((_, child)) = instance.child() else { return };
+        if let Some(event) = wording::of_stop(self.node.id(), reason) {
+            self.node.record_in_history(&instance, event);
+        } else if let StopReason::Conflict(NameConflict {
+            claim_key: ClaimKey::Child(..), ..
+        }) = reason
         {
-            *is_unused = *loser == number && instance.is_unused_replacement();
-        } else if let Some((list, wording)) = wording::of_end(here, event) {
-            self.add_for(&instance, list, wording);
+            self.losers.insert(child, instance);
         }
     }
 
@@ -73,14 +73,8 @@ impl Recorder {
     pub(crate) fn handle_output(&mut self, core: &ordu_core::Node, output: &Output) {
         match output {
             Output::Event(event) => self.handle_event(core, event),
-            Output::Stop { number, reason, .. } => {
-                if let Some((list, wording)) = wording::of_stop(self.node.id(), reason)
-                    && let Some(instance) = self.node.processes().get(*number)
-                    && instance.start().is_some()
-                {
-                    self.add_for(&instance, list, wording);
-                }
-            }
+            Output::Start(start) => self.handle_start(core, start),
+            Output::Stop { number, reason, .. } => self.handle_stop(*number, reason),
             Output::View(ViewChange::Child { child, view: None, .. }) => {
                 self.losers.remove(child);
             }
@@ -137,21 +131,17 @@ impl Recorder {
             Event::StateLost { reason: StateLoss::NotMerged, .. } => {
                 self.unmerged = Some(event.clone());
             }
-            Event::Conflict(Conflict { claim_key: ClaimKey::Child(_, child), loser, .. })
-                if loser.process.node() == self.node.id() =>
-            {
-                self.losers.insert(*child, (loser.process.number, false));
-            }
             Event::ConflictResolved { claim_key, winner, loser, outcome, has_won: false } => {
                 let subject = self.subject_of(event);
                 let lost = subject.child.and_then(|child| self.losers.remove(&child));
-                let is_unused = lost == Some((loser.number, true));
+                let is_unused =
+                    lost.is_some_and(|it| it.id() == loser && it.is_unused_replacement());
                 let nodes = (winner.node(), loser.node());
                 let wording = wording::of_duplicate(claim_key, nodes, *outcome, is_unused);
                 self.add_unless_shard(EventList::Notable, subject, wording);
             }
-            // The loser's node tells of a conflict, because only it knows what was lost. Failures,
-            // starts and moves are recorded when the process reports them.
+            // The loser's node tells of a conflict, because only it knows what was lost. A process
+            // records its own failure, and its next start tells of a move.
             Event::Conflict(_)
             | Event::ConflictResolved { .. }
             | Event::ChildFailed { .. }
@@ -203,12 +193,6 @@ impl Recorder {
 
     fn add_change(&self, member: &MemberId, change: MemberChange) {
         self.add(EventList::Notable, Subject::default(), wording::of_member(member.node(), change));
-    }
-
-    fn add_for(&self, instance: &Instance, list: EventList, wording: Wording) {
-        let child = instance.child().map(|(_, child)| child);
-        let subject = Subject { child, name: instance.name().cloned() };
-        self.add(list, subject, Wording { is_of_shard: instance.kind().is_of_layer(), ..wording });
     }
 
     fn add(&self, list: EventList, subject: Subject, wording: Wording) {

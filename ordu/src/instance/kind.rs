@@ -10,7 +10,7 @@ use crate::encoding::message::{GAP_METHOD, Message};
 use crate::util::panics::Contained;
 
 pub(crate) struct Kind {
-    name: String,
+    name: Arc<str>,
     methods: Vec<&'static str>,
     env: Contained<Box<dyn Any + Send + Sync>>,
     /// Only a kind of entity has one.
@@ -30,7 +30,7 @@ impl Kind {
         env: impl Any + Send + Sync,
     ) -> Arc<Self> {
         let env = Contained::new(Box::new(env) as Box<dyn Any + Send + Sync>);
-        Arc::new(Self { name: name.to_owned(), methods, env, turn_timeout: None })
+        Arc::new(Self { name: name.into(), methods, env, turn_timeout: None })
     }
 
     pub(crate) fn with_turn_timeout(mut self: Arc<Self>, timeout: Duration) -> Arc<Self> {
@@ -62,6 +62,10 @@ impl Kind {
         &self.name
     }
 
+    pub(super) fn shared_name(&self) -> Arc<str> {
+        Arc::clone(&self.name)
+    }
+
     pub(super) fn method_name(&self, index: usize) -> &'static str {
         self.methods[index]
     }
@@ -76,8 +80,8 @@ impl Kind {
     pub(crate) fn accept(&self, message: &Message) -> Result<(usize, usize), CallFailure> {
         let malformed = || CallFailure::Malformed { reason: "it names no method".to_owned() };
         let ((expected, method), offset) = message.header().ok_or_else(malformed)?;
-        if expected != self.name && !expected.is_empty() {
-            let kind = self.name.clone();
+        if expected != &*self.name && !expected.is_empty() {
+            let kind = self.name.to_string();
             let expected = expected.to_owned();
             return Err(CallFailure::OtherKind { kind, expected });
         }

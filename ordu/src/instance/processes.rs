@@ -9,7 +9,6 @@ use papaya::HashMap;
 
 use crate::engine::view::NameKey;
 use crate::instance::Instance;
-use crate::instance::kind::Kind;
 use crate::telemetry::counters::Counters;
 use crate::telemetry::drops::ProcessLabel;
 use crate::telemetry::queues::{QueueView, Queues};
@@ -21,11 +20,12 @@ const ENDED_MAX: usize = 1_024;
 
 /// The processes that run on a node, by their numbers. Lookups take no lock.
 ///
-/// The task of a process owns its [`Instance`]. The map must not own it, because it frees
-/// removed entries only when many have been removed.
+/// The task of a process owns its [`Instance`], and with it the environment of its kind. The map
+/// must own neither, because it frees removed entries only when many have been removed.
 #[derive(Default)]
 pub(crate) struct Processes {
-    by_number: HashMap<u64, (Weak<Instance>, Arc<Kind>)>,
+    /// Each process with the name of its kind.
+    by_number: HashMap<u64, (Weak<Instance>, Arc<str>)>,
     /// The number of entries in `by_number`, for each kind that has one.
     counts: Mutex<BTreeMap<String, usize>>,
     /// The processes of named children, once they have started.
@@ -69,7 +69,7 @@ impl Processes {
     pub(crate) fn insert(&self, instance: &Arc<Instance>) {
         let processes = self.by_number.pin();
         let kind = instance.kind();
-        let entry = (Arc::downgrade(instance), Arc::clone(kind));
+        let entry = (Arc::downgrade(instance), kind.shared_name());
         let before = processes.insert(instance.process.number, entry);
         assert!(before.is_none(), "process {} is already running", instance.process);
         let mut counts = lock(&self.counts);
@@ -83,9 +83,9 @@ impl Processes {
         let processes = self.by_number.pin();
         let Some((_, kind)) = processes.remove(&number) else { return false };
         let mut counts = lock(&self.counts);
-        match counts.get_mut(kind.name()) {
+        match counts.get_mut(&**kind) {
             Some(count @ 2..) => *count -= 1,
-            Some(_) | None => drop(counts.remove(kind.name())),
+            Some(_) | None => drop(counts.remove(&**kind)),
         }
         true
     }

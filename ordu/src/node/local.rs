@@ -17,6 +17,7 @@ use crate::instance::ending::Ending;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::telemetry::drops::Dropped;
+use crate::telemetry::history::wording;
 use crate::telemetry::observer::{Activity, Fact, Watch};
 
 /// How often an ended process checks that its child still waits for a restart on this node.
@@ -98,6 +99,9 @@ impl LocalProcess {
             self.node.processes().insert_restarting(&self.instance);
         }
         self.count_failure(&event);
+        if let Some(end) = wording::of_end(self.node.id(), &event) {
+            self.node.record_in_history(&self.instance, end);
+        }
         let reason = event.end_reason().expect("the last event of a process is its end");
         if self.instance.has_written_through() {
             self.note(ProcessNote::WroteThrough);

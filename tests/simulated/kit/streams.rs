@@ -190,7 +190,7 @@ fn user_who_reconnects_to_an_empty_room_may_stay_silent() {
                 tokio::spawn(chat(client.node().clone(), socket, survives_gap));
             }
         });
-        simulation.tokio_tick(SECOND / 10).seeds(24).without_shrinking().script(async |cluster| {
+        simulation.tokio_tick(SECOND / 10).seeds(96).without_shrinking().script(async |cluster| {
             cluster.sleep(5 * SECOND).await;
             // The user of n1 chooses a room again.
             cluster.restart(N1).await;

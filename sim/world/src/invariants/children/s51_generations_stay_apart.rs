@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::internal::hash64;
 use ordu_core::{
-    ChildId, Command, Event, Generation, Input, Output, ProcessEvent, ProcessId, Restart, Scope,
-    Start, StopReason, ViewChange,
+    ChildId, Command, Event, Generation, Input, Output, ProcessEvent, ProcessId, Reply, Restart,
+    Scope, Start, StartChildError, StopReason, ViewChange,
 };
 
 use crate::base::coverage::Precondition;
@@ -54,6 +54,17 @@ impl GenerationsStayApart {
             self.earlier.entry(*generation).or_insert_with(|| &*known - &active);
         }
         known.extend(active);
+    }
+
+    /// A new child ends if the request that has created it finds no room. A node that learns of
+    /// the child late, and has room by then, starts it before it learns of the end.
+    fn record_lack_of_room(&mut self, context: &NodeContext<'_>, child: ChildId) {
+        let active = BTreeSet::from_iter(generations(context, scope(), child));
+        let known = self.known.get(&((context.host, context.incarnation), child));
+        let ended = known.into_iter().flat_map(|known| known.difference(&active));
+        let me = context.node.member_id().map(|me| me.key());
+        let own = ended.filter(|generation| Some(generation.creator()) == me);
+        self.may_end.extend(own.max_by_key(|generation| generation.stamp()));
     }
 
     fn check_start(&self, start: &Start) -> CheckResult {
@@ -118,6 +129,11 @@ impl Invariant for GenerationsStayApart {
         }
         if let Output::View(ViewChange::Child { scope, child, .. }) = output {
             self.record_generations(context, *scope, *child);
+        } else if let Output::Reply { reply: Reply::Start(Err(error)), .. } = output
+            && let StartChildError::NoEligibleMember { child, .. } = error
+            && error.is_lack_of_room()
+        {
+            self.record_lack_of_room(context, *child);
         } else if let Output::Start(start) = output
             && let Some(process) = context.process(start.number)
         {
