@@ -210,6 +210,9 @@ impl Node {
             }
         } else if !self.registry.is_unsupervised(number) {
             self.with_supervisor(|own, context| own.handle_process(context, number, event));
+            if has_started && self.incarnation_ends_at.is_some() {
+                self.with_runs(|runs, context| runs.stop_restarted(context, number));
+            }
         } else if let ProcessEvent::Stopped { state, is_state_lost } = event
             && self.conflicts.is_frozen(number)
         {

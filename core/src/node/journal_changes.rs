@@ -159,7 +159,7 @@ impl Node {
 
     /// Applies new ranges to the next child that they concern. Returns `false` if there is none.
     pub(super) fn recall_next_child(&mut self) -> bool {
-        let Some((key, me)) = self.children.ended_mut().pop_affected().zip(self.me.as_ref()) else {
+        let Some((key, me)) = self.children.pop_affected().zip(self.me.as_ref()) else {
             return false;
         };
         self.children.change_generations(&self.config.rule, me, key, |_| ());

@@ -127,6 +127,14 @@ impl Children {
         &self.ended
     }
 
+    /// Takes the next child that new ranges of ended generations concern.
+    pub(crate) fn pop_affected(&mut self) -> Option<ChildKey> {
+        self.ended.pop_affected(|key| {
+            let mut creations = self.table.get(&key)?.generations.creations().iter();
+            creations.find_map(Creation::parent).map(|(parent, _)| (key.0, parent))
+        })
+    }
+
     pub(crate) fn ended_mut(&mut self) -> &mut EndedGenerations {
         &mut self.ended
     }

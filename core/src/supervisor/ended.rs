@@ -1,6 +1,7 @@
 //! Remembers the generations that have ended, and finds the children that still mention one.
 
 use alloc::vec::Vec;
+use core::mem;
 
 use crate::replication::ended_ranges::EndedRanges;
 use crate::types::{ChildId, ChildKey, Generation, Scope, Set, Stamp};
@@ -33,9 +34,19 @@ impl EndedGenerations {
         }
     }
 
-    /// Takes the next child whose ends must be recalled.
-    pub(crate) fn pop_affected(&mut self) -> Option<ChildKey> {
-        self.affected.pop_first()
+    /// Takes the next child whose ends must be recalled. A parent comes before its nested children,
+    /// or one of them would outlive its end, only to end with the parent at once.
+    pub(super) fn pop_affected(
+        &mut self,
+        parent_of: impl Fn(ChildKey) -> Option<ChildKey>,
+    ) -> Option<ChildKey> {
+        let mut next = self.affected.pop_first()?;
+        let mut nested = Vec::new();
+        while let Some(parent) = parent_of(next).filter(|parent| self.affected.remove(parent)) {
+            nested.push(mem::replace(&mut next, parent));
+        }
+        self.affected.extend(nested);
+        Some(next)
     }
 
     pub(crate) fn newest(&self) -> Stamp {

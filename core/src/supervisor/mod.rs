@@ -153,6 +153,7 @@ impl Supervisor {
         if may_rebalance {
             self.moves.rebalance(context, &self.runs);
         }
+        self.moves.retry_displaced(context, &self.runs);
     }
 
     /// Handles a change of the child `key`. Updates this node's journal, and starts or stops the

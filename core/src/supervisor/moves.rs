@@ -269,15 +269,6 @@ impl Moves {
             }
             self.check_move(context, runs, *key);
         }
-        self.displaced.retain(|key| {
-            let child = context.children.child(key);
-            let is_displaced =
-                |child: &Child| child.is_displaced(&config.id, context.candidate_set);
-            let number =
-                runs.instances().process_of(key).filter(|_| child.is_some_and(is_displaced));
-            self.due.extend(number);
-            number.is_some()
-        });
         if self.window.is_empty() && self.due.is_empty() {
             self.window_size = AdaptiveWindow::default();
         }
@@ -287,6 +278,21 @@ impl Moves {
                 self.list_all(runs);
             }
         }
+    }
+
+    /// Lists the displaced children as due again. Runs last in a heartbeat, because the scans for
+    /// other children wait until none is due, and a displaced one may never be able to move.
+    pub(super) fn retry_displaced(&mut self, context: &Context<'_>, runs: &Runs) {
+        let config = context.config;
+        self.displaced.retain(|key| {
+            let child = context.children.child(key);
+            let is_displaced =
+                |child: &Child| child.is_displaced(&config.id, context.candidate_set);
+            let number =
+                runs.instances().process_of(key).filter(|_| child.is_some_and(is_displaced));
+            self.due.extend(number);
+            number.is_some()
+        });
     }
 
     fn list_all(&mut self, runs: &Runs) {

@@ -18,6 +18,7 @@ use core::time::Duration;
 use crate::api::StartReason;
 use crate::resolution::{Side, Standing};
 use crate::supervisor::child::{Child, ChildClaim};
+use crate::supervisor::generations::Creation;
 use crate::supervisor::handover::Handover;
 use crate::types::{Generation, Map, MemberId, MemberKey, NodeId, Set, WallTime};
 use crate::wire::entry::{DeletionReason, HandoverId};
@@ -77,6 +78,26 @@ impl Child {
             Some(_) => StartReason::Moved,
         };
         Succession { reason, last }
+    }
+
+    /// Returns the generation of the next process, which starts from the specification `current`.
+    ///
+    /// A child that several nodes have created at once has several generations, and its last run
+    /// may not have been of the current one. The next process continues that of the last run.
+    /// Otherwise it would have the better origin, and beat its original in a conflict.
+    pub(super) fn generation_after(
+        &self,
+        succession: &Succession,
+        current: &Creation,
+    ) -> Generation {
+        let is_alike = |other: &&Creation| {
+            other.settings().kind == current.settings().kind
+                && other.mode() == current.mode()
+                && other.parent() == current.parent()
+        };
+        let last =
+            succession.last.as_ref().and_then(|it| self.generations.get(it.entry.generation));
+        last.filter(is_alike).unwrap_or(current).generation()
     }
 
     /// Returns whether the child's most recent process was lost to a node failure or an expired

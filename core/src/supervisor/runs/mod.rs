@@ -110,9 +110,9 @@ impl Runs {
     /// requests the lease first, with a fencing token above `refused`.
     pub(super) fn claim(&mut self, context: &mut Context<'_>, key: ChildKey, refused: u64) {
         let (child, creation) = context.children.unclaimed_child(&key);
-        let generation = creation.generation();
         let spec = creation.spec();
         let succession = child.succession();
+        let generation = child.generation_after(&succession, creation);
         let reason = succession.reason;
         let is_exclusive = context.config.is_exclusive(key.0);
         let (takeovers, moves) =

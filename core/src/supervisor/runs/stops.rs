@@ -530,6 +530,14 @@ impl Runs {
         longest.unwrap_or_default()
     }
 
+    /// Stops the process `number` like the others in [`stop_all`](Self::stop_all), which has let
+    /// its child restart first.
+    pub(crate) fn stop_restarted(&mut self, context: &mut Context<'_>, number: u64) {
+        if self.instances.get(number).is_some_and(|it| it.phase == RunPhase::Running) {
+            self.move_away(context, number, None);
+        }
+    }
+
     /// Removes all processes, because this incarnation of the node has ended. Returns the local ids
     /// of the processes.
     ///

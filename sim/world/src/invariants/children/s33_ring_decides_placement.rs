@@ -48,8 +48,11 @@ impl RingDecidesPlacement {
                 && !member.full
         };
         // A child without a budget returns to a node that has given it up, if no other is left.
-        let is_choosy = spec.budget.is_some()
-            || self.ring.members().any(|(node, _)| is_suitable(node) && !gave_up.contains(&node));
+        let cordons = context.node.cordons();
+        let is_open = |node: &NodeId| cordons.iter().all(|cordon| cordon.node != *node);
+        let is_left =
+            |node: &NodeId| is_suitable(node) && is_open(node) && !gave_up.contains(&node);
+        let is_choosy = spec.budget.is_some() || self.ring.members().any(|(node, _)| is_left(node));
         let can_run = |node: &&NodeId| is_suitable(node) && !(is_choosy && gave_up.contains(node));
         // A move that the operator asks for before a start follows that start.
         let moved_to = context.node.moved_to(start.scope, start.child);

@@ -146,13 +146,9 @@ impl<S: Subject> Trial<'_, S> {
             return Ok(Outcome::Impossible);
         };
         // A temporary child ends on the other side, and a bound child is stranded there. The step
-        // `crash` covers both. Of two generations, the older one wins a conflict, and the model
-        // cannot tell which one runs.
-        let is_special = |child: &&Child| {
-            child.spec.restart == Restart::Temporary
-                || child.bound_to().is_some()
-                || child.is_contested
-        };
+        // `crash` covers both.
+        let is_special =
+            |child: &&Child| child.spec.restart == Restart::Temporary || child.bound_to().is_some();
         for child in Vec::from_iter(self.state.children().filter(is_special).map(|child| child.id))
         {
             self.remove(child).await?;

@@ -250,3 +250,28 @@ fn merged_state_is_not_reported_as_lost_when_its_child_ends() {
         assert_eq!(count_events(&world, |event| matches!(event, Event::StateLost { .. })), 0);
     }
 }
+
+/// All nodes ensure the child at once, as at a startup. Its process can then belong to another
+/// generation than the oldest.
+#[test]
+fn unused_replacement_loses_although_several_nodes_have_created_the_child() {
+    for mut world in clusters(64, 3) {
+        for number in 0..6 {
+            let name = format!("cart/{number}");
+            let command = || start_command(named("counter", &name));
+            let requests = world.up().into_iter().map(|host| world.request(host, command()));
+            let started =
+                Vec::from_iter(requests).into_iter().map(|it| await_start(&mut world, it));
+            let child = Vec::from_iter(started)[0].child;
+            world.run_until_converged(CONVERGENCE);
+            let original = world.find(N1, &name).unwrap();
+            let home = world.running_child(child)[0];
+
+            let rest = others(&world, home);
+            split(&mut world, &[home], &rest);
+            assert_eq!(world.running_child(child).len(), 2);
+            heal(&mut world);
+            assert_eq!(world.find(N1, &name), Some(original));
+        }
+    }
+}
