@@ -194,7 +194,7 @@ impl RequestValidator<'_> {
         // A member that is down may run a duplicate, which would outlive a child that has finished.
         let may_have_duplicate = !self.0.is_all_up()
             && child.generations.latest_ends().any(|end| !end.entry().outcome.is_final());
-        if is_over && !may_have_duplicate && self.0.unconfirmed_end(key, mode).is_none() {
+        if is_over && !may_have_duplicate && self.0.unconfirmed_ends(key, mode).next().is_none() {
             return Err(ChildError::Unknown { child: key.1 });
         }
         Ok(RequestAction::Terminate(key, mode))

@@ -306,10 +306,15 @@ impl<'a> Cluster<'a> {
         Some((me.clone(), self.end_keys(key).filter_map(|end| self.version_of(me, &end)).max()?))
     }
 
-    /// Finds an end of the child `key` that the majority of `mode` is not known to hold. Returns
-    /// the journal and the version of its record, which any node may have written.
-    pub(super) fn unconfirmed_end(self, key: ChildKey, mode: Mode) -> Option<(MemberId, Version)> {
-        self.children.child(&key)?.generations.latest_ends().find_map(|end| {
+    /// Iterates over the ends of the child `key` that the majority of `mode` is not known to hold.
+    /// Yields the key, the journal and the version of a record, which any node may have written.
+    pub(super) fn unconfirmed_ends(
+        self,
+        key: ChildKey,
+        mode: Mode,
+    ) -> impl Iterator<Item = (Key, &'a MemberId, Version)> {
+        let child = self.children.child(&key).into_iter();
+        child.flat_map(|child| child.generations.latest_ends()).filter_map(move |end| {
             let record = Key::Ended(key.0, key.1, end.generation());
             let in_journal = |journal| Some((journal, self.version_of(journal, &record)?));
             let copies = || end.journals().iter().filter_map(in_journal);
@@ -318,7 +323,7 @@ impl<'a> Cluster<'a> {
             }
             // Nobody acknowledges the journal of a stopped member for long.
             let (journal, version) = copies().min_by_key(|(it, _)| self.view.has_stopped(it))?;
-            Some((journal.clone(), version))
+            Some((record, journal, version))
         })
     }
 

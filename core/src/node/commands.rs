@@ -11,6 +11,7 @@ use crate::api::{
     WaitError, WriteError,
 };
 use crate::crdt::{CausalToken, Version};
+use crate::effect::Effect;
 use crate::node::Node;
 use crate::node::admission::{RequestAction, RequestValidator, write_error};
 use crate::node::answers::Answers;
@@ -58,11 +59,7 @@ impl Node {
             RequestAction::Start(scope, spec) => {
                 self.start(scope, spec).map_or_else(|error| Ok(Reply::Start(Err(error))), Err)
             }
-            RequestAction::Terminate(key, mode) => {
-                self.with_supervisor(|_, context| context.end(key, &ChildOutcome::Terminated));
-                self.carry_out_effects();
-                Err(Wait::Terminate { key, mode, entry: self.cluster().own_end(key) })
-            }
+            RequestAction::Terminate(key, mode) => Err(self.terminate(key, mode)),
             RequestAction::Revise(key, current, spec) => self.revise(key, &current, spec),
             RequestAction::Move(key, current, to) => Err(self.move_child(key, &current, to)),
             RequestAction::CatchUpWithPeers => Err(self.ask_for_heads(request_id)),
@@ -120,6 +117,25 @@ impl Node {
                 Err(Wait::Leave)
             }
         }
+    }
+
+    /// Ends the child `key`. The request also waits for the ends of its earlier generations. If only
+    /// a stopped member's journal has such a record, this node copies it, because the members that
+    /// have deleted that journal can no longer acknowledge it.
+    fn terminate(&mut self, key: ChildKey, mode: Mode) -> Wait {
+        self.with_supervisor(|_, context| context.end(key, &ChildOutcome::Terminated));
+        self.carry_out_effects();
+        let cluster = cluster!(self);
+        for (record, journal, _) in cluster.unconfirmed_ends(key, mode) {
+            let key = record.encode();
+            if cluster.view.has_stopped(journal)
+                && let Some(value) = cluster.replication.value(journal, &key)
+            {
+                self.effects.push_back(Effect::Put { key, value: value.clone() });
+            }
+        }
+        self.carry_out_effects();
+        Wait::Terminate { key, mode, entry: self.cluster().own_end(key) }
     }
 
     /// Asks each connected member for the version of its journal.

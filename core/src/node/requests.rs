@@ -303,9 +303,9 @@ impl Requests {
                 answers.restart_reply(*key, at.as_ref(), *after).map(Reply::Restart)
             }
             Wait::Terminate { key, mode, entry } => {
-                if let Some(end) = cluster.unconfirmed_end(*key, *mode) {
-                    let wait = Wait::Terminate { key: *key, mode: *mode, entry: Some(end) };
-                    self.wait_for(request_id, wait);
+                if let Some((_, journal, version)) = cluster.unconfirmed_ends(*key, *mode).next() {
+                    let entry = Some((journal.clone(), version));
+                    self.wait_for(request_id, Wait::Terminate { key: *key, mode: *mode, entry });
                     return None;
                 }
                 let key = *key;

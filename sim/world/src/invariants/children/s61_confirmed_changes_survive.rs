@@ -50,6 +50,8 @@ struct ProcessRecord {
     state: Option<u64>,
     /// The hash of the state that the process has got to merge, until it answers.
     merging: Option<u64>,
+    /// Whether the child has ended with its parent, and has not become active again.
+    has_ended_with_parent: bool,
 }
 
 impl ProcessRecord {
@@ -57,12 +59,18 @@ impl ProcessRecord {
         self.start.as_ref().map(|start| (start.scope, start.child))
     }
 
-    /// The parent can end while the process already stops for another reason.
-    fn has_ended_with_parent(&self, context: &NodeContext<'_>) -> bool {
-        self.start.as_ref().is_some_and(|start| {
-            let end = context.node.recorded_end((start.scope, start.child), start.generation);
-            matches!(end, Some(ChildOutcome::ParentEnded { .. }))
-        })
+    /// The parent can end while the process already stops for another reason. The record of that
+    /// end lasts for only a few seconds, so the check has to remember it.
+    fn follow_parent(&mut self, context: &NodeContext<'_>) {
+        let Some(Start { scope, child, generation, .. }) = self.start else { return };
+        let is_active = || {
+            let active = context.node.generations(scope, child);
+            active.iter().any(|(active, _)| *active == generation)
+        };
+        self.has_ended_with_parent = match context.node.recorded_end((scope, child), generation) {
+            Some(end) => matches!(end, ChildOutcome::ParentEnded { .. }),
+            None => self.has_ended_with_parent && !is_active(),
+        };
     }
 
     fn is_due(&self, terminated: &BTreeSet<Generation>) -> bool {
@@ -174,10 +182,14 @@ impl Invariant for ConfirmedChangesSurvive {
     fn handle_step(&mut self, context: &NodeContext<'_>, _: &Input) -> CheckResult {
         let node = self.nodes.of(context);
         node.refused = None;
+        let stopping = node.live.values_mut().filter(|process| process.has_changes);
+        for process in stopping.chain(node.owed.values_mut()) {
+            process.follow_parent(context);
+        }
         let mut owed = node.owed.iter();
         let dropped = owed.find(|(number, process)| {
             process.is_due(&self.terminated)
-                && !process.has_ended_with_parent(context)
+                && !process.has_ended_with_parent
                 && !context.node.holds_state(process.child(), **number)
         });
         dropped.map_or(Ok(()), |(number, process)| silent_loss(context.host, *number, process))
