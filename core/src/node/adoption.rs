@@ -174,6 +174,10 @@ impl Adoption {
                 writer.stand_ins == STAND_INS_MAX && is_only_on_this_client(cluster, member_id);
             if is_given_up {
                 writer.orphans.clear();
+            } else if writer.stand_ins == STAND_INS_MAX && !cluster.config.role.counts() {
+                // The members have long deleted their copies of these records, and a client can
+                // make none. Its ranges have the ends.
+                writer.orphans.retain(|key| !Key::is_end_key(key));
             }
             for key in &writer.orphans {
                 let is_ours = writer.may_adopt(&cluster.candidates.ring, me.node(), key);

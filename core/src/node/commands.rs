@@ -306,6 +306,10 @@ impl Node {
         let Some(child) = self.children.child(&key).filter(|child| child.is_new(generation)) else {
             return;
         };
+        // This error promises that the child is kept, whether a member has claimed it or not.
+        if matches!(error, StartChildError::NoQuorum { .. }) {
+            return;
+        }
         if child.is_claimed() {
             self.requests.watch_first_start(key, generation);
         } else if error.is_lack_of_room() {

@@ -26,6 +26,10 @@ const REPEATS_EVERY: Duration = Duration::from_millis(50);
 /// reports. After this time, the node fetches the whole journal again.
 const AHEAD_INTERVALS_MAX: u32 = 10;
 
+/// The longest wait for the rest of a transfer while a peer offers a shorter copy. The sender may
+/// have died with the only complete one, and a joining node is not ready until it has either.
+const STALL_MAX: Duration = Duration::from_secs(10);
+
 impl Replication {
     /// Handles a new session with `member_id`.
     ///
@@ -372,7 +376,8 @@ impl Replication {
         head: Version,
         floor: Version,
     ) {
-        let interval = self.clock.length(PeerTimeout::Answer(self.settings.digest_interval));
+        let stall = self.settings.digest_interval.min(STALL_MAX);
+        let interval = self.clock.length(PeerTimeout::Answer(stall));
         let Some(held) = self.copies.get_mut(member_id) else { return };
         if let Some(need) = held.missing(now, peer, (head, floor), interval) {
             self.send_need(now, peer, member_id, need);
