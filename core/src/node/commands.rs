@@ -119,9 +119,9 @@ impl Node {
         }
     }
 
-    /// Ends the child `key`. The request also waits for the ends of its earlier generations. If only
-    /// a stopped member's journal has such a record, this node copies it, because the members that
-    /// have deleted that journal can no longer acknowledge it.
+    /// Ends the child `key`. The request also waits for the ends of its earlier generations. If
+    /// only a stopped member's journal has such a record, this node copies it, because the members
+    /// that have deleted that journal can no longer acknowledge it.
     fn terminate(&mut self, key: ChildKey, mode: Mode) -> Wait {
         self.with_supervisor(|_, context| context.end(key, &ChildOutcome::Terminated));
         self.carry_out_effects();

@@ -7,7 +7,7 @@ use ordu_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::api::admin::drain::stuck_children;
+use crate::api::stuck_drain::stuck_children;
 use crate::engine::lifecycle::Phase;
 use crate::engine::view::is_blocked;
 use crate::node::Node;

@@ -6,3 +6,4 @@ pub(crate) mod groups;
 pub(crate) mod health;
 pub mod registry;
 pub(crate) mod stats;
+mod stuck_drain;
