@@ -175,8 +175,8 @@ impl Adoption {
             if is_given_up {
                 writer.orphans.clear();
             } else if writer.stand_ins == STAND_INS_MAX && !cluster.config.role.counts() {
-                // The members have long deleted their copies of these records, and a client can
-                // make none. Its ranges have the ends.
+                // No copy of an end record may ever appear, because the members can have deleted
+                // theirs. The ranges in this client's own journal keep those ends.
                 writer.orphans.retain(|key| !Key::is_end_key(key));
             }
             for key in &writer.orphans {
