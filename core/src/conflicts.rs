@@ -339,9 +339,11 @@ impl Conflicts {
             self.notices.get_or_default(notice.loser).insert(from.clone(), notice);
             return;
         };
-        // This node is about to publish a higher standing, with which the process may win.
+        // This node is about to publish a higher standing, with which the process may beat another
+        // copy of its child. Against any other rival, the standing neither counts nor is published.
         let instance = own.instances.get(notice.loser);
-        let is_outdated = instance.is_some_and(|instance| instance.standing != loser.standing);
+        let is_outdated = winner.rank.origin.id == loser.rank.origin.id
+            && instance.is_some_and(|instance| instance.standing != loser.standing);
         if is_outdated || !own.claim_index.beats(&notice.claim_key, winner, loser) {
             return;
         }
