@@ -234,7 +234,7 @@ impl Node {
     pub(super) fn apply_operation(&mut self, mutation: Mutation) -> Result<(), Refusal> {
         let Mutation::RestartChild { scope, child } = mutation else {
             let me = self.me.as_ref().expect("only a node that has joined runs processes");
-            let gift = self.gift_in(&mutation);
+            let gift = self.gift_in(&mutation)?;
             self.registry.apply(me, self.view.claims(), mutation, &mut self.effects)?;
             gift.into_iter().for_each(|gift| self.record_gift(gift));
             return Ok(());

@@ -18,7 +18,7 @@ use crate::node::view::decode;
 use crate::supervisor::End;
 use crate::types::{Blob, ChildKey, Name, Scope, Set};
 use crate::wire::entry::{DeletionReason, Entry as _, GivenEntry, Key, SharedKey};
-use crate::wire::message::{ClaimKey, Mutation};
+use crate::wire::message::{ClaimKey, Mutation, Refusal};
 use crate::wire::ranges::Ending;
 
 /// When a process gets the names of its child.
@@ -41,8 +41,20 @@ pub(super) struct Gift {
 }
 
 impl Node {
-    /// Returns what `mutation` changes for the child of its process, if anything.
-    pub(super) fn gift_in(&self, mutation: &Mutation) -> Option<Gift> {
+    /// Returns what `mutation` changes for the child of its process, if anything. Refuses to give
+    /// anything to a child that has ended, because its stopping process would lose it at once.
+    pub(super) fn gift_in(&self, mutation: &Mutation) -> Result<Option<Gift>, Refusal> {
+        let gift = self.find_gift(mutation);
+        let instances = self.supervisor.runs().instances();
+        let has_ended =
+            |gift: &Gift| !instances[gift.number].runs_active_generation(&self.children);
+        if gift.as_ref().is_some_and(|gift| gift.is_new && has_ended(gift)) {
+            return Err(Refusal::NoProcess);
+        }
+        Ok(gift)
+    }
+
+    fn find_gift(&self, mutation: &Mutation) -> Option<Gift> {
         let (Mutation::Register { number, .. }
         | Mutation::Update { number, .. }
         | Mutation::Unregister { number, .. }

@@ -253,7 +253,7 @@ impl Instance {
         own.or(Some((Time::ZERO, &given_up.reason)))
     }
 
-    pub(super) fn runs_active_generation(&self, children: &Children) -> bool {
+    pub(crate) fn runs_active_generation(&self, children: &Children) -> bool {
         children
             .child(&self.key)
             .is_some_and(|child| child.generations.is_active(self.claim.generation()))
