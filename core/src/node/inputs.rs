@@ -51,10 +51,7 @@ impl Node {
                 self.clock.handle_wall(wall);
                 self.membership.handle_wall(wall);
             }
-            Input::Flush => {
-                self.replication.handle_flush(now);
-                self.leasing.holder_mut().handle_flush(now, self.replication.head());
-            }
+            Input::Flush => self.flush(),
             Input::Tick => (),
             Input::Persisted { number, is_stored } => {
                 let vote = self.leasing.handle_persisted(number, is_stored);

@@ -395,6 +395,7 @@ impl Node {
         }
         // The input precedes the timers, so that a heartbeat that has just arrived counts before
         // the failure detector judges its sender.
+        let is_flush = matches!(input, Input::Flush);
         self.handle_input(input);
         // A timer that fires can make other timers due.
         for round in 1.. {
@@ -408,6 +409,11 @@ impl Node {
                 break;
             }
             self.complete_input();
+            // A flush also resumes bulk work and fires timers, and no second flush follows it.
+            if is_flush && !self.has_stopped && self.has_unsent() {
+                self.flush();
+                self.complete_input();
+            }
             let next = self.poll_timeout();
             // Leave the loop if the `Backlog` timer is due, because its work must wait for the next
             // input. Leaving the loop skips no other timer, because `poll_timeout` returns
@@ -467,10 +473,17 @@ impl Node {
         // or leave.
         let is_member =
             self.announcement.presence() == MemberPhase::Active && !self.readiness.is_copying();
-        !is_member
-            || self.placement_view.has_changed()
-            || self.replication.wants_flush()
-            || self.leasing.holder().wants_flush(self.now)
+        !is_member || self.placement_view.has_changed() || self.has_unsent()
+    }
+
+    fn has_unsent(&self) -> bool {
+        self.replication.wants_flush() || self.leasing.holder().wants_flush(self.now)
+    }
+
+    /// Sends the new journal entries, the acknowledgements and the requests for leases.
+    fn flush(&mut self) {
+        self.replication.handle_flush(self.now);
+        self.leasing.holder_mut().handle_flush(self.now, self.replication.head());
     }
 
     fn steps_max(&self) -> usize {

@@ -2,6 +2,7 @@
 
 mod bad_inputs;
 mod departures;
+mod flushes;
 pub(super) mod peers;
 mod slow_links;
 mod versions;
