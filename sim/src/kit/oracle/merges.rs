@@ -48,7 +48,7 @@ fn check_merge(case: Case<'_>, merge: &MergeRecord) -> Result<bool, Finding> {
     let conflict = Conflict { base, sides, result: result.clone(), orders: vec![in_time] };
 
     let [own, other, merged] = [ours, theirs, result].map(|state| show_state(Some(state)));
-    let text = format!("on {}: the states {own} and {other} merge into {merged}", winner.host);
+    let text = format!("on {}: the states {own} and {other} become {merged}", winner.host);
     let merging = line(merge.at, text);
     let child = winner.describe();
     let loss = conflict.find_loss(&mut bench);
