@@ -190,12 +190,12 @@ pub enum ChildState {
     /// The child is starting, moving, or waiting for a restart.
     #[default]
     Waiting,
-    /// The child has failed three times in a row, and has not yet run for long since then.
-    Failing,
     /// No member can run the child.
     Stranded,
     /// The child has failed too often, and waits for a release.
     Quarantined,
+    /// The child has failed three times in a row, and has not yet run for long since then.
+    Failing,
 }
 
 impl ChildState {
