@@ -4,7 +4,7 @@
 //! To detect message storms, each node gets a budget for the time between two audits: a multiple of
 //! its idle traffic, plus an allowance for each request, process event and fault in the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ordu_core::internal::message::Message;
@@ -27,8 +27,8 @@ const SENDS_PER_EVENT: u64 = 40;
 const LATE_SENDS_PER_EVENT: u64 = 2;
 /// Messages to each peer that a fault may cause.
 const SENDS_PER_FAULT: u64 = 2_000;
-/// How many partial deltas count as one message. They are discounted because some plans limit a
-/// delta to a single entry.
+/// How many partial deltas, or acknowledgements of them, count as one message. They are discounted
+/// because some plans limit a delta to a single entry.
 const PARTS_PER_MESSAGE: u64 = 10;
 /// How long the nodes of a faultless cluster may disagree about a cordon or a rollout, and then
 /// take to start a process.
@@ -39,6 +39,8 @@ pub(crate) struct MessagesAreBounded {
     /// What each node has sent since the last audit. A whole message counts as
     /// [`PARTS_PER_MESSAGE`].
     sends: BTreeMap<Host, u64>,
+    /// The nodes that have received a partial delta after their last acknowledgement.
+    owe_ack_of_part: BTreeSet<Host>,
     /// The number of requests and process events since the last audit.
     events: u64,
     /// The number of requests and process events in the previous audit interval.
@@ -52,6 +54,10 @@ fn most_sends(peers: u64, events: u64, faults: u64) -> u64 {
     peers * (IDLE_FACTOR * IDLE_SENDS + events * SENDS_PER_EVENT + faults * SENDS_PER_FAULT)
 }
 
+fn is_partial_delta(message: &Message) -> bool {
+    matches!(message, Message::Delta(delta) if delta.to < delta.until)
+}
+
 impl Invariant for MessagesAreBounded {
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
         if let Input::Request {
@@ -61,15 +67,22 @@ impl Invariant for MessagesAreBounded {
         {
             self.restricted_at = Some(context.world.now());
         }
+        if let Input::Message { envelope, .. } = input
+            && is_partial_delta(&envelope.message)
+        {
+            self.owe_ack_of_part.insert(context.host);
+        }
         self.events += u64::from(matches!(input, Input::Request { .. } | Input::Process { .. }));
         Ok(())
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
         if let Output::Send { envelope, .. } = output {
-            let is_piece = matches!(&envelope.message, Message::Delta(d) if d.to < d.until);
+            let is_ack = matches!(envelope.message, Message::Ack(_));
+            let is_part = is_partial_delta(&envelope.message)
+                || is_ack && self.owe_ack_of_part.remove(&context.host);
             *self.sends.entry(context.host).or_default() +=
-                if is_piece { 1 } else { PARTS_PER_MESSAGE };
+                if is_part { 1 } else { PARTS_PER_MESSAGE };
         }
         Ok(())
     }
