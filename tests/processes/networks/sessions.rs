@@ -91,6 +91,8 @@ enum Request {
     List,
     /// Gives the members that are up, the lost states, and the entries of all journals.
     Count,
+    /// Gives a number unless the node is ready.
+    CheckReady,
     Converge,
 }
 
@@ -160,6 +162,7 @@ async fn answer(node: &Node, request: Request) -> Vec<u32> {
                 stats.machine.journal_entries as u32,
             ]
         }
+        Request::CheckReady => Vec::from_iter((!node.is_ready()).then_some(0)),
         Request::Converge => Vec::from_iter(node.wait_converged().await.is_err().then_some(0)),
     }
 }
@@ -288,7 +291,8 @@ impl Cluster {
         }
     }
 
-    /// Restarts the victim, and lets its network come up a few seconds after it is ready.
+    /// Restarts the victim, and lets its network come up a few seconds after it has stopped waiting
+    /// for its silent seeds, and has created a second cluster.
     fn survive_late_network(&mut self) {
         self.nodes[VICTIM].process.kill();
         self.nodes[VICTIM] = self.start_node(VICTIM);
@@ -296,6 +300,13 @@ impl Cluster {
         self.cut_off_victim();
         self.nodes[VICTIM].process.kill();
         self.nodes[VICTIM] = self.start_node(VICTIM);
+        let is_ready = |cluster: &Self| cluster.ask(VICTIM, &Request::CheckReady).is_empty();
+        self.visit_for(SHORT, [0, 1], u32::MAX);
+        assert!(!is_ready(self), "silence is no evidence that there is no cluster");
+        wait_for("a second cluster", TIMEOUT, || {
+            self.visit_for(VISIT_INTERVAL, [0, 1], u32::MAX);
+            is_ready(self).then_some(())
+        });
         self.require(VICTIM, &Request::Open(HALVES[1].clone()));
         let first = self.page + 1;
         self.visit_for(SHORT, [0, VICTIM], first);
