@@ -393,9 +393,9 @@ impl Node {
             // This places no children, because the input may change which members are up.
             while self.carry_out_next() {}
         }
+        let is_flush = matches!(input, Input::Flush);
         // The input precedes the timers, so that a heartbeat that has just arrived counts before
         // the failure detector judges its sender.
-        let is_flush = matches!(input, Input::Flush);
         self.handle_input(input);
         // A timer that fires can make other timers due.
         for round in 1.. {
